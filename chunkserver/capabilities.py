@@ -27,7 +27,7 @@ from ..fs.messages.chunk import (
     WriteChunk,
 )
 from ..fs.messages.hello import CLIENT
-from ..fs.ports.network import Speaker
+from ..fs.ports.network import Principal
 from ..fs.rpc.peer import Incoming
 from .validation import check_sources
 from .write_floor import in_snapshot
@@ -41,37 +41,39 @@ class CapabilityCheck:
     def __init__(self) -> None:
         self._keys: Keys | None = None
         self._retired: Sequence[bytes] = ()
-        self._heard_s = -math.inf
+        self._last_contact_s = -math.inf
 
-    def told(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
+    def set_keys(self, keys: Keys | None, retired: Sequence[bytes] = ()) -> None:
         """Store the leader's keys. ``keys`` is None in an unsecured cluster."""
         self._keys, self._retired = keys, retired
         self.still_valid()
 
     def still_valid(self) -> None:
         """Record a reply from the leader. Without replies, a revocation could go unnoticed."""
-        self._heard_s = trio.current_time()
+        self._last_contact_s = trio.current_time()
 
-    def access(self, speaker: Speaker) -> Access | None:
+    def access(self, principal: Principal) -> Access | None:
         """Admit every client that has an identity, because its capabilities are checked per
         request. Admit a server only if the leader lists it."""
         keys = self._keys
-        is_known = speaker.role == CLIENT or (keys is not None and speaker.number in keys.servers)
-        return Access(speaker.number, "") if is_known else None
+        is_known = principal.role == CLIENT or (
+            keys is not None and principal.number in keys.servers
+        )
+        return Access(principal.number, "") if is_known else None
 
-    def handling(self, handler: Handler) -> Handler:
+    def wrap_handler(self, handler: Handler) -> Handler:
         """Wrap ``handler`` so that the capabilities of each client request are checked first."""
 
         def checked(incoming: Incoming) -> Awaitable[None] | None:
-            speaker = incoming.peer.speaker
-            if speaker is not None and speaker.role == CLIENT:
-                self._check(speaker.number, incoming.request)
+            principal = incoming.peer.principal
+            if principal is not None and principal.role == CLIENT:
+                self._check(principal.number, incoming.request)
             return handler(incoming)
 
         return checked
 
     def _check(self, number: int, request: object) -> None:
-        if trio.current_time() - self._heard_s > SESSION_LEASE_MS / 1000:
+        if trio.current_time() - self._last_contact_s > SESSION_LEASE_MS / 1000:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has lost contact with the leader")
         keys = self._keys
         if keys is None:
@@ -95,8 +97,8 @@ class CapabilityCheck:
         else:
             raise TideError(Code.WRONG_ROLE, f"no capability allows {type(request).__name__}")
 
-    def _require(self, keys: Keys, shown: bytes, handle: int, rights: Sequence[Right]) -> None:
-        if not allows(shown, (*keys.keys, *self._retired), handle, rights):
+    def _require(self, keys: Keys, presented: bytes, handle: int, rights: Sequence[Right]) -> None:
+        if not allows(presented, (*keys.keys, *self._retired), handle, rights):
             raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
     def _require_write(self, keys: Keys, request: WriteChunk | CloneChunk | AssembleChunk) -> None:

@@ -5,7 +5,7 @@ from itertools import groupby
 
 from ..fs.chunk_blocks import BLOCK_BYTES
 from ..fs.errors import Code, TideError
-from ..fs.fingerprints import SEED_END, Segment, cut
+from ..fs.fingerprints import SEED_END, Segment, split_segments
 from ..fs.limits import CHUNK_BYTES, FINGERPRINTED_MAX_BYTES
 from ..fs.messages.chunk import GetFingerprints
 from .disks.stores import Stores
@@ -18,7 +18,9 @@ async def fingerprints(store: Stores, request: GetFingerprints) -> list[Segment]
         raise TideError(Code.INVALID, f"fingerprints of {length} bytes at {offset} of a chunk")
     if not 0 <= request.seed < SEED_END:
         raise TideError(Code.INVALID, f"seed {request.seed} is out of range")
-    return await cut(partial(store.read, request.handle), offset, offset + length, request.seed)
+    return await split_segments(
+        partial(store.read, request.handle), offset, offset + length, request.seed
+    )
 
 
 async def stored_ranges(store: Stores, handle: int) -> list[tuple[int, int]]:

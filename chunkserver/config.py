@@ -65,7 +65,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     def check(self, name: str) -> None:
         """Validate the values. Raises BAD_CONFIG, which names the file ``name``, the key and the
         fault."""
-        for key, good, why in (
+        for key, good, reason in (
             ("cluster", bool(self.cluster), "must be the id of the cluster"),
             ("server", 0 < self.server < 1 << 63, "must be between 1 and 2^63 - 1"),
             ("data", bool(self.data), "must name a directory"),
@@ -83,7 +83,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ),
         ):
             if not good:
-                raise TideError(Code.BAD_CONFIG, f"{name}: {key} {why}")
+                raise TideError(Code.BAD_CONFIG, f"{name}: {key} {reason}")
         try:
             check_labels(self.labels)
         except TideError as error:

@@ -16,9 +16,9 @@ from .disks.stores import Stores
 from .storage.chunk import DamagedError
 from .storage.scrub import damaged_blocks
 
-TELL_AGAIN_S = 60.0
+REPORT_AGAIN_S = 60.0
 """Suppresses repeated reports: a damaged block can be read often until its replica is replaced."""
-CHUNKS_REMEMBERED = 1_000
+REPORTED_CHUNKS_MAX = 1_000
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class DamageReports:
         """``changed`` is called when there is something to report."""
         self._changed = changed
         self._found: dict[DamagedBlock, None] = {}
-        self._told_s: dict[int, dict[int, float]] = {}
+        self._reported_s: dict[int, dict[int, float]] = {}
         """The time of the last report, by chunk handle and offset."""
         self._suspects: dict[int, None] = {}
         """The chunks that must still be read completely."""
@@ -48,8 +48,8 @@ class DamageReports:
     def found(self, error: DamagedError) -> None:
         """Record a block that does not match its checksum."""
         block = DamagedBlock(error.handle, error.version, error.offset)
-        told_s = self._told_s.get(block.handle, {}).get(block.offset, -TELL_AGAIN_S)
-        if block in self._found or trio.current_time() - told_s < TELL_AGAIN_S:
+        reported_s = self._reported_s.get(block.handle, {}).get(block.offset, -REPORT_AGAIN_S)
+        if block in self._found or trio.current_time() - reported_s < REPORT_AGAIN_S:
             return
         log.warning("%s", error)
         self._found[block] = None
@@ -81,24 +81,24 @@ class DamageReports:
         blocks = [block for block in self._found if block.handle == handle]
         for block in blocks:
             del self._found[block]
-        if len(self._told_s) >= CHUNKS_REMEMBERED:
-            self._told_s.clear()
+        if len(self._reported_s) >= REPORTED_CHUNKS_MAX:
+            self._reported_s.clear()
         offsets = list(dict.fromkeys(block.offset for block in blocks))
-        self._told_s.setdefault(handle, {}).update(dict.fromkeys(offsets, trio.current_time()))
+        self._reported_s.setdefault(handle, {}).update(dict.fromkeys(offsets, trio.current_time()))
         version = max(block.version for block in blocks)
         return ReportBad(handle, version, offsets[0], tuple(offsets[1:]))
 
-    def give_back(self, report: ReportBad) -> None:
+    def requeue(self, report: ReportBad) -> None:
         """Queue a report again that did not reach the leader."""
         for offset in (report.offset, *report.others):
             self._found[DamagedBlock(report.handle, report.version, offset)] = None
 
     def replaced(self, handle: int) -> None:
         """Forget the damage of a chunk whose content was replaced. New damage is detected anew."""
-        self._told_s.pop(handle, None)
+        self._reported_s.pop(handle, None)
         for block in [block for block in self._found if block.handle == handle]:
             del self._found[block]
 
     def begin(self) -> None:
         """Forget which blocks were reported: the leader has changed, or has dropped the reports."""
-        self._told_s.clear()
+        self._reported_s.clear()

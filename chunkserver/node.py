@@ -10,7 +10,7 @@ from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
-from ..fs.messages.places import ServerPlace
+from ..fs.messages.places import ServerAddress
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
 from ..fs.ports.network import Listener
@@ -83,7 +83,7 @@ async def _serve(
     administration, store = DiskAdministration(disks), disks.stores
     await administration.add_configured()
     if disks.has_table:
-        await disks.files.spread()
+        await disks.files.rewrite_all()
     capabilities = CapabilityCheck() if config.identity else None
     reporter = Reporter(
         ports, identity, config.metaservers, pid, disks, floor, capabilities, labels=config.labels
@@ -93,7 +93,7 @@ async def _serve(
         for address in config.listen:
             listeners.append(await ports.network.listen(address))
         addresses = [listener.address for listener in listeners]
-        place = ServerPlace(config.server, config.host, addresses)
+        location = ServerAddress(config.server, config.host, addresses)
         async with trio.open_nursery() as tasks:
             peers = PeerPool(ports, identity, config.host, tasks)
             service = Service(
@@ -111,14 +111,14 @@ async def _serve(
             opened: Callable[[Peer], None] | None = None
             if capabilities is not None:
                 guard = Guard(config.cluster, ports.clock, capabilities.access)
-                handler = guard.handling(capabilities.handling(service.handle))
-                opened = guard.opening()
+                handler = guard.wrap_handler(capabilities.wrap_handler(service.handle))
+                opened = guard.wrap_on_open()
                 tasks.start_soon(guard.run)
             if isinstance(ports.network, IdentityNetwork):
                 tasks.start_soon(Renewer(ports.network).run, ports, config.metaservers)
             for listener in listeners:
                 tasks.start_soon(serve, ports, listener, identity, handler, tasks, opened)
-            tasks.start_soon(reporter.run, place, store, fence, service.handle)
+            tasks.start_soon(reporter.run, location, store, fence, service.handle)
             if config.metrics:
                 tasks.start_soon(export_metrics, config, ports, service, store.space)
             log.info("listening on %s", ", ".join(addresses))

@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from ..fs.discovery.leader_search import LeaderSearch
 from ..fs.discovery.leader_watch import Leader
 from ..fs.discovery.members import Members
-from ..fs.discovery.remembered import MemberMemory
+from ..fs.discovery.remembered import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
 from ..fs.messages.disks import ReportDisks
-from ..fs.messages.places import ServerPlace
+from ..fs.messages.places import ServerAddress
 from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer
@@ -81,26 +81,28 @@ class Reporter:
     # --- the connection to the leader ----------------------------------------------------------
 
     async def run(
-        self, place: ServerPlace, store: Stores, fence: TermFence, handler: Handler
+        self, location: ServerAddress, store: Stores, fence: TermFence, handler: Handler
     ) -> None:
         """Run until cancelled. ``handler`` answers the requests of the metaserver."""
-        members = Members(self._metaservers, place.host)
-        members.led_term = fence.term
+        members = Members(self._metaservers, location.host)
+        members.leader_term = fence.term
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._damage.complete, store)
             search = LeaderSearch(self._ports, self._identity, members, handler, tasks)
-            await search.use(MemberMemory(self._ports.disk, place.server, self._metaservers))
+            await search.use(MembersFile(self._ports.disk, location.server, self._metaservers))
 
             async def register(leader: Leader) -> _Registration:
-                return await self._register(leader.peer, place, store, fence)
+                return await self._register(leader.peer, location, store, fence)
 
             while True:
                 registration = await search.find(register)
                 tasks.start_soon(self._wake_when_closed, registration.peer)
                 try:
                     while True:
-                        await self._keep_informed(registration, store)
-                        registration = await self._register(registration.peer, place, store, fence)
+                        await self._report_until_disks_change(registration, store)
+                        registration = await self._register(
+                            registration.peer, location, store, fence
+                        )
                 except TideError as error:
                     registration.peer.close(str(error))
                     log.warning("the connection ended: %s", error)
@@ -110,11 +112,11 @@ class Reporter:
         self._wake.set()
 
     async def _register(
-        self, peer: Peer, place: ServerPlace, store: Stores, fence: TermFence
+        self, peer: Peer, location: ServerAddress, store: Stores, fence: TermFence
     ) -> _Registration:
         total_bytes, free_bytes = store.space()
         with fence.registering(peer):
-            request = Register(place, self._pid, total_bytes, free_bytes, self._labels)
+            request = Register(location, self._pid, total_bytes, free_bytes, self._labels)
             try:
                 answer = await peer.call(request)
             except TideError as error:
@@ -124,13 +126,13 @@ class Reporter:
                 answer = await peer.call(replace(request, labels=()))
             await fence.accept(peer, answer.term)
             await self._floor.set(answer.floor)
-            self._floor.heard()
+            self._floor.confirm_leader()
         if self._capabilities is not None:
-            self._capabilities.told(answer.keys, answer.retired)
+            self._capabilities.set_keys(answer.keys, answer.retired)
         log.info("registered with %s, which leads in term %d", peer.name, answer.term)
         return _Registration(peer, answer.heartbeat_ms)
 
-    async def _keep_informed(self, registration: _Registration, store: Stores) -> None:
+    async def _report_until_disks_change(self, registration: _Registration, store: Stores) -> None:
         """Send reports and heartbeats. Raises TideError when the leader is unreachable. Returns
         when replicas have appeared or disappeared with a disk, which requires a new
         registration."""
@@ -202,7 +204,7 @@ class Reporter:
             # The leader replied, so it is alive. It may be confirming its leadership.
             log.debug("%s: %s", peer.name, error)
         else:
-            self._floor.heard()
+            self._floor.confirm_leader()
             if self._capabilities is not None:
                 self._capabilities.still_valid()
 
@@ -211,7 +213,7 @@ class Reporter:
             try:
                 await peer.call(report)
             except TideError:
-                self._damage.give_back(report)
+                self._damage.requeue(report)
                 raise
         # When a report fails, the next registration reports all chunks.
         changed, self._changed_chunks = self._changed_chunks, {}

@@ -163,7 +163,7 @@ class Service:
         request = incoming.request
         assert isinstance(request, SetKeys)
         if self._capabilities is not None:
-            self._capabilities.told(request.keys, request.retired)
+            self._capabilities.set_keys(request.keys, request.retired)
         incoming.reply(Done())
 
     async def _set_write_floor(self, incoming: Incoming) -> None:

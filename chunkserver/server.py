@@ -20,11 +20,11 @@ from ..fs.ports.network_real import RealNetwork
 from ..fs.ports.randomness import RealRandomness
 from ..fs.process.config import load
 from ..fs.process.process import (
-    allow_many_files,
     locked,
+    raise_file_limit,
     stop_at_signal,
-    tell_ready,
-    use_memory_freely,
+    tune_memory,
+    write_ready_file,
 )
 from .config import ChunkserverConfig
 from .node import run_node
@@ -52,8 +52,8 @@ async def _run_server(config_path: str) -> None:
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
     set_up(config.log_level)
-    use_memory_freely()
-    allow_many_files()
+    tune_memory()
+    raise_file_limit()
     config = _with_table_file(config, config_path)
     ports = Ports(RealClock(), RealRandomness(), RealDisk(config.data), RealNetwork())
     if config.identity:
@@ -64,7 +64,7 @@ async def _run_server(config_path: str) -> None:
         async with trio.open_nursery() as nursery:
             await nursery.start(stop_at_signal, stopping.set)
             addresses = await nursery.start(_run_node, config, ports, stopping)
-            tell_ready(config.ready_file, addresses)
+            write_ready_file(config.ready_file, addresses)
             await stopping.wait()
     except* TideError as group:
         raise first_error(group) from None

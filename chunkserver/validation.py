@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from ..fs.errors import Code, TideError
 from ..fs.limits import ASSEMBLED_SOURCES_MAX, REPLICAS_MAX
 from ..fs.messages.chunk import ChunkSource
-from ..fs.messages.places import ServerPlace
+from ..fs.messages.places import ServerAddress
 
 NUMBER_END = 1 << 63
-PLACES_MAX = 4 * REPLICAS_MAX
+LOCATIONS_MAX = 4 * REPLICAS_MAX
 """A chunk has surplus replicas during a move, and after servers have returned."""
 ADDRESSES_MAX = 64
 ADDRESS_MAX = 512
@@ -21,19 +21,19 @@ def check_new_chunk(handle: int, version: int) -> None:
         raise TideError(Code.INVALID, f"no chunk has handle {handle:x} and version {version:x}")
 
 
-def check_places(places: Sequence[ServerPlace]) -> None:
+def check_locations(locations: Sequence[ServerAddress]) -> None:
     """Raise INVALID unless the list is a plausible list of replica locations."""
-    if len(places) > PLACES_MAX:
-        raise TideError(Code.INVALID, f"{len(places)} replicas; the limit is {PLACES_MAX}")
-    for place in places:
+    if len(locations) > LOCATIONS_MAX:
+        raise TideError(Code.INVALID, f"{len(locations)} replicas; the limit is {LOCATIONS_MAX}")
+    for location in locations:
         if (
-            place.server < 0
-            or len(place.addresses) > ADDRESSES_MAX
-            or any(len(address) > ADDRESS_MAX for address in place.addresses)
+            location.server < 0
+            or len(location.addresses) > ADDRESSES_MAX
+            or any(len(address) > ADDRESS_MAX for address in location.addresses)
         ):
             raise TideError(
                 Code.INVALID,
-                f"replica {place.server:x}: a chunkserver has a positive id, and at most"
+                f"replica {location.server:x}: a chunkserver has a positive id, and at most"
                 f" {ADDRESSES_MAX} addresses of {ADDRESS_MAX} characters",
             )
 
@@ -44,4 +44,4 @@ def check_sources(sources: Sequence[ChunkSource]) -> None:
         detail = f"{len(sources)} sources; the limit is {ASSEMBLED_SOURCES_MAX}"
         raise TideError(Code.INVALID, detail)
     for source in sources:
-        check_places(source.replicas)
+        check_locations(source.replicas)

@@ -29,7 +29,7 @@ class WriteFloor:
         """``version`` is None if the chunkserver has never registered with a leader."""
         self._files = files
         self._version = version
-        self._heard_s = float("-inf")
+        self._last_contact_s = float("-inf")
         self._commits: set[trio.Event] = set()
 
     @property
@@ -37,9 +37,9 @@ class WriteFloor:
         """The newest version that cannot be written."""
         return self._version
 
-    def heard(self) -> None:
+    def confirm_leader(self) -> None:
         """Record a reply from the leader."""
-        self._heard_s = trio.current_time()
+        self._last_contact_s = trio.current_time()
 
     async def set(self, version: int) -> None:
         """Refuse writes at or below this version. On return the floor is durable, and no clone that
@@ -74,7 +74,7 @@ class WriteFloor:
             return
         if version <= self._version:
             raise in_snapshot(handle, version)
-        if trio.current_time() - self._heard_s > SESSION_LEASE_MS / 1000:
+        if trio.current_time() - self._last_contact_s > SESSION_LEASE_MS / 1000:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has lost contact with the leader")
 
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 import trio
 
 from ..fs.discovery.members import Readdress
-from ..fs.discovery.remembered import MemberMemory
+from ..fs.discovery.remembered import MembersFile
 from ..fs.errors import Code, TideError
-from ..fs.limits import CACHE_BYTES, CONTAINERS_BYTES, FIRST_LINK_TIMEOUT_MS
+from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.ports import Ports
 from .coda.contents.slow_uplink import watch_uplink
 from .coda.disconnected.connectivity import Order
@@ -23,7 +23,7 @@ from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
 from .coda.reintegration.reintegration import Reintegration
 from .coda.resolution.guarded import Guarded
-from .coda.restart import open_here, verify
+from .coda.restart import open_cache, verify
 from .modes import Mode, mode_named
 from .options import AccessTimes, MountOptions
 from .servers.chunkserver import ChunkClient
@@ -39,7 +39,7 @@ from .wholefile.whole_files import WholeFiles
 
 log = logging.getLogger(__name__)
 
-COURIER_MODE = "nfs"
+REINTEGRATION_MODE = "nfs"
 """The consistency mode of the reintegration session, which sends the offline log."""
 OFFLINE_AFTER_MS = 3_000
 """At start-up, a mount that can work offline waits this long for the servers."""
@@ -55,11 +55,11 @@ class Identity(NamedTuple):
     pid: int
     readdress: Readdress | None = None
     """Returns the current ``addresses``, if they can change."""
-    memory: MemberMemory | None = None
+    memory: MembersFile | None = None
     """The member addresses that this machine has stored."""
 
 
-class Standing(NamedTuple):
+class WriteBackState(NamedTuple):
     """The write-back state of a client. ``waits_for`` describes the servers that are busy with a
     request or unreachable; it is empty if there are none."""
 
@@ -116,10 +116,10 @@ class Client:
         return bool(self._connections.busy)
 
     @property
-    def standing(self) -> Standing:
+    def write_back_state(self) -> WriteBackState:
         """The current write-back state."""
         waits_for = self.trouble or ", ".join(self._connections.busy)
-        return Standing(self.vfs.unwritten_bytes, waits_for)
+        return WriteBackState(self.vfs.unwritten_bytes, waits_for)
 
     async def close(self) -> None:
         """Write everything back, end the session, and stop all tasks.
@@ -147,32 +147,34 @@ async def open_client(
     options: MountOptions,
     nursery: trio.Nursery,
     *,
-    timeout_ms: int = FIRST_LINK_TIMEOUT_MS,
+    timeout_ms: int = MOUNT_CONNECT_TIMEOUT_MS,
     counters: Counters | None = None,
-    claims: bool = False,
+    write_leases: bool = False,
 ) -> Client:
     """Open a client and its session. Its tasks run in ``nursery`` until ``Client.close``.
 
     A mode that caches whole files stores them on ``ports.disk``, which no other mount may use.
-    ``counters`` are shared with the other clients of the mount, if any. With ``claims``, the
+    ``counters`` are shared with the other clients of the mount, if any. With ``write_leases``, the
     session may hold write leases even in a mode without leases.
 
     Raises TideError if no metaserver accepts the client within ``timeout_ms``, or immediately if
     the refusal is permanent.
     """
     mode = options.mode
-    who = SessionOwner(
-        identity.host, identity.pid, options.timeout_ms, leases=claims or mode.leases
+    owner = SessionOwner(
+        identity.host, identity.pid, options.timeout_ms, leases=write_leases or mode.leases
     )
-    meta = MetaClient(ports, identity.addresses, who, identity.readdress, counters, identity.memory)
+    meta = MetaClient(
+        ports, identity.addresses, owner, identity.readdress, counters, identity.memory
+    )
     tasks: trio.Nursery = await nursery.start(_hold_tasks)
     tasks.start_soon(meta.run)
     try:
         cluster = await _find_cluster(ports, meta, mode, timeout_ms)
         local, containers = None, None
-        capacity_bytes = options.cache_bytes or CONTAINERS_BYTES
+        capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
         if mode.disconnects:
-            local, containers = await open_here(ports, cluster, capacity_bytes)
+            local, containers = await open_cache(ports, cluster, capacity_bytes)
         elif mode.sessions:
             containers = await open_containers(ports.disk, cluster, capacity_bytes)
     except BaseException:
@@ -185,7 +187,7 @@ async def open_client(
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
         *(ports, servers or meta, connections, identity.host),
-        paces=mode.sessions or claims,
+        paces=mode.sessions or write_leases,
         meter=meta.transfer_meter,
     )
     tasks.start_soon(chunks.run)
@@ -209,11 +211,11 @@ async def open_client(
     tasks.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
-        couriers = _Couriers(ports, identity, options, tasks, meta.counters)
+        sessions = _ReintegrationSessions(ports, identity, options, tasks, meta.counters)
         metadata = vfs.core.metadata
-        sender = Reintegration(local, servers, containers, metadata, identity.host, couriers.open)
+        sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
         overview.trouble = lambda: meta.trouble
-        overview.obstacle = lambda: couriers.obstacle(sender.failure)
+        overview.obstacle = lambda: sessions.obstacle(sender.failure)
 
         async def send() -> None:
             await verify(containers)  # never send corrupt data
@@ -224,13 +226,13 @@ async def open_client(
         tasks.start_soon(send)
         tasks.start_soon(watch_uplink, servers, vfs.core.files, chunks)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
-        guarded = Guarded(vfs, servers, containers, ports.disk, couriers.open)
+        guarded = Guarded(vfs, servers, containers, ports.disk, sessions.open)
         disconnection = Disconnection(local, servers, containers, sender, hoard, overview, guarded)
         return Client(meta, connections, chunks, vfs, tasks, disconnection)
     return Client(meta, connections, chunks, vfs, tasks)
 
 
-class _Couriers:
+class _ReintegrationSessions:
     """Opens the reintegration sessions of a mount, which send or plan its offline log."""
 
     def __init__(
@@ -241,9 +243,9 @@ class _Couriers:
         tasks: trio.Nursery,
         counters: Counters,
     ) -> None:
-        options = options._replace(mode=mode_named(COURIER_MODE), write_back=False)
+        options = options._replace(mode=mode_named(REINTEGRATION_MODE), write_back=False)
         self._new = partial(
-            open_client, ports, identity, options, tasks, counters=counters, claims=True
+            open_client, ports, identity, options, tasks, counters=counters, write_leases=True
         )
         self._running: list[Client] = []
 

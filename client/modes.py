@@ -10,10 +10,10 @@ from enum import Enum
 from typing import NamedTuple
 
 from ..fs.errors import Code, TideError
-from ..fs.limits import NFS_TRUST_MAX_MS, NFS_TRUST_MIN_MS
+from ..fs.limits import NFS_TTL_MAX_MS, NFS_TTL_MIN_MS
 
 
-class Ground(Enum):
+class ValidityBasis(Enum):
     """What makes a cache entry valid."""
 
     NEVER = "never"
@@ -21,21 +21,21 @@ class Ground(Enum):
     LEASED = "until recalled, and while the session lives"
 
 
-class Trust(NamedTuple):
+class Validity(NamedTuple):
     """A validity rule, with the bounds of the time to live for UNTIL.
 
     Within the bounds, the time to live is the time for which the inode has been unchanged: a file
     that changed recently will probably change again soon (RFC 1813 section 4.13).
     """
 
-    ground: Ground
+    basis: ValidityBasis
     min_ms: int = 0
     max_ms: int = 0
 
-    def for_age(self, unchanged_ms: int) -> int:
+    def ttl_ms_for(self, unchanged_ms: int) -> int:
         """The time to live of an inode that has been unchanged for ``unchanged_ms``, which may be
         negative."""
-        if self.ground is not Ground.UNTIL:
+        if self.basis is not ValidityBasis.UNTIL:
             return 0
         return min(max(unchanged_ms, self.min_ms), self.max_ms)
 
@@ -47,8 +47,8 @@ class Mode(NamedTuple):
     model: str
     fresh: str
     """A description, for users, of when the latest state is visible."""
-    attributes: Trust
-    entries: Trust
+    attributes: Validity
+    entries: Validity
     """The rule for positive and negative dentries, which also need valid directory attributes."""
     cache_data: bool
     """Data is cached until an open, or newer attributes, show another data version."""
@@ -71,7 +71,7 @@ class Mode(NamedTuple):
     until the servers are back."""
 
 
-_NFS_TRUST = Trust(Ground.UNTIL, NFS_TRUST_MIN_MS, NFS_TRUST_MAX_MS)
+_NFS_VALIDITY = Validity(ValidityBasis.UNTIL, NFS_TTL_MIN_MS, NFS_TTL_MAX_MS)
 
 MODES: dict[str, Mode] = {
     mode.name: mode
@@ -80,8 +80,8 @@ MODES: dict[str, Mode] = {
             name="uncached",
             model="remote access",
             fresh="always: each call queries the servers",
-            attributes=Trust(Ground.NEVER),
-            entries=Trust(Ground.NEVER),
+            attributes=Validity(ValidityBasis.NEVER),
+            entries=Validity(ValidityBasis.NEVER),
             cache_data=False,
             keep_kernel_cache=False,
             direct_io=True,
@@ -91,8 +91,8 @@ MODES: dict[str, Mode] = {
             name="nfs",
             model="remote access, cached",
             fresh="open(2), which revalidates; stat(2) within seconds, 60 at most",
-            attributes=_NFS_TRUST,
-            entries=_NFS_TRUST,
+            attributes=_NFS_VALIDITY,
+            entries=_NFS_VALIDITY,
             cache_data=True,
             keep_kernel_cache=True,
             direct_io=False,
@@ -102,8 +102,8 @@ MODES: dict[str, Mode] = {
             name="strict",
             model="sequential",
             fresh="always: leases are recalled before any change",
-            attributes=Trust(Ground.LEASED),
-            entries=Trust(Ground.LEASED),
+            attributes=Validity(ValidityBasis.LEASED),
+            entries=Validity(ValidityBasis.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,
@@ -115,8 +115,8 @@ MODES: dict[str, Mode] = {
             name="afs",
             model="sessions",
             fresh="open(2): callbacks are recalled before any change",
-            attributes=Trust(Ground.LEASED),
-            entries=Trust(Ground.LEASED),
+            attributes=Validity(ValidityBasis.LEASED),
+            entries=Validity(ValidityBasis.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,
@@ -129,8 +129,8 @@ MODES: dict[str, Mode] = {
             name="coda",
             model="sessions, also offline",
             fresh="open(2), as afs; offline: the last cached version",
-            attributes=Trust(Ground.LEASED),
-            entries=Trust(Ground.LEASED),
+            attributes=Validity(ValidityBasis.LEASED),
+            entries=Validity(ValidityBasis.LEASED),
             cache_data=True,
             keep_kernel_cache=False,
             direct_io=True,

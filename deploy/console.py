@@ -3,7 +3,7 @@
 import click
 
 
-def say(text: str) -> None:
+def echo(text: str) -> None:
     """Print a progress message on standard error."""
     click.echo(text, err=True)
 

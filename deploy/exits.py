@@ -12,40 +12,42 @@ class Exit(IntEnum):
     """The numbers are stable, because scripts use them."""
 
     OK = 0
-    WRONG = 1
+    FAILURE = 1
     USAGE = 2
     UNREACHABLE = 3
     BUSY = 4
-    LACKING = 5
+    MISSING_PREREQUISITE = 5
     FOREIGN = 6
     CONFIG = 7
-    PARTLY = 8
+    PARTIAL = 8
     INTERRUPTED = 130
 
 
 MEANINGS: dict[Exit, str] = {
     Exit.OK: "success; for status: the cluster is healthy",
-    Exit.WRONG: "failure; for status: the cluster has a problem",
+    Exit.FAILURE: "failure; for status: the cluster has a problem",
     Exit.USAGE: "the command line is not valid",
     Exit.UNREACHABLE: "the cluster cannot be reached",
     Exit.BUSY: "a resource is in use: a mount point, a port, a file system, a running server",
-    Exit.LACKING: "a local prerequisite is missing: /dev/fuse, a permission, disk space",
+    Exit.MISSING_PREREQUISITE: "a local prerequisite is missing: /dev/fuse, a permission, disk"
+    " space",
     Exit.FOREIGN: "the directory is not a cluster directory, or is damaged",
     Exit.CONFIG: "a configuration is not valid, or an address in it cannot be used",
-    Exit.PARTLY: "partial success; the output names what is missing, such as an unavailable server",
+    Exit.PARTIAL: "partial success; the output names what is missing, such as an unavailable"
+    " server",
     Exit.INTERRUPTED: "interrupted",
 }
 assert set(MEANINGS) == set(Exit), "every exit code has a meaning"
 
 _OF_CODE = {
-    Code.NO_ENTRY: Exit.LACKING,
-    Code.NOT_A_DIRECTORY: Exit.LACKING,
-    Code.NOT_SUPPORTED: Exit.LACKING,
+    Code.NO_ENTRY: Exit.MISSING_PREREQUISITE,
+    Code.NOT_A_DIRECTORY: Exit.MISSING_PREREQUISITE,
+    Code.NOT_SUPPORTED: Exit.MISSING_PREREQUISITE,
     Code.INVALID: Exit.CONFIG,
     Code.BUSY: Exit.BUSY,
-    Code.NOT_PERMITTED: Exit.LACKING,
-    Code.ACCESS_DENIED: Exit.LACKING,
-    Code.NO_SPACE: Exit.LACKING,
+    Code.NOT_PERMITTED: Exit.MISSING_PREREQUISITE,
+    Code.ACCESS_DENIED: Exit.MISSING_PREREQUISITE,
+    Code.NO_SPACE: Exit.MISSING_PREREQUISITE,
     Code.TIMED_OUT: Exit.UNREACHABLE,
     Code.DISCONNECTED: Exit.UNREACHABLE,
     Code.NOT_LEADER: Exit.UNREACHABLE,
@@ -85,10 +87,10 @@ _REASON_IS_THE_CODE = {
 def failure_of(error: TideError) -> Failure:
     """The Failure for a TideError."""
     if error.code is Code.UNKNOWN_METHOD:
-        words = "the servers run an earlier release, which cannot do this: upgrade them first"
-        return Failure(Exit.WRONG, words)
+        message = "the servers run an earlier release, which cannot do this: upgrade them first"
+        return Failure(Exit.FAILURE, message)
     named = error.code in _REASON_IS_THE_CODE or not error.detail
-    return Failure(_OF_CODE.get(error.code, Exit.WRONG), str(error) if named else error.detail)
+    return Failure(_OF_CODE.get(error.code, Exit.FAILURE), str(error) if named else error.detail)
 
 
 def first_error(group: BaseExceptionGroup[BaseException]) -> TideError | None:

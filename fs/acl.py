@@ -58,7 +58,7 @@ class AclEntry(NamedTuple):
 Acl: TypeAlias = tuple[AclEntry, ...]
 
 
-class Born(NamedTuple):
+class InitialPermissions(NamedTuple):
     """The initial mode and ACLs of a new inode. An absent ACL is None."""
 
     mode: int
@@ -114,8 +114,8 @@ def _check(acl: Acl) -> None:
         raise _invalid("it names users or groups and does not have exactly one mask")
 
 
-def _invalid(why: str) -> TideError:
-    return TideError(Code.INVALID, f"not a valid access control list: {why}")
+def _invalid(reason: str) -> TideError:
+    return TideError(Code.INVALID, f"not a valid access control list: {reason}")
 
 
 # --- lists and modes -------------------------------------------------------------------------
@@ -143,16 +143,18 @@ def with_mode(acl: Acl, mode: int) -> Acl:
     )
 
 
-def born(mode: int, umask: int, inherited: Acl | None, *, is_directory: bool) -> Born:
+def initial_permissions(
+    mode: int, umask: int, inherited: Acl | None, *, is_directory: bool
+) -> InitialPermissions:
     """Return the mode and ACLs of a new inode in a directory whose default ACL is ``inherited``.
 
     acl(5), "Object creation and default ACLs": without a default ACL, the umask applies. Otherwise
     the inode inherits the default ACL, restricted to the permissions in ``mode``.
     """
     if not inherited:
-        return Born(mode & ~(umask & PERMISSIONS), None, None)
+        return InitialPermissions(mode & ~(umask & PERMISSIONS), None, None)
     access = with_mode(inherited, mode & mode_bits(inherited))
-    return Born(
+    return InitialPermissions(
         (mode & ~PERMISSIONS) | mode_bits(access),
         None if is_minimal(access) else access,
         inherited if is_directory else None,

@@ -55,7 +55,7 @@ def occupied_bytes(size: int, stored_bytes: int) -> int:
     return -(-min(stored_bytes, size) // SECTOR_BYTES) * SECTOR_BYTES
 
 
-def was_only_marked(before: Attributes, now: Attributes) -> bool:
+def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     """Whether a file has a new version although it was not changed.
 
     When a session ends that held a write lease on a file, the metaservers increment the file's

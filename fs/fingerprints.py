@@ -58,7 +58,7 @@ def new_digest(seed: int) -> xxhash.xxh3_128:
     return xxhash.xxh3_128(seed=seed)
 
 
-async def cut(read: Read, start: int, end: int, seed: int) -> list[Segment]:
+async def split_segments(read: Read, start: int, end: int, seed: int) -> list[Segment]:
     """Split a range into segments. The last segment ends with the range or the stream. Raises
     NOT_SUPPORTED if pyfastcdc is missing."""
     if not IS_AVAILABLE:

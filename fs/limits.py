@@ -2,6 +2,7 @@
 values."""
 # ruff: noqa: PLC0414 - "import X as X" re-exports the name
 
+from .replicated_limits import ATIME_UPDATES_MAX as ATIME_UPDATES_MAX
 from .replicated_limits import CHUNK_BYTES as CHUNK_BYTES
 from .replicated_limits import FILE_MAX_BYTES as FILE_MAX_BYTES
 from .replicated_limits import INLINE_MAX_BYTES as INLINE_MAX_BYTES
@@ -11,16 +12,15 @@ from .replicated_limits import LOCK_WAITS_PER_INODE_MAX as LOCK_WAITS_PER_INODE_
 from .replicated_limits import LOCKS_PER_INODE_MAX as LOCKS_PER_INODE_MAX
 from .replicated_limits import LOCKS_PER_SESSION_MAX as LOCKS_PER_SESSION_MAX
 from .replicated_limits import LOG_INODES as LOG_INODES
-from .replicated_limits import MODLOG_KEPT_MS as MODLOG_KEPT_MS
 from .replicated_limits import NAME_MAX_BYTES as NAME_MAX_BYTES
 from .replicated_limits import OVERWRITTEN_MAX as OVERWRITTEN_MAX
-from .replicated_limits import READINGS_MAX as READINGS_MAX
 from .replicated_limits import REINTEGRATED_AT_ONCE_MAX as REINTEGRATED_AT_ONCE_MAX
 from .replicated_limits import REPLICAS_MAX as REPLICAS_MAX
 from .replicated_limits import SESSION_SLOTS as SESSION_SLOTS
 from .replicated_limits import SYMLINK_MAX_BYTES as SYMLINK_MAX_BYTES
 from .replicated_limits import VOLUME_NAME_MAX as VOLUME_NAME_MAX
 from .replicated_limits import VOLUMES_MAX as VOLUMES_MAX
+from .replicated_limits import WRITE_BACK_LOG_RETENTION_MS as WRITE_BACK_LOG_RETENTION_MS
 from .replicated_limits import XATTR_NAME_MAX_BYTES as XATTR_NAME_MAX_BYTES
 from .replicated_limits import XATTR_VALUE_MAX_BYTES as XATTR_VALUE_MAX_BYTES
 from .replicated_limits import XATTRS_PER_INODE_MAX_BYTES as XATTRS_PER_INODE_MAX_BYTES
@@ -96,14 +96,14 @@ computed."""
 
 READDIR_ENTRIES_MAX = 1_024
 """The maximum number of directory entries in one reply of a metaserver."""
-CONFIRMED_MAX = 1_024
+LEASE_BATCH_MAX = 1_024
 """The maximum number of inodes in one request that renews leases (Confirm) or acquires uncontended
 write leases (ClaimFree)."""
-CONTENTS_MAX = 128
+GET_CONTENTS_FILES_MAX = 128
 """The maximum number of small files that one GetContents request reads."""
-STEPS_MAX = 32
+COMPOUND_STEPS_MAX = 32
 """The maximum number of steps in one Compound request."""
-NAMES_LOOKED_AT_MAX = 1_024
+NAMES_SCANNED_MAX = 1_024
 """The maximum number of directory entries that one FindNames request scans. A scan takes a few
 milliseconds of CPU on the leader."""
 
@@ -111,10 +111,10 @@ milliseconds of CPU on the leader."""
 
 LOCKS_LISTED_MAX = 2_048
 """The maximum number of locks in one reply to a ListLocks request."""
-LOCK_ASK_AGAIN_MS = 3_000
+LOCK_POLL_MS = 3_000
 """The interval at which a client that waits for a lock polls the lock's state, because the
 notification of the grant can be lost."""
-APPEND_TURN_MS = 50
+APPEND_LOCK_HOLD_MS = 50
 """How long a mount retains the append lock of a file if no other mount is waiting for it."""
 
 # --- Leases ---
@@ -122,7 +122,7 @@ APPEND_TURN_MS = 50
 LEASES_MAX = 1 << 19
 """The maximum number of leases of all sessions together. At the limit, the leader recalls the
 oldest leases."""
-DOWNGRADED_MIN = 256
+DOWNGRADE_LEASES_MIN = 256
 """Before a snapshot, a session with at least this many write leases is asked to downgrade them to
 read leases. A smaller number of write leases is recalled."""
 LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64
@@ -130,24 +130,24 @@ LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64
 KERNEL_LEASE_MARGIN_MS = 1_000
 """The time allowed for a reply to reach the kernel. The kernel starts a cache timeout on receipt,
 so the client shortens the timeout by this margin."""
-KERNEL_NAMES_MS = 10 * 365 * 24 * 3_600_000
+KERNEL_ENTRY_TTL_MS = 10 * 365 * 24 * 3_600_000
 """The kernel's cache timeout for entries of a leased directory. It is effectively infinite: the
 client invalidates the entries explicitly."""
-KERNEL_NAMES_ASKED_MIN = 32
+KERNEL_UNCACHED_LOOKUPS_MIN = 32
 """The number of lookups in a directory, after its entries were invalidated, before the kernel may
 cache them again."""
-KERNEL_BYTES_TIMEOUT_MS = 10
+KERNEL_PAGE_INVALIDATION_TIMEOUT_MS = 10
 """The longest time for which a client waits for the kernel to invalidate the cached pages of a
 file, for example during a recall."""
-KERNEL_HEARD_CHECK_US = 500
+KERNEL_REPLY_POLL_US = 500
 """The interval at which a client checks whether a calling thread has processed its FUSE reply."""
-KERNEL_DOOR_TIMEOUT_MS = 20
+KERNEL_BARRIER_TIMEOUT_MS = 20
 """How long a request waits at a directory barrier without progress before the client checks whether
 the calling thread itself holds the directory's kernel lock."""
-KERNEL_DOOR_TIMEOUTS_MAX = 25
+KERNEL_BARRIER_TIMEOUTS_MAX = 25
 """The number of timeouts at a directory barrier after which the client assumes that the calling
 thread holds the directory's kernel lock."""
-KERNEL_SENT_BACK_MS = 60_000
+KERNEL_RESTART_TTL_MS = 60_000
 """How long a client remembers that it made the kernel restart a thread's system call."""
 KERNEL_LATE_REPLY_MS = 1
 """The delay before a client repeats an invalidation that reached the kernel before the kernel had
@@ -155,7 +155,7 @@ processed a reply about that inode."""
 RECALL_TIMEOUT_MS = SESSION_LEASE_MS // 3
 """The time that a client has to complete a recall. A client that needs longer answers BUSY, and the
 leader repeats the recall."""
-CLAIM_TIMEOUT_MS = CALL_TIMEOUT_MS // 2
+WRITE_LEASE_TIMEOUT_MS = CALL_TIMEOUT_MS // 2
 """How long the leader tries to grant a write lease before it replies without one. The client then
 repeats its request."""
 
@@ -164,22 +164,22 @@ repeats its request."""
 REINTEGRATED_BYTES_MAX = 512 * KIB
 """The maximum amount of small-file data in one batch of a client's changes. A batch is one entry of
 the operation log."""
-LOG_MAX_CHANGES = 4_096
+WRITE_BACK_LOG_MAX_CHANGES = 4_096
 """The maximum number of changes in the write-back log of a client. Further changes wait for the
 servers."""
-LOG_MAX_BYTES = 8 * MIB
+WRITE_BACK_LOG_MAX_BYTES = 8 * MIB
 """The maximum size of the write-back log of a client. Further changes wait for the servers."""
-KEPT_FILE_MAX_BYTES = 8 * MIB
+BUFFERED_FILE_MAX_BYTES = 8 * MIB
 """The maximum size up to which a client buffers a new file that it has not reported to the
 servers."""
-SPACE_TO_KEEP_BYTES = 1 * GIB
+WRITE_BACK_FREE_MIN_BYTES = 1 * GIB
 """The free space that the chunkservers must have for a client to buffer writes under a write lease.
 With less, writers wait for the servers."""
-SPACE_KNOWN_MS = 1_000
+WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""
 WRITE_BACK_MS = 1_000
 """The longest time for which a change stays in the write-back log before the client sends it."""
-CLAIM_AGAIN_MS = 5_000
+WRITE_LEASE_BACKOFF_MS = 5_000
 """How long a client refrains from acquiring a write lease on an inode after another client's access
 has recalled the previous one."""
 
@@ -206,7 +206,7 @@ LAYOUT_CHUNKS_MAX = 64
 """The maximum number of chunks in one layout."""
 EXTENT_CHUNKS_MAX = 4_096
 """The maximum number of chunks that one GetExtents request scans for holes."""
-FETCHED_AHEAD_MIN_BYTES = 1 * MIB
+FETCH_AHEAD_MIN_BYTES = 1 * MIB
 """A moving chunk of at least this size is copied while it stays writable. A smaller chunk blocks
 writes during the whole copy, which is too brief to notice."""
 MOVE_BYTES_PER_S = 32 * MIB
@@ -227,9 +227,9 @@ CHUNKSERVER_DEAD_MS = 5_000
 """The default time without a heartbeat after which a chunkserver counts as down."""
 TRASH_MS = 24 * 3_600_000
 """The default time for which deleted files are retained in the trash."""
-UPLOAD_KEPT_MS = 24 * 3_600_000
+UPLOAD_RETENTION_MS = 24 * 3_600_000
 """How long an interrupted upload of a file can be resumed."""
-UPLOADS_KEPT_MAX = 1_024
+UPLOADS_RETAINED_MAX = 1_024
 """The maximum number of resumable uploads of one machine. The oldest upload is discarded first."""
 GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
 """The default time for which a replica that belongs to no known chunk is retained before it is
@@ -279,9 +279,9 @@ SNAPSHOT_PIECE_MS = 3_000
 member."""
 SNAPSHOT_SYNC_BYTES = 32 * MIB
 """A member that receives a checkpoint syncs it to disk after this amount of data."""
-SPACE_LOOK_MS = 500
+SPACE_CHECK_MS = 500
 """The interval at which a metaserver checks whether its disk is nearly full."""
-SNAPSHOT_LOOK_MS = 100
+SNAPSHOT_CHECK_MS = 100
 """The interval at which the leader checks for members that need a checkpoint."""
 SNAPSHOT_RETRY_MAX_MS = 2_000
 """The maximum delay before the leader retries a failed checkpoint transfer."""
@@ -293,7 +293,7 @@ LINK_BACKOFF_MAX_MS = 200
 """The maximum delay between attempts of one metaserver to connect to another."""
 LINK_CHECK_MS = 300
 """The interval at which a metaserver sends a liveness probe to each other member."""
-LINK_SILENT_MAX_MS = 2_000
+LINK_TIMEOUT_MS = 2_000
 """The timeout of a liveness probe between metaservers. After a timeout, the sender reconnects."""
 MEMBER_ALIVE_MS = 1_000
 """A metaserver counts as alive for this long after its last message."""
@@ -303,7 +303,7 @@ MEMBER_ALIVE_MS = 1_000
 SEARCH_FIRST_MS = 50
 """The initial interval, with jitter, between queries to one metaserver during a search for the
 leader."""
-SEARCH_EAGER = 100
+SEARCH_QUERIES_BEFORE_BACKOFF = 100
 """The number of queries to one metaserver after which a search for the leader begins to back
 off."""
 SEARCH_MAX_MS = 1_000
@@ -316,15 +316,15 @@ MEMBER_ANSWER_TIMEOUT_MS = 1_000
 LEADER_TICK_MS = 250
 """The interval at which clients and chunkservers check their connection to the leader. If a request
 stays unanswered between two checks, they query all metaservers."""
-LEADER_DOUBT_TIMEOUT_MS = 250
+LEADER_PROBE_TIMEOUT_MS = 250
 """How long a process waits for the status of the metaservers when it verifies that its leader is
 still the leader."""
-LEADER_SILENT_MAX_MS = 1_500
+LEADER_UNRESPONSIVE_MAX_MS = 1_500
 """How long a process waits for an unresponsive leader before it searches for another, unless
 another metaserver confirms that leader."""
 LEADER_REFRESH_MS = 4_000
 """The interval at which clients and chunkservers request the list of members from the leader."""
-RESUME_PIECES_MAX = 10_000
+RESUME_ITEMS_MAX = 10_000
 """The maximum number of inodes, and of chunks, in one ResumeSession request. A client with more
 sends several requests."""
 
@@ -370,17 +370,17 @@ buffer of getdents(2)."""
 FILES_IDLE_MAX = 16_384
 """The maximum number of closed files whose state a client retains. The least recently used file is
 evicted first."""
-SPACES_KNOWN_MAX = 1_024
+STATFS_CACHED_MAX = 1_024
 """The maximum number of statfs results that a client caches."""
-KNOWN_INODES_MAX = 1 << 18
+OFFLINE_INODES_MAX = 1 << 18
 """The maximum number of inodes that a ``coda`` mount caches for offline use. Each takes about 1
 KB."""
-HOARDED_INODES_MAX = KNOWN_INODES_MAX * 3 // 4
+HOARDED_INODES_MAX = OFFLINE_INODES_MAX * 3 // 4
 """The maximum number of inodes in the hoard of a ``coda`` mount."""
-LISTED_BY_ITSELF_MAX = 65_536
+PREFETCHED_ENTRIES_MAX = 65_536
 """The maximum number of entries in a directory that a ``coda`` mount lists in the background for
 offline use."""
-USED_SOON_MS = 1_000
+OFFLINE_PREFETCH_DELAY_MS = 1_000
 """The delay after which a ``coda`` mount fetches the remaining metadata of recently used inodes for
 offline use."""
 HOARD_PRIORITY_MAX = 1_000
@@ -390,9 +390,9 @@ HOARD_WALK_MS = 600_000
 HOARD_CHANGED_MS = 60_000
 """The delay after which a ``coda`` mount fetches the changes that other clients made to hoarded
 files."""
-CONTAINERS_BYTES = 8 * GIB
+FILE_CACHE_BYTES = 8 * GIB
 """The default capacity of the file cache on the local disk, in modes ``afs`` and ``coda``."""
-FILES_LENT_MAX = 16_384
+BACKING_FILES_IDLE_MAX = 16_384
 """The maximum number of passthrough backing files that stay registered with the kernel while no
 process has them open."""
 CONTAINER_PIECE_BYTES = 1 * MIB
@@ -418,9 +418,9 @@ DATA_TIMEOUT_MS = 30_000
 EIO."""
 RELEASE_BATCH_MS = 200
 """How long a client collects closed files before it reports them to the leader in one batch."""
-READINGS_BATCH_MS = 5_000
+ATIME_BATCH_MS = 5_000
 """How long a client collects atime updates before it sends them to the leader."""
-READINGS_AT_END_MS = 1_000
+ATIME_UNMOUNT_TIMEOUT_MS = 1_000
 """How long an unmount waits for pending atime updates to be sent."""
 INTERRUPT_TIMEOUT_MS = 2_000
 """How long a file system request continues before a fatal signal to the calling process can cancel
@@ -434,7 +434,7 @@ SOFT_TIMEOUT_MS = 60_000
 """The default time after which an operation on a ``soft`` mount fails with ETIMEDOUT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
 """The default read-ahead of the kernel for a mount."""
-FIRST_LINK_TIMEOUT_MS = 20_000
+MOUNT_CONNECT_TIMEOUT_MS = 20_000
 """The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
 READ_HEDGE_MS = 500
 """How long a client waits for a replica to answer a read before it also sends the read to another
@@ -444,12 +444,12 @@ WRITE_TIMEOUT_MS = 2 * CALL_TIMEOUT_MS
 chain."""
 SYNC_TIMEOUT_MS = 3 * CALL_TIMEOUT_MS
 """The timeout of a client's request to sync a replica."""
-SPACE_TRUST_MS = 10_000
+STATFS_TTL_MS = 10_000
 """The time to live of a cached statfs result. A change by the same client invalidates the result
 earlier."""
-NFS_TRUST_MIN_MS = 3_000
+NFS_TTL_MIN_MS = 3_000
 """The default minimum time to live of cached attributes in mode ``nfs``."""
-NFS_TRUST_MAX_MS = 60_000
+NFS_TTL_MAX_MS = 60_000
 """The default maximum time to live of cached attributes in mode ``nfs``."""
 
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
@@ -469,20 +469,20 @@ assert ENTRY_PAYLOAD_MAX_BYTES + FRAME_HEADER_MAX_BYTES < FRAME_PAYLOAD_MAX_BYTE
 )
 assert RAFT_HEARTBEAT_MS * 4 <= RAFT_ELECTION_MIN_MS, "some heartbeats may be lost"
 assert RAFT_ELECTION_MIN_MS * 4 < SESSION_LEASE_MS, "sessions survive a few elections"
-assert LINK_CHECK_MS * 2 < MEMBER_ALIVE_MS < LINK_SILENT_MAX_MS
+assert LINK_CHECK_MS * 2 < MEMBER_ALIVE_MS < LINK_TIMEOUT_MS
 assert APPEND_MAX_BYTES <= LOG_RECORD_MAX_BYTES
 assert SNAPSHOT_PIECE_BYTES <= FRAME_PAYLOAD_MAX_BYTES
 assert SEARCH_FIRST_MS < RAFT_ELECTION_MIN_MS, "the search adds little to the time of an election"
-assert RAFT_ELECTION_MIN_MS * 4 < LEADER_SILENT_MAX_MS, "an election ends before this timeout"
-assert RESUME_PIECES_MAX * (9 + 29) < FRAME_HEADER_MAX_BYTES
+assert RAFT_ELECTION_MIN_MS * 4 < LEADER_UNRESPONSIVE_MAX_MS, "an election ends before this timeout"
+assert RESUME_ITEMS_MAX * (9 + 29) < FRAME_HEADER_MAX_BYTES
 assert LOCKS_PER_SESSION_MAX * (9 + 19) < FRAME_HEADER_MAX_BYTES, "GetSessionLocks fits"
 assert LOCKS_LISTED_MAX * (NAME_MAX_BYTES + 90) < FRAME_HEADER_MAX_BYTES, "ListLocks fits"
-assert CONFIRMED_MAX <= READDIR_ENTRIES_MAX
+assert LEASE_BATCH_MAX <= READDIR_ENTRIES_MAX
 assert READDIR_ENTRIES_MAX < LEASES_RECALLED_AT_ONCE < LEASES_MAX, (
     "one batch of recalls frees enough leases for one reply"
 )
 assert LEASES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "a batch fits into one Recall"
 assert REINTEGRATED_BYTES_MAX + INLINE_MAX_BYTES <= ENTRY_PAYLOAD_MAX_BYTES, "a batch fits"
 assert HEARTBEAT_MS * 3 < CHUNKSERVER_DEAD_MS
-assert NFS_TRUST_MIN_MS <= NFS_TRUST_MAX_MS
+assert NFS_TTL_MIN_MS <= NFS_TTL_MAX_MS
 assert REPLICAS_MIN_DURING_REPAIR <= REPLICAS_DEFAULT <= REPLICAS_MAX

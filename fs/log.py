@@ -39,29 +39,30 @@ def set_up(level: str = "info", *, stream: TextIO | None = None, who: str = "") 
     root.setLevel(level.upper())
 
 
-THINGS_MAX = 1_000
+WARNING_KEYS_MAX = 1_000
 
 
-class Once:
+class WarningLimiter:
     """Logs one warning per key until the key recovers, so that an outage does not flood the log.
 
-    Beyond THINGS_MAX keys the oldest is evicted, so a peer that invents keys cannot exhaust memory.
+    Beyond WARNING_KEYS_MAX keys the oldest is evicted, so a peer that invents keys cannot exhaust
+    memory.
     """
 
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
-        self._said: dict[str, None] = {}
+        self._warned: dict[str, None] = {}
 
-    def warn(self, thing: str, message: str, *arguments: object) -> None:
-        """Log a warning for ``thing``, unless one was logged since its last recovery."""
-        if thing not in self._said:
-            if len(self._said) >= THINGS_MAX:
-                del self._said[next(iter(self._said))]
-            self._said[thing] = None
+    def warn(self, key: str, message: str, *arguments: object) -> None:
+        """Log a warning for ``key``, unless one was logged since its last recovery."""
+        if key not in self._warned:
+            if len(self._warned) >= WARNING_KEYS_MAX:
+                del self._warned[next(iter(self._warned))]
+            self._warned[key] = None
             self._logger.warning(message, *arguments)
 
-    def well(self, thing: str, message: str, *arguments: object) -> None:
-        """Log the recovery of ``thing``, if a warning was logged for it."""
-        if thing in self._said:
-            del self._said[thing]
+    def recovered(self, key: str, message: str, *arguments: object) -> None:
+        """Log the recovery of ``key``, if a warning was logged for it."""
+        if key in self._warned:
+            del self._warned[key]
             self._logger.info(message, *arguments)

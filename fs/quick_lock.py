@@ -4,7 +4,7 @@ import trio
 
 
 class QuickLock:
-    """A first-come, first-served lock like ``trio.Lock``, or a semaphore with several ``places``.
+    """A first-come, first-served lock like ``trio.Lock``, or a semaphore with several ``permits``.
 
     If a permit is free, ``async with`` proceeds immediately. The locks of trio first let all other
     tasks run, and each such pass of the event loop costs about 60 us; a synced write needed five.
@@ -13,8 +13,8 @@ class QuickLock:
 
     __slots__ = ("_free", "_queue")
 
-    def __init__(self, places: int = 1) -> None:
-        self._free = places
+    def __init__(self, permits: int = 1) -> None:
+        self._free = permits
         self._queue: trio.lowlevel.ParkingLot | None = None
 
     def locked(self) -> bool:

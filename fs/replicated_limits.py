@@ -13,7 +13,7 @@ _MIB = 1024 * _KIB
 
 SESSION_SLOTS = 64
 """The maximum number of mutations that one session can have in flight."""
-READINGS_MAX = 1_024
+ATIME_UPDATES_MAX = 1_024
 """The maximum number of atime updates in one NoteReadings request."""
 
 # --- Files and directories ---
@@ -139,6 +139,6 @@ a few milliseconds of CPU on the leader."""
 OVERWRITTEN_MAX = 64
 """The maximum number of files that a client may overwrite and sync in place before it reports the
 changes to the leader."""
-MODLOG_KEPT_MS = 24 * 3_600_000
+WRITE_BACK_LOG_RETENTION_MS = 24 * 3_600_000
 """How long the metaservers retain the record of a write-back log after its session has ended, if
 the client does not return."""

@@ -21,7 +21,7 @@ from ..fs.limits import (
     TRASH_MS,
 )
 from ..fs.log import LEVELS
-from ..fs.messages.places import ServerPlace
+from ..fs.messages.places import ServerAddress
 from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.process.config import Config, Duration, Size
 from .storage.log_format import CLUSTER_ID_MAX_BYTES
@@ -175,11 +175,11 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
                         f" {member.server}",
                     )
 
-    def founders(self, name: str) -> list[ServerPlace]:
+    def founders(self, name: str) -> list[ServerAddress]:
         """The founding members, for formatting a data directory. Raises BAD_CONFIG as ``check``
         does."""
         if not self.members:
-            return [self.own_place]
+            return [self.own_address]
         if self.server not in [member.server for member in self.members]:
             raise _bad_member(name, f"does not name this server itself, {self.server}")
         if len(self.members) % 2 == 0:
@@ -188,20 +188,20 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
                 f"names {len(self.members)} servers: an even number tolerates no more"
                 " failures than one server fewer; add or remove one",
             )
-        return self.places
+        return self.member_addresses
 
     @property
-    def places(self) -> list[ServerPlace]:
+    def member_addresses(self) -> list[ServerAddress]:
         """The addresses of the configured members."""
-        return [ServerPlace(one.server, one.host, list(one.addresses)) for one in self.members]
+        return [ServerAddress(one.server, one.host, list(one.addresses)) for one in self.members]
 
     @property
-    def own_place(self) -> ServerPlace:
+    def own_address(self) -> ServerAddress:
         """The address at which the other members reach this server."""
-        for place in self.places:
-            if place.server == self.server:
-                return place
-        return ServerPlace(self.server, self.host, list(self.listen))
+        for member in self.member_addresses:
+            if member.server == self.server:
+                return member
+        return ServerAddress(self.server, self.host, list(self.listen))
 
 
 def _bad_member(name: str, why: str) -> TideError:

@@ -11,7 +11,7 @@ import trio
 
 from ..fs.access.authority_files import AuthorityFiles
 from ..fs.access.guard import Guard
-from ..fs.discovery.remembered import MemberMemory
+from ..fs.discovery.remembered import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
 from ..fs.metrics.endpoint import serve_metrics
@@ -40,7 +40,7 @@ from .storage.fence_mark import check_not_fenced, mark_fenced
 from .storage.recovery import Recovered, recover
 from .storage.store import Stores
 
-ALONE_TIMEOUT_MS = 3_000
+SOLE_VOTER_TIMEOUT_MS = 3_000
 
 log = logging.getLogger(__name__)
 
@@ -64,7 +64,7 @@ async def run_node(
     an address that cannot be listened on, DEVICE_ERROR if the disk of the log fails.
     """
     identity = Identity(config.cluster, METASERVER, config.server)
-    founders = await open_directory(ports.disk, identity, config.data, config.own_place)
+    founders = await open_directory(ports.disk, identity, config.data, config.own_address)
     await check_not_fenced(ports.disk)
     recovered = await recover(ports.disk, stores, config.cluster, segment_bytes=config.log_segment)
     driver = await start_driver(config, ports, recovered, founders)
@@ -79,7 +79,7 @@ async def run_node(
                 config, ports, recovered, driver, receiver, listeners, access, pid, nursery
             )
             await node.start(listeners)
-            await node.wait_if_alone()
+            await node.wait_if_sole_voter()
             log.info("listening on %s", ", ".join(node.addresses))
             task_status.started(node.addresses)
             if stopping is not None:
@@ -125,9 +125,9 @@ class _Node:
         self._driver = driver
         self._receiver = receiver
         self._nursery = nursery
-        addresses = MemberAddresses(config.server, config.host, config.places)
+        addresses = MemberAddresses(config.server, config.host, config.member_addresses)
         if access is not None and config.access:
-            memory = MemberMemory(access.disk, config.server)
+            memory = MembersFile(access.disk, config.server)
             nursery.start_soon(self._remember_members, memory, addresses)
         self._transport = Transport(ports, self._identity, addresses, driver.deliver, nursery)
         self._transport.learn(driver.core.configuration)
@@ -164,7 +164,7 @@ class _Node:
 
     async def start(self, listeners: Sequence[Listener]) -> None:
         """Start the tasks that run for the lifetime of the process."""
-        await self._receiver.tidy()
+        await self._receiver.discard_obsolete()
         self._nursery.start_soon(self._driver.run, self._send)
         for task in (
             self._checkpointer.run,
@@ -188,7 +188,7 @@ class _Node:
             network = self._ports.network
             self._nursery.start_soon(serve_metrics, network, address, self._monitor.samples)
 
-    async def _remember_members(self, memory: MemberMemory, addresses: MemberAddresses) -> None:
+    async def _remember_members(self, memory: MembersFile, addresses: MemberAddresses) -> None:
         """Store the member list outside the data directory: commands need it if that is lost."""
         addresses.remembered = await memory.load()
         self._nursery.start_soon(memory.run)
@@ -196,11 +196,11 @@ class _Node:
             memory.learned(self._view.configuration())
             await self._router.wait_other_than(self._driver.core.configuration)
 
-    async def wait_if_alone(self) -> None:
+    async def wait_if_sole_voter(self) -> None:
         """If this member is the only voter, wait until it leads. It needs no election; only a full
         disk prevents it from leading."""
         if self._driver.core.configuration.voters == [self._config.server]:
-            with trio.move_on_after(ALONE_TIMEOUT_MS / 1000):
+            with trio.move_on_after(SOLE_VOTER_TIMEOUT_MS / 1000):
                 await self._router.wait_leading()
 
     async def hand_over(self) -> None:
@@ -212,7 +212,7 @@ class _Node:
         handler: Handler = self._router.handle
         opened: Callable[[Peer], None] = self._opened
         if self._guard is not None:
-            handler, opened = self._guard.handling(handler), self._guard.opening(opened)
+            handler, opened = self._guard.wrap_handler(handler), self._guard.wrap_on_open(opened)
         await serve(self._ports, listener, self._identity, handler, self._nursery, opened)
 
     def _opened(self, peer: Peer) -> None:

@@ -17,11 +17,11 @@ from ..fs.ports.network_real import RealNetwork
 from ..fs.ports.randomness import RealRandomness
 from ..fs.process.config import load
 from ..fs.process.process import (
-    allow_many_files,
     locked,
+    raise_file_limit,
     stop_at_signal,
-    tell_ready,
-    use_memory_freely,
+    tune_memory,
+    write_ready_file,
 )
 from ..fs.rpc.handshake import Identity
 from .config import MetaserverConfig
@@ -86,8 +86,8 @@ async def _run_server(config_path: str) -> None:
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
     set_up(config.log_level)
-    use_memory_freely()
-    allow_many_files()
+    tune_memory()
+    raise_file_limit()
     directory = config.data
     with locked(directory, METASERVER):
         disk = RealDisk(directory)
@@ -106,7 +106,7 @@ async def _run_server(config_path: str) -> None:
             await nursery.start(stop_at_signal, stop)
             with starting:
                 addresses = await nursery.start(_run_node, config, ports, stores, access, stopping)
-                tell_ready(config.ready_file, addresses)
+                write_ready_file(config.ready_file, addresses)
 
 
 async def _run_node(

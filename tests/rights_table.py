@@ -9,7 +9,7 @@ from pathlib import Path
 from tidefs.fs.messages import access, chunk
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.ports.network import STRANGER, Speaker
+from tidefs.fs.ports.network import UNAUTHENTICATED, Principal
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.metaserver.state import entries
 
@@ -27,9 +27,9 @@ COLUMNS = ("stranger", *LIMITED, "chunkserver")
 def speakers(cluster):
     """Who asks, by column."""
     return {
-        "stranger": STRANGER,
-        "chunkserver": Speaker(cluster, CHUNKSERVER, 9),
-        **{name: Speaker(cluster, CLIENT, one.number) for name, one in LIMITED.items()},
+        "stranger": UNAUTHENTICATED,
+        "chunkserver": Principal(cluster, CHUNKSERVER, 9),
+        **{name: Principal(cluster, CLIENT, one.number) for name, one in LIMITED.items()},
     }
 
 
@@ -71,10 +71,10 @@ def rows():
 
 
 class Vouching(RealNetwork):
-    """Each new connection is from this ``speaker``, as TLS would have found out, and from a machine
-    of its own."""
+    """Each new connection is from this ``principal``, as TLS would have found out, and from a
+    machine of its own."""
 
-    speaker = None
+    principal = None
     machines = 0
 
     async def listen(self, address):
@@ -84,7 +84,7 @@ class Vouching(RealNetwork):
         async def vouched(handle):
             async def known(stream):
                 self.machines += 1
-                stream.speaker, stream._remote = self.speaker, f"tcp:machine-{self.machines}:1"
+                stream.principal, stream._remote = self.principal, f"tcp:machine-{self.machines}:1"
                 await handle(stream)
 
             await accept_forever(known)

@@ -111,7 +111,7 @@ class DiskAdministration:
                 if error.code is not Code.BUSY:
                     raise
                 raise TideError(Code.IN_USE, error.detail) from None  # the caller would retry BUSY
-        await disks.files.spread()
+        await disks.files.rewrite_all()
         return True
 
     async def _retry(self, record: DiskRecord) -> None:
@@ -216,7 +216,7 @@ class DiskAdministration:
         # A move within one file system frees as much as it uses.
         shared = set() if self._setup.settings.capacity_bytes else {one.device for one in staying}
         leaving = [one for one in all_disks if one not in staying and one.device not in shared]
-        needed = sum(one.store.table.stored_bytes_guessed for one in leaving)
+        needed = sum(one.store.table.stored_bytes_estimate for one in leaving)
         free_bytes = combined(staying).free_bytes
         if needed > free_bytes:
             raise TideError(

@@ -12,7 +12,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from ...fs.ports import Ports
-from ...fs.ports.directories import Claim, Directories
+from ...fs.ports.directories import Directories, DirectoryLock
 from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ...fs.rpc.handshake import Identity
@@ -106,7 +106,7 @@ class DiskSet:
                 found.append(DiskStatus(path, record.id, FAILED, record.failure, 0, 0, 0, 0))
                 continue
             state, cause = (DRAINING, disk.obstacle) if record.draining else (OK, "")
-            figures = *disk.space(), disk.store.table.stored_bytes_guessed, disk.chunks
+            figures = *disk.space(), disk.store.table.stored_bytes_estimate, disk.chunks
             found.append(DiskStatus(path, record.id, state, cause, *figures))
         return found
 
@@ -245,7 +245,7 @@ class DiskSet:
             raise
         return self.start(record, disk, claim)
 
-    def start(self, record: DiskRecord, disk: Disk, claim: Claim | None) -> OpenDisk:
+    def start(self, record: DiskRecord, disk: Disk, claim: DirectoryLock | None) -> OpenDisk:
         """Begin the recovery of a store; ``admit`` must follow."""
         setup, port = self.setup, MonitoredDisk(disk)
         store = Store(port, self.ports.clock, setup.settings, self._damaged, setup.run_blocking)

@@ -37,13 +37,13 @@ async def _resolve(stores: Stores, new: OpenDisk, handles: Sequence[int]) -> Non
         await stores.index(handle)
         await new.store.inventory.load(ChunkHandle(handle))
         async with stores.exclusively(handle):
-            ours, theirs = new.store.entry(handle), stores.entry(handle)
-            if ours is None or theirs is None:
+            joining, existing = new.store.entry(handle), stores.entry(handle)
+            if joining is None or existing is None:
                 continue
-            if _rank(ours) > _rank(theirs):
-                await stores.discard(stores.of(handle), [(handle, theirs.version)])
+            if _rank(joining) > _rank(existing):
+                await stores.discard(stores.of(handle), [(handle, existing.version)])
             else:
-                worse.append((handle, ours.version))
+                worse.append((handle, joining.version))
     if worse:
         log.info("disk %s: deleting %d duplicate replicas", new.path, len(worse))
         await stores.discard(new, worse)

@@ -21,7 +21,7 @@ from .open_disk import OpenDisk
 from .space import choose
 from .stores import Stores
 
-LOOK_EVERY_S = 1.0
+SCAN_INTERVAL_S = 1.0
 RETRY_AFTER_S = 5.0
 MOVES_AT_ONCE = 4
 PIECE_BYTES = 1 * MIB
@@ -54,12 +54,12 @@ class Mover:
             before, self._stores.request_move = self._stores.request_move, self.request
             try:
                 while True:
-                    self._look()
-                    await trio.sleep(LOOK_EVERY_S)
+                    self._scan()
+                    await trio.sleep(SCAN_INTERVAL_S)
             finally:
                 self._stores.request_move = before
 
-    def _look(self) -> None:
+    def _scan(self) -> None:
         for disk in self._stores.disks:
             if disk in self._sources:
                 continue

@@ -7,7 +7,7 @@ from functools import partial
 import trio
 
 from ...fs.errors import Code, TideError, first_error
-from ...fs.ports.directories import Claim
+from ...fs.ports.directories import DirectoryLock
 from ...fs.ports.disk import Disk, DiskSpace
 from ...fs.process.identity import IDENTITY
 from ..storage.chunk_format import CHUNKS, INCOMING
@@ -31,7 +31,7 @@ class OpenDisk:
         record: DiskRecord,
         path: str,
         disk: MonitoredDisk,
-        claim: Claim | None,
+        claim: DirectoryLock | None,
         store: Store,
         on_failure: Callable[["OpenDisk", TideError], None],
     ) -> None:

@@ -60,7 +60,7 @@ class ServerFiles:
             self._current[name] = content
             await self._write(name)
 
-    async def spread(self) -> None:
+    async def rewrite_all(self) -> None:
         """Rewrite all copies, after a disk was added or has returned to service."""
         async with self._writing:
             for name in list(self._current):

@@ -71,7 +71,7 @@ class Stores:
         left."""
         return [disk for disk in self.disks if not disk.record.draining] or self.disks
 
-    def _place(self, handle: int) -> OpenDisk:
+    def _disk_for(self, handle: int) -> OpenDisk:
         if self.joining is not None and self.joining.holds(handle):
             raise TideError(Code.BUSY, f"chunk {handle:016x}: its disk is starting", delay_ms=100)
         if not self.disks:
@@ -86,7 +86,7 @@ class Stores:
         counted = {disk.device for disk in accepting}
         for disk in self.disks:
             if disk.device not in counted:
-                total_bytes += disk.store.table.stored_bytes_guessed
+                total_bytes += disk.store.table.stored_bytes_estimate
         return DiskSpace(total_bytes, free_bytes)
 
     # --- the index -----------------------------------------------------------------------------
@@ -147,7 +147,7 @@ class Stores:
                 Code.OUT_OF_ORDER,
                 f"chunk {handle:016x} may have been on a failed disk: a write needs a new grant",
             )
-        store = self._place(handle).store
+        store = self._disk_for(handle).store
         store.check_space(space_bytes)
         store.create(handle, version)
 
@@ -193,12 +193,14 @@ class Stores:
         async with self.using(handle) as store:
             await store.sync(handle, since)
 
-    async def set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
+    async def set_version(
+        self, handle: int, version_min: int, version: int, truncate_at: int
+    ) -> None:
         if self.creation_floor is None and self.find(handle) is None:
             # NO_CHUNK would make a leader that is unaware of the failure declare the chunk lost.
             raise TideError(Code.DEVICE_ERROR, f"chunk {handle:016x} may be on a failed disk")
         async with self.using(handle) as store:
-            await store.set_version(handle, version_min, version, cut)
+            await store.set_version(handle, version_min, version, truncate_at)
 
     @asynccontextmanager
     async def loaded(self, handle: int) -> AsyncIterator[Chunk]:
@@ -239,7 +241,7 @@ class Stores:
         """Begin a staged replica. ``target`` is the destination disk if the chunk is moving."""
         if handle in self._staged:
             raise TideError(Code.BUSY, f"chunk {handle:016x} is already being copied")
-        disk = self._place(handle) if target is None else target
+        disk = self._disk_for(handle) if target is None else target
         old = disk.store.entry(handle)  # a replica is replaced on its own disk
         if old is not None and disk.space().free_bytes <= old.stored_bytes:
             self._move_if_possible(handle, old.stored_bytes)

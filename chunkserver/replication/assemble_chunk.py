@@ -17,7 +17,7 @@ from ...fs.messages.chunk import AssembleChunk
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from ..validation import check_new_chunk, check_sources
-from .clone_chunk import Committing, Read, check_version, make_chunk, readers
+from .clone_chunk import Committing, Read, check_version, create_chunk, readers
 from .peers import PeerPool
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ async def assemble_chunk(
         for source in request.sources
     ]
     fill = partial(_fill, request, sources)
-    await make_chunk(store, request.handle, request.version, space_bytes, fill, committing)
+    await create_chunk(store, request.handle, request.version, space_bytes, fill, committing)
 
 
 def _check(request: AssembleChunk) -> None:

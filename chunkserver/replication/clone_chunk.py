@@ -16,11 +16,11 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import CloneChunk, ReadChunk
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import stale_version
-from ..validation import check_new_chunk, check_places
+from ..validation import check_locations, check_new_chunk
 from .peers import PeerPool
 
 log = logging.getLogger(__name__)
@@ -31,7 +31,7 @@ Read = Callable[[int, int], Awaitable[Buffer]]
 Committing = Callable[[], AbstractAsyncContextManager[None]]
 """Encloses the commit of a clone. Raises TideError if the commit is not allowed."""
 
-OF_THE_CLONE = frozenset({Code.NO_SPACE, Code.BUSY})
+DESTINATION_ERRORS = frozenset({Code.NO_SPACE, Code.BUSY})
 """Errors of the destination, which another source would not avoid."""
 
 
@@ -53,11 +53,11 @@ async def clone_chunk(
     for read in readers(store, peers, server, *source):
         try:
             fill, space_bytes = partial(_fill, request, read), _space_bytes(store, request)
-            return await make_chunk(
+            return await create_chunk(
                 store, request.handle, request.version, space_bytes, fill, committing
             )
         except TideError as error:
-            if error.code in OF_THE_CLONE:
+            if error.code in DESTINATION_ERRORS:
                 raise
             log.info(
                 "cloning chunk %016x into %016x: %s", request.source_handle, request.handle, error
@@ -70,7 +70,7 @@ def _check(store: Stores, request: CloneChunk) -> None:
     if not 0 <= request.length <= CHUNK_BYTES:
         raise TideError(Code.INVALID, f"a clone of {request.length} bytes of a chunk")
     check_new_chunk(request.handle, request.version)
-    check_places(request.sources)
+    check_locations(request.sources)
     if request.handle == request.source_handle:
         raise TideError(Code.INVALID, f"chunk {request.handle:016x} cannot be its own clone")
     check_version(store, request.handle, request.version)
@@ -78,9 +78,9 @@ def _check(store: Stores, request: CloneChunk) -> None:
 
 def check_version(store: Stores, handle: int, version: int) -> None:
     """Raise STALE_VERSION if a local replica has another version: only a grant may raise it."""
-    here = store.version(handle)
-    if here is not None and here != version:
-        raise stale_version(handle, here, f"{version:x}")
+    local_version = store.version(handle)
+    if local_version is not None and local_version != version:
+        raise stale_version(handle, local_version, f"{version:x}")
 
 
 def readers(
@@ -89,15 +89,15 @@ def readers(
     server: int,
     handle: int,
     version: int,
-    places: list[ServerPlace],
+    locations: list[ServerAddress],
 ) -> list[Read]:
     """Return a reader for each listed replica, the local one first. An unlisted replica may have
     lost data in a crash."""
     return [
         partial(_read, store, handle, version)
-        if place.server == server
-        else partial(_fetch, peers, place, handle, version)
-        for place in sorted(places, key=lambda place: place.server != server)
+        if location.server == server
+        else partial(_fetch, peers, location, handle, version)
+        for location in sorted(locations, key=lambda location: location.server != server)
     ]
 
 
@@ -111,9 +111,9 @@ async def _read(store: Stores, handle: int, version_min: int, offset: int, lengt
 
 
 async def _fetch(
-    peers: PeerPool, place: ServerPlace, handle: int, version: int, offset: int, length: int
+    peers: PeerPool, location: ServerAddress, handle: int, version: int, offset: int, length: int
 ) -> Buffer:
-    return (await peers.exchange(place, ReadChunk(handle, version, offset, length)))[1]
+    return (await peers.exchange(location, ReadChunk(handle, version, offset, length)))[1]
 
 
 def _space_bytes(store: Stores, request: CloneChunk) -> int:
@@ -122,7 +122,7 @@ def _space_bytes(store: Stores, request: CloneChunk) -> int:
     return request.length if source is None else min(request.length, source.stored_bytes)
 
 
-async def make_chunk(
+async def create_chunk(
     store: Stores,
     handle: int,
     version: int,

@@ -16,7 +16,7 @@ from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import ReadChunk
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import stale_version
@@ -41,7 +41,7 @@ async def copy_chunk(
     peers: PeerPool,
     handle: ChunkHandle,
     version: ChunkVersion,
-    sources: Sequence[ServerPlace],
+    sources: Sequence[ServerAddress],
 ) -> None:
     """Store the chunk durably at ``version``. If all sources fail, raise the last error."""
     last = TideError(Code.NO_CHUNK, f"chunk {handle:016x}: no source was named")
@@ -89,7 +89,7 @@ async def _fetch(
     peers: PeerPool,
     handle: ChunkHandle,
     version: ChunkVersion,
-    source: ServerPlace,
+    source: ServerAddress,
     offset: int,
     length: int,
 ) -> Piece:

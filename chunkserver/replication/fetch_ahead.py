@@ -15,7 +15,7 @@ from ...fs.errors import TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES, KIB, MIB
 from ...fs.messages.chunk import GetBlockSums, ReadChunk
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from .peers import PeerPool
@@ -23,7 +23,7 @@ from .peers import PeerPool
 PIECE_BYTES = 256 * KIB
 """Small enough that a piece does not delay other requests noticeably."""
 SYNC_BYTES = 4 * MIB
-KEPT_S = 60
+RETENTION_S = 60
 """A copy that is not completed within this time is discarded."""
 NO_VERSION = ChunkVersion(0)
 
@@ -40,7 +40,7 @@ class FetchedAhead:
         self._copies: dict[int, StagedChunk] = {}
 
     async def fetch(
-        self, handle: ChunkHandle, sources: Sequence[ServerPlace], bytes_per_s: int
+        self, handle: ChunkHandle, sources: Sequence[ServerAddress], bytes_per_s: int
     ) -> None:
         """Fetch the current data of a chunk from the first source."""
         self._drop(handle, self._copies.get(handle))
@@ -54,7 +54,7 @@ class FetchedAhead:
         self._tasks.start_soon(self._drop_later, handle, copy)
 
     async def _fill(
-        self, copy: StagedChunk, handle: ChunkHandle, source: ServerPlace, bytes_per_s: int
+        self, copy: StagedChunk, handle: ChunkHandle, source: ServerAddress, bytes_per_s: int
     ) -> None:
         began = trio.current_time()
         for offset in range(0, CHUNK_BYTES, PIECE_BYTES):
@@ -70,7 +70,7 @@ class FetchedAhead:
         await copy.sync()
 
     async def complete(
-        self, handle: ChunkHandle, version: ChunkVersion, sources: Sequence[ServerPlace]
+        self, handle: ChunkHandle, version: ChunkVersion, sources: Sequence[ServerAddress]
     ) -> bool:
         """Turn the prefetched copy into a replica at ``version``, which must not be writable.
         Return False if there is no such copy, or if it could not be completed."""
@@ -88,7 +88,7 @@ class FetchedAhead:
         return True
 
     async def _update(
-        self, copy: StagedChunk, handle: ChunkHandle, version: ChunkVersion, source: ServerPlace
+        self, copy: StagedChunk, handle: ChunkHandle, version: ChunkVersion, source: ServerAddress
     ) -> None:
         reply, payload = await self._peers.exchange(source, GetBlockSums(handle, version))
         sums = array("Q")
@@ -100,7 +100,7 @@ class FetchedAhead:
             copy.replace(block, data)
 
     async def _drop_later(self, handle: int, copy: StagedChunk) -> None:
-        await trio.sleep(KEPT_S)
+        await trio.sleep(RETENTION_S)
         self._drop(handle, copy)
 
     def _drop(self, handle: int, copy: StagedChunk | None) -> None:

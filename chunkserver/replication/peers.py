@@ -18,9 +18,9 @@ from ...fs.discovery.chunkserver_link import reach_chunkserver
 from ...fs.errors import TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import CALL_TIMEOUT_MS
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.messages.base import Request
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.handshake import Identity
@@ -48,11 +48,11 @@ class PeerPool:
         self._host = host
         self._tasks = tasks
         self._peers: dict[int, _PooledPeer] = {}
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     def post(
         self,
-        place: ServerPlace,
+        location: ServerAddress,
         request: Request[Any],
         payload: Sequence[Buffer],
         mutation: Mutation | None,
@@ -61,9 +61,9 @@ class PeerPool:
         timeout_ms: int = CALL_TIMEOUT_MS,
     ) -> None:
         """Send a request after all earlier ones. ``done`` receives the reply or a TideError."""
-        pooled = self._peers.get(place.server)
+        pooled = self._peers.get(location.server)
         if pooled is None:
-            pooled = self._peers[place.server] = _PooledPeer()
+            pooled = self._peers[location.server] = _PooledPeer()
         if pooled.peer is not None and not pooled.peer.closed:
             pooled.peer.post(
                 request, payload=payload, mutation=mutation, timeout_ms=timeout_ms, done=done
@@ -82,10 +82,10 @@ class PeerPool:
             pooled.waiting.append(send)
         else:
             pooled.waiting = [send]
-            self._tasks.start_soon(self._connect, pooled, place)
+            self._tasks.start_soon(self._connect, pooled, location)
 
     async def exchange(
-        self, place: ServerPlace, request: Request[Any], *, timeout_ms: int = CALL_TIMEOUT_MS
+        self, location: ServerAddress, request: Request[Any], *, timeout_ms: int = CALL_TIMEOUT_MS
     ) -> tuple[Any, memoryview]:
         """Send a request; returns the reply and its payload."""
         answered = trio.Event()
@@ -95,20 +95,20 @@ class PeerPool:
             found.append((outcome, payload))
             answered.set()
 
-        self.post(place, request, (), None, done, timeout_ms=timeout_ms)
+        self.post(location, request, (), None, done, timeout_ms=timeout_ms)
         await answered.wait()
         if isinstance(found[0][0], TideError):
             raise found[0][0]
         return found[0]
 
-    async def _connect(self, pooled: _PooledPeer, place: ServerPlace) -> None:
+    async def _connect(self, pooled: _PooledPeer, location: ServerAddress) -> None:
         outcome: Peer | TideError
-        name = server_name(ServerId(place.server))
+        name = server_name(ServerId(location.server))
         try:
             outcome = pooled.peer = await reach_chunkserver(
-                self._ports, place, self._identity.hello(), self._host, self._tasks
+                self._ports, location, self._identity.hello(), self._host, self._tasks
             )
-            self._once.well(name, "chunkserver %s can be reached again", name)
+            self._once.recovered(name, "chunkserver %s can be reached again", name)
         except TideError as error:
             outcome = error
             self._once.warn(name, "%s", error)

@@ -22,12 +22,12 @@ from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import WriteChunk, Written
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..disks.stores import Stores
 from ..storage.store import Store, stale_version
-from ..validation import check_new_chunk, check_places
+from ..validation import check_locations, check_new_chunk
 from .peers import PeerPool
 from .routes import Routes
 from .write_order import ReplyCache, WriteOrder
@@ -53,7 +53,7 @@ class _Write(msgspec.Struct, eq=False):
     needed: int = 0
     """The journal record of ``store`` that must be synced before the write is acknowledged."""
     parts: int = 1
-    under_way: int = 0
+    in_flight: int = 0
     """How many servers have been sent the write and have not answered."""
     failed: tuple[int, ...] = ()
     """The servers of the chain that failed."""
@@ -61,7 +61,7 @@ class _Write(msgspec.Struct, eq=False):
     failure: TideError | None = None
     """The error of the local write."""
 
-    def done_here(self, failure: TideError | None) -> None:
+    def local_done(self, failure: TideError | None) -> None:
         """Record the outcome of the local write."""
         self.failure = failure
         self.part_done()
@@ -138,7 +138,7 @@ class WriteChain:
             self._replies.put(key, write)
         if request.chain:
             self._forward(write, incoming)
-        return self._write_here(write)
+        return self._write_locally(write)
 
     # --- admission -----------------------------------------------------------------------------
 
@@ -148,20 +148,21 @@ class WriteChain:
         if request.also or not 0 <= request.offset <= CHUNK_BYTES - length:
             _check_extents(request, length)
         if request.chain:
-            check_places(request.chain)
+            check_locations(request.chain)
         self._check_version(handle, version)
         if request.fence:
             self._write_order.check_fence(handle, version, request.fence)
-        here = self._stores.version(handle)
-        if here is None:
+        local_version = self._stores.version(handle)
+        if local_version is None:
             self._admit_first(request, length)
-        elif here > version:
-            raise stale_version(handle, here, f"{version:x}")
-        elif here < version:
+        elif local_version > version:
+            raise stale_version(handle, local_version, f"{version:x}")
+        elif local_version < version:
             # The sender is up to date: this replica missed a grant and needs a new one.
             raise TideError(
                 Code.OUT_OF_ORDER,
-                f"chunk {handle:016x} has only version {here:x} here, the write is for {version:x}",
+                f"chunk {handle:016x} has only version {local_version:x} here, the write is for"
+                f" {version:x}",
             )
         else:
             self._stores.check_space(handle, length)
@@ -187,16 +188,18 @@ class WriteChain:
         if request.serial == 0:  # this is the primary
             small = request.sync and len(write.data) <= DIRECT_MAX_BYTES
             if self._routes.begin(request.handle, direct=small):
-                chains = [[place] for place in request.chain]
+                chains = [[location] for location in request.chain]
         write.parts += len(chains)
-        write.under_way = len(chains)
+        write.in_flight = len(chains)
         for chain in chains:
             self._send(write, chain, incoming.mutation)
 
-    def _send(self, write: _Write, places: list[ServerPlace], mutation: Mutation | None) -> None:
+    def _send(
+        self, write: _Write, locations: list[ServerAddress], mutation: Mutation | None
+    ) -> None:
         """Send the write to the first server of the list, which forwards it to the others."""
         request = write.request
-        successor, *chain = places
+        successor, *chain = locations
         onward = WriteChunk(
             request.handle,
             request.version,
@@ -220,14 +223,14 @@ class WriteChain:
                 write.failed_at(named, outcome.detail.rpartition(":")[0])
             else:
                 write.failed_at([server], f"{server_name(ServerId(server))}: {outcome}")
-        write.under_way -= 1
-        if not write.under_way and write.request.serial == 0:
+        write.in_flight -= 1
+        if not write.in_flight and write.request.serial == 0:
             self._routes.end(write.request.handle)
         write.part_done()
 
     # --- the local write -----------------------------------------------------------------------
 
-    def _write_here(self, write: _Write) -> Awaitable[None] | None:
+    def _write_locally(self, write: _Write) -> Awaitable[None] | None:
         """Write locally at once if possible. Otherwise return an awaitable that writes in order."""
         handle = write.request.handle
         if handle in self._queues:
@@ -236,7 +239,7 @@ class WriteChain:
         try:
             is_written = self._try_write(write)
         except TideError as error:
-            self._failed_here(write, error)
+            self._fail_local_write(write, error)
             return None
         if not is_written:
             self._queues[handle] = deque([write])
@@ -260,10 +263,10 @@ class WriteChain:
             write.done += 1
         return True
 
-    def _failed_here(self, write: _Write, error: TideError) -> None:
+    def _fail_local_write(self, write: _Write, error: TideError) -> None:
         """Fail the local write. Having missed a write, the replica refuses more at this version."""
         self._write_order.end(write.request.handle)
-        write.done_here(error)
+        write.local_done(error)
 
     def _settle(self, write: _Write) -> bool:
         """Acknowledge the write now or at the next journal sync, if it waits for nothing else.
@@ -275,11 +278,11 @@ class WriteChain:
             if request.sync:
                 synced_by = store.sync_nowait(request.handle, request.version)
         except TideError as error:
-            write.done_here(error)
+            write.local_done(error)
             return True
         if synced_by is None or store.checkpointer.is_overloaded():
             return False
-        store.journal.when_synced(max(write.needed, synced_by), write.done_here)
+        store.journal.when_synced(max(write.needed, synced_by), write.local_done)
         return True
 
     async def _acknowledge(self, write: _Write) -> None:
@@ -291,9 +294,9 @@ class WriteChain:
             if write.request.sync:
                 await self._stores.sync(write.request.handle, write.request.version)
         except TideError as error:
-            write.done_here(error)
+            write.local_done(error)
         else:
-            write.done_here(None)
+            write.local_done(None)
 
     async def _drain_queue(self, handle: int) -> None:
         """Apply the queued writes to a chunk in order, reading the blocks that each needs."""
@@ -311,7 +314,7 @@ class WriteChain:
                 offset, data = extents(write.request, write.data)[write.done]
                 await self._stores.preload(write.request.handle, offset, len(data))
         except TideError as error:
-            self._failed_here(write, error)
+            self._fail_local_write(write, error)
         else:
             if not self._settle(write):
                 self._tasks.start_soon(self._acknowledge, write)

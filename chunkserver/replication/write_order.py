@@ -21,7 +21,7 @@ from ...fs.errors import Code, TideError
 T = TypeVar("T")
 
 CHUNKS_MAX = 1 << 17
-ANSWERS_MAX = 1 << 14
+REPLIES_MAX = 1 << 14
 
 
 class _ChunkOrder(msgspec.Struct, gc=False):
@@ -107,7 +107,7 @@ class ReplyCache(Generic[T]):
     """The outcomes of recent writes by client and request. A retransmission gets the first
     reply."""
 
-    def __init__(self, count_max: int = ANSWERS_MAX) -> None:
+    def __init__(self, count_max: int = REPLIES_MAX) -> None:
         self._replies: OrderedDict[tuple[int, ...], T] = OrderedDict()
         self._count_max = count_max
         self.get = self._replies.get

@@ -290,19 +290,19 @@ class Chunk:
                 return None
             sums.append(found)
         first = touched[0].block
-        untouchable = self.dirty_mark is None or self.dirty_mark > synced
-        kept = [
+        must_journal = self.dirty_mark is None or self.dirty_mark > synced
+        journaled_spans = [
             at
             for at, span in enumerate(touched)
-            if untouchable or (self.sum_at(span.block) and span.block not in self.unsynced)
+            if must_journal or (self.sum_at(span.block) and span.block not in self.unsynced)
         ]
         end = offset + len(data)
-        if not kept:
+        if not journaled_spans:
             return WritePlan(offset, data, first, sums, None, array("Q"), [(offset, end)])
-        start = max(offset, (first + kept[0]) * BLOCK_BYTES)
-        stop = min(end, (first + kept[-1] + 1) * BLOCK_BYTES)
-        recorded = sums[kept[0] : kept[-1] + 1]
-        for at, span in enumerate(touched[kept[0] : kept[-1] + 1]):
+        start = max(offset, (first + journaled_spans[0]) * BLOCK_BYTES)
+        stop = min(end, (first + journaled_spans[-1] + 1) * BLOCK_BYTES)
+        recorded = sums[journaled_spans[0] : journaled_spans[-1] + 1]
+        for at, span in enumerate(touched[journaled_spans[0] : journaled_spans[-1] + 1]):
             if not span.whole and (span.block in self.syncing or span.block in self.unsynced):
                 recorded[at] = 0
         in_place = [(a, b) for a, b in ((offset, start), (stop, end)) if a < b]

@@ -99,10 +99,10 @@ class OpenFiles:
         for handle in list(self._files):
             self.close(handle)
 
-    def close_some(self, looked_at: int) -> None:
-        """While too many files are open, examine up to ``looked_at`` of the least recently used,
+    def close_some(self, candidates: int) -> None:
+        """While too many files are open, examine up to ``candidates`` of the least recently used,
         and close those that are unused and synced."""
-        for _ in range(looked_at):
+        for _ in range(candidates):
             if len(self._files) < FILES_MAX:
                 return
             handle = next(iter(self._files))
@@ -138,7 +138,7 @@ class ChunkTable:
         self.unindexed.discard(handle)
 
     @property
-    def stored_bytes_guessed(self) -> int:
+    def stored_bytes_estimate(self) -> int:
         """The size of all chunks, estimated from those that are in the index."""
         known = len(self.index)
         return self.stored_bytes * (known + len(self.unindexed)) // known if known else 0

@@ -18,7 +18,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk
-from ...fs.rpc.wakeups import Doorbell
+from ...fs.rpc.wakeups import WakeupEvent
 from .chunk import Chunk, DamagedError
 from .chunk_format import DATA_START, chunk_directory
 from .chunk_table import ChunkTable
@@ -66,7 +66,7 @@ class Checkpointer:
         self._table = table
         self._on_damage = on_damage
         self._with_overlay: dict[int, Chunk] = {}
-        self._overlay_begun = Doorbell()
+        self._overlay_begun = WakeupEvent()
         self._is_timed = False
         """Whether a timer is running that applies the overlay within APPLY_AFTER_S."""
         self._wake = trio.Event()
@@ -80,7 +80,7 @@ class Checkpointer:
         self._with_overlay[chunk.handle] = chunk
         if not self._is_timed:
             self._is_timed = True
-            self._overlay_begun.ring()
+            self._overlay_begun.trigger()
         self.overlay_bytes += count
         if self.overlay_bytes > OVERLAY_TARGET_BYTES:
             self.journal.request_sync()

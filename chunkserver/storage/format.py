@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from ...fs.ports.disk import Disk
-from ...fs.process.identity import is_ours, make_ours, not_vacant, strange_names
+from ...fs.process.identity import is_formatted, not_vacant, unexpected_names, write_identity_file
 from ...fs.rpc.handshake import Identity
 from .chunk_format import CHUNKS, INCOMING, handle_of
 from .journal_format import JOURNAL
@@ -18,7 +18,7 @@ async def open_directory(
     ``directory`` is its name in messages. Raises FOREIGN_FOLDER for a directory with other content,
     and CORRUPT if its identity file cannot be read.
     """
-    if not await is_ours(disk, identity, directory):
+    if not await is_formatted(disk, identity, directory):
         check_vacant(disk, directory)
         await format_directory(disk, identity, settings)
 
@@ -26,15 +26,15 @@ async def open_directory(
 def check_vacant(disk: Disk, directory: str) -> None:
     """Raise FOREIGN_FOLDER if the directory holds more than the remains of an interrupted
     format."""
-    strange = strange_names(disk, (CHUNKS, INCOMING, JOURNAL))
+    unexpected = unexpected_names(disk, (CHUNKS, INCOMING, JOURNAL))
     if disk.exists(CHUNKS):
         for below in disk.names(CHUNKS):
-            strange += [f"{CHUNKS}/{below}/{name}" for name in disk.names(f"{CHUNKS}/{below}")]
+            unexpected += [f"{CHUNKS}/{below}/{name}" for name in disk.names(f"{CHUNKS}/{below}")]
     for own in (JOURNAL, INCOMING):
         if disk.exists(own):
-            strange += [f"{own}/{one}" for one in disk.names(own) if handle_of(one) is None]
-    if strange:
-        raise not_vacant(directory, strange)
+            unexpected += [f"{own}/{one}" for one in disk.names(own) if handle_of(one) is None]
+    if unexpected:
+        raise not_vacant(directory, unexpected)
 
 
 async def format_directory(
@@ -44,4 +44,4 @@ async def format_directory(
     if disk.exists(JOURNAL):
         disk.remove(JOURNAL)  # left by an attempt that was interrupted
     await make_directories(disk, settings)
-    await make_ours(disk, identity, more)
+    await write_identity_file(disk, identity, more)

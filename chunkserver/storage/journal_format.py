@@ -118,9 +118,9 @@ def record_at(data: memoryview, start: int, owner: int) -> Record | None:
     if start + _RECORD.size > len(data):
         return None
     head = _RECORD.unpack_from(data, start)
-    magic, length, kind, _, theirs, sequence, synced, handle, seal = head
+    magic, length, kind, _, record_owner, sequence, synced, handle, seal = head
     end = start + record_bytes(length)
-    if magic != _RECORD_MAGIC or theirs != owner or end > len(data):
+    if magic != _RECORD_MAGIC or record_owner != owner or end > len(data):
         return None
     body = data[start + _RECORD.size : start + _RECORD.size + length]
     if kind not in _KINDS or checksum_of((_RECORD.pack(*head[:-1], 0), body)) != seal:
@@ -183,12 +183,12 @@ def read_sync(body: memoryview) -> list[tuple[int, int]]:
 class Version(NamedTuple):
     """A VERSION record: a new version of a chunk.
 
-    Unless ``cut`` is -1, the chunk is truncated at that offset, and ``sum`` is the checksum of its
-    last block (0 for a hole).
+    Unless ``truncate_at`` is -1, the chunk is truncated at that offset, and ``sum`` is the checksum
+    of its last block (0 for a hole).
     """
 
     version: int
-    cut: int
+    truncate_at: int
     sum: int
 
 

@@ -244,19 +244,19 @@ class _Replay:
                 self._set(block, found)
 
     def _new_version(self, record: Record, is_new: bool) -> None:
-        version, cut, found = read_version(record.body)
-        if cut >= 0:
-            self._actions.append(Truncate(cut))
+        version, truncate_at, found = read_version(record.body)
+        if truncate_at >= 0:
+            self._actions.append(Truncate(truncate_at))
         if is_new:
             if self._suspect:
                 self._lost = self._version
             self._version = ChunkVersion(version)
             self._suspect = False
-        if is_new and cut >= 0:
-            del self._sums[blocks_below(cut) :]
+        if is_new and truncate_at >= 0:
+            del self._sums[blocks_below(truncate_at) :]
             self._unsure = {block for block in self._unsure if block < len(self._sums)}
-            if cut % BLOCK_BYTES and len(self._sums) == blocks_below(cut):
-                self._set(cut // BLOCK_BYTES, found)
+            if truncate_at % BLOCK_BYTES and len(self._sums) == blocks_below(truncate_at):
+                self._set(truncate_at // BLOCK_BYTES, found)
 
     def _set(self, block: int, found: int) -> None:
         if block >= len(self._sums):

@@ -66,7 +66,7 @@ REMOVALS_PER_CALL = 16
 milliseconds for a large file that was not used recently."""
 LOW_SPACE_BYTES = 256 * MIB
 """With less free space, blocks are allocated before a write, so that it cannot fail halfway."""
-LOOK_EVERY_NS = 100 * 10**6
+SPACE_CACHE_NS = 100 * 10**6
 """How long the free space is cached while it is plentiful. A query costs two system calls, which
 every write would otherwise pay."""
 
@@ -130,9 +130,9 @@ class Store:
         self._on_damage = on_damage
         self._run_blocking = run_blocking
         self._stopping = trio.Event()
-        self._looked_ns = 0
+        self._space_checked_ns = 0
         self._space_bytes = 0
-        """The free space at time ``_looked_ns``, minus the data written since."""
+        """The free space at time ``_space_checked_ns``, minus the data written since."""
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Recover, then run until ``stop``. Cancellation has the effect of a kill.
@@ -200,7 +200,7 @@ class Store:
         total_bytes, free_bytes = space.total_bytes, max(space.spare_bytes, 0)
         capacity_bytes = self._settings.capacity_bytes
         if capacity_bytes is not None:
-            used_bytes = self.table.stored_bytes_guessed + self.journal.size_bytes
+            used_bytes = self.table.stored_bytes_estimate + self.journal.size_bytes
             total_bytes = min(total_bytes, capacity_bytes)
             free_bytes = min(free_bytes, max(capacity_bytes - used_bytes, 0))
         return DiskSpace(total_bytes, free_bytes)
@@ -209,12 +209,15 @@ class Store:
         """Raise NO_SPACE if ``length`` bytes do not fit. Otherwise return whether space is low."""
         now_ns = self._clock.monotonic_ns()
         self._space_bytes -= length
-        if self._space_bytes > 2 * LOW_SPACE_BYTES and now_ns - self._looked_ns < LOOK_EVERY_NS:
+        if (
+            self._space_bytes > 2 * LOW_SPACE_BYTES
+            and now_ns - self._space_checked_ns < SPACE_CACHE_NS
+        ):
             return False
         free_bytes = self.space().free_bytes
         if free_bytes < length:
             raise TideError(Code.NO_SPACE, f"writing {length} bytes, {free_bytes} are free")
-        self._looked_ns, self._space_bytes = now_ns, free_bytes - length
+        self._space_checked_ns, self._space_bytes = now_ns, free_bytes - length
         return self._space_bytes < LOW_SPACE_BYTES
 
     # --- writing -------------------------------------------------------------------------------
@@ -432,22 +435,26 @@ class Store:
                 self._report_damage(error)
                 raise
 
-    async def set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
-        """Store a new version durably, and truncate the chunk at ``cut`` unless that is -1.
+    async def set_version(
+        self, handle: int, version_min: int, version: int, truncate_at: int
+    ) -> None:
+        """Store a new version durably, and truncate the chunk at ``truncate_at`` unless that is -1.
 
         Does nothing if the chunk already has that version. Raises NO_CHUNK or STALE_VERSION.
         """
         await self.checkpointer.jobs.run(
-            partial(self._set_version, handle, version_min, version, cut)
+            partial(self._set_version, handle, version_min, version, truncate_at)
         )
 
-    async def _set_version(self, handle: int, version_min: int, version: int, cut: int) -> None:
+    async def _set_version(
+        self, handle: int, version_min: int, version: int, truncate_at: int
+    ) -> None:
         with await self.table.load(handle) as chunk:
-            await self._check_and_take_version(chunk, version_min, version, cut)
+            await self._check_and_take_version(chunk, version_min, version, truncate_at)
             await self.journal.wait_synced(chunk.newest_record)
 
     async def _check_and_take_version(
-        self, chunk: Chunk, version_min: int, version: int, cut: int
+        self, chunk: Chunk, version_min: int, version: int, truncate_at: int
     ) -> None:
         handle = chunk.handle
         async with chunk.lock:
@@ -460,13 +467,13 @@ class Store:
             if chunk.truncate_pending:
                 await self.checkpointer.finish_truncate(chunk)
             if chunk.version < version:
-                await self._take_version(chunk, version, cut)
+                await self._take_version(chunk, version, truncate_at)
 
-    async def _take_version(self, chunk: Chunk, version: int, cut: int) -> None:
+    async def _take_version(self, chunk: Chunk, version: int, truncate_at: int) -> None:
         chunk.version_changing = True
         try:
-            if 0 <= cut < chunk.length:
-                await self._truncate(chunk, version, cut)
+            if 0 <= truncate_at < chunk.length:
+                await self._truncate(chunk, version, truncate_at)
             else:
                 self._append_version(chunk, Version(version, -1, 0))
         finally:
@@ -481,17 +488,17 @@ class Store:
         chunk.suspect = False
         self.table.update(chunk)
 
-    async def _truncate(self, chunk: Chunk, version: int, cut: int) -> None:
+    async def _truncate(self, chunk: Chunk, version: int, truncate_at: int) -> None:
         """Truncate, with the lock held."""
         await self.checkpointer.drain(chunk)
-        within = cut % BLOCK_BYTES
+        within = truncate_at % BLOCK_BYTES
         found = 0
         with self.table.files.using(chunk.handle) as file:
-            if within and chunk.sum_at(cut // BLOCK_BYTES):
-                kept = await chunk.read(file, cut - within, within)
+            if within and chunk.sum_at(truncate_at // BLOCK_BYTES):
+                kept = await chunk.read(file, truncate_at - within, within)
                 found = block_sum(kept)
-            self._append_version(chunk, Version(version, cut, found))
-            chunk.truncate(cut, found)
+            self._append_version(chunk, Version(version, truncate_at, found))
+            chunk.truncate(truncate_at, found)
         self.table.update(chunk)
         await self.checkpointer.finish_truncate(chunk)
 

@@ -9,16 +9,16 @@ since it was cached, so an atime that was set meanwhile (utimensat(2)) is preser
 from collections.abc import Callable
 
 from ...fs.attributes import Attributes, Kind
-from ...fs.messages.meta import Reading
+from ...fs.messages.meta import AtimeUpdate
 from ..options import AccessTimes
 
 DAY_NS = 24 * 3600 * 10**9
 
-Known = Callable[[int], Attributes | None]
+CachedAttributes = Callable[[int], Attributes | None]
 """Returns the cached attributes of an inode."""
 
 
-class Readings:
+class AtimeUpdates:
     """The unsent atime updates, by inode."""
 
     def __init__(self, rule: AccessTimes, *, directories: bool = True) -> None:
@@ -56,12 +56,12 @@ class Readings:
         """Discard the update of an inode that was deleted, or whose atime was set explicitly."""
         self._noted.pop(inode, None)
 
-    def take(self, count_max: int, known: Known) -> list[Reading]:
+    def take(self, count_max: int, known: CachedAttributes) -> list[AtimeUpdate]:
         """Remove and return the next batch."""
-        batch: list[Reading] = []
+        batch: list[AtimeUpdate] = []
         while self._noted and len(batch) < count_max:
             inode, atime_ns = self._noted.popitem()
             attributes = known(inode)
             if attributes is not None:
-                batch.append(Reading(inode, attributes.change, atime_ns))
+                batch.append(AtimeUpdate(inode, attributes.change, atime_ns))
         return batch

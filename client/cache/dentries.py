@@ -77,7 +77,7 @@ class DentryCache:
             return ABSENT
         return found
 
-    def knows_none(self, inode: int) -> bool:
+    def has_no_entries(self, inode: int) -> bool:
         """Whether no entry of a directory is cached, except for ``..``."""
         directory = self._directories.get(inode)
         return directory is None or not (directory.complete or directory.names.keys() - {b".."})

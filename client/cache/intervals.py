@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 Range = tuple[int, int]
 """``(start, end)`` in bytes, ``end`` not included."""
 
-FOREVER = 1 << 62
+END_OF_FILE_MAX = 1 << 62
 """An offset beyond the end of any file."""
 
 

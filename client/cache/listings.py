@@ -17,10 +17,10 @@ from typing import NamedTuple
 from ...fs.limits import LISTED_ENTRIES_MAX
 from ...fs.messages.meta import DirectoryEntry
 
-NAMES_OF_ONE_LOOKUP = 32
+SMALL_DIRECTORY_ENTRIES = 32
 """A directory with at most this many entries is listed at its first lookup."""
 LOOKUPS_MIN = 5
-NAMES_A_LOOKUP = 64
+ENTRIES_PER_LOOKUP = 64
 """A listing costs a few microseconds per entry; a lookup costs a few hundred."""
 NAMES_LISTED_MAX = 16_384
 DIRECTORIES_COUNTED_MAX = 64
@@ -119,10 +119,10 @@ class Lookups:
     def __init__(self) -> None:
         self._counts: OrderedDict[int, int] = OrderedDict()
 
-    def go_on(self, directory: int, names: int) -> bool:
+    def should_list(self, directory: int, names: int) -> bool:
         """Count a lookup in a directory of ``names`` entries. Return whether to list it now."""
         count = self._counts.pop(directory, 0) + 1
-        listed = min(count * NAMES_A_LOOKUP, NAMES_LISTED_MAX)
+        listed = min(count * ENTRIES_PER_LOOKUP, NAMES_LISTED_MAX)
         if count >= LOOKUPS_MIN and names <= listed:
             return True
         self._counts[directory] = count

@@ -3,9 +3,9 @@
 The offline log (`disconnected/`) records the version of each such file; the data is in containers.
 A process crash leaves both intact. After a machine crash, either may lack its latest writes:
 
-- ``Witness`` truncates the log at the first change whose file data is missing. So the log never has
-  a later change without an earlier one.
-- ``open_here`` selects the containers that the log refers to, adopts files that were being written
+- ``DataVerifier`` truncates the log at the first change whose file data is missing. So the log
+  never has a later change without an earlier one.
+- ``open_cache`` selects the containers that the log refers to, adopts files that were being written
   when the process was killed, and quarantines data that belongs to lost changes. After a power
   loss, a file that was written without a sync may contain any part of the writes. Such a file never
   replaces one on the servers.
@@ -28,7 +28,7 @@ from ..wholefile.store import (
     DIRECTORY,
     Containers,
     cluster_of,
-    is_only_here,
+    is_local_only,
     open_containers,
     versions_in,
     was_synced,
@@ -38,7 +38,7 @@ from .disconnected.conflicts import Conflict, Kind
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.hoard_list import hoard_entries
-from .disconnected.local import Local, open_local, set_log_aside, stored_files
+from .disconnected.local import Local, open_local, quarantine_log, stored_files
 from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
 
 log = logging.getLogger(__name__)
@@ -47,21 +47,21 @@ WRITTEN = Publish(0, 0, 0, None, 0)
 """The change that will be logged for each file that is written."""
 
 
-class Witness:
+class DataVerifier:
     """Verifies the file data to which a journal refers."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._found: dict[tuple[int, int], Container] | None = None
 
-    async def vouches(self, writes: Writes, before: Writes) -> bool:
+    async def verifies(self, writes: Writes, before: Writes) -> bool:
         """Whether the data of all files that these writes change is intact."""
         for inode, version in stored_files(writes, before):
-            if not await self._is_there(inode, version):
+            if not await self._is_intact(inode, version):
                 return False
         return True
 
-    async def _is_there(self, inode: int, version: int) -> bool:
+    async def _is_intact(self, inode: int, version: int) -> bool:
         if self._found is None:
             self._found = versions_in(self._disk)
         container = self._found.get((inode, version))
@@ -75,12 +75,12 @@ class Witness:
             container.close()
 
 
-async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
+async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Local, Containers]:
     """Open the cache directory of a ``coda`` mount for this cluster."""
     disk, left, count = ports.disk, "", 0
     if await cluster_of(disk) != cluster:
-        left, count = await set_log_aside(disk)
-    local = await open_local(ports, Witness(disk).vouches)
+        left, count = await quarantine_log(disk)
+    local = await open_local(ports, DataVerifier(disk).verifies)
     ancestors = Ancestors(disk, capacity_bytes, local.log.is_based_on)
     hoard = AllOrNone(bool(hoard_entries(local.journal)))  # until the first walk finds its files
     containers = await open_containers(
@@ -93,11 +93,11 @@ async def open_here(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[Lo
             f"the cache directory belonged to another cluster, and {count} changes in it had not"
             f" reached its servers. {left}.txt in the cache directory describes them"
         )
-        _tell(ports, local, "/", left, detail)
+        _report(ports, local, "/", left, detail)
     return local, containers
 
 
-def _tell(
+def _report(
     ports: Ports,
     local: Local,
     path: str,
@@ -129,18 +129,18 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
 
     def damaged(container: Container, ours: str) -> None:
         detail = f"the unsent data is damaged on the local disk. It is kept as {ours}"
-        _tell(ports, local, local.tree.path(container.inode), ours, detail)
+        _report(ports, local, local.tree.path(container.inode), ours, detail)
 
     def outdated(container: Container, ours: str) -> None:
         detail = (
             "it was changed elsewhere before synced local writes were published. They are kept as"
             f" {ours}"
         )
-        _tell(ports, local, local.tree.path(container.inode), ours, detail)
+        _report(ports, local, local.tree.path(container.inode), ours, detail)
 
     def refused(container: Container, ours: str, reason: str) -> None:
         detail = f"synced writes could not be published ({reason}). They are kept as {ours}"
-        _tell(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
+        _report(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
 
     containers.damaged, containers.outdated, containers.refused = damaged, outdated, refused
     emulator = Emulator(journal, local.tree, local.log, ports.clock, ports.disk)
@@ -156,17 +156,17 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
             "this machine stopped before writes to the file were synced. The file has its earlier"
             f" contents, and the remains of the writes are kept as {ours}"
         )
-        _tell(ports, local, local.tree.path(inode), ours, detail)
+        _report(ports, local, local.tree.path(inode), ours, detail)
     if kept:
         detail = f"{len(kept)} files were written just before the end of the log was lost"
         more = f", and {len(kept) - 10} more there" if len(kept) > 10 else ""
-        _tell(ports, local, "/", kept[0], f"{detail}: {', '.join(kept[:10])}{more}", also=kept)
+        _report(ports, local, "/", kept[0], f"{detail}: {', '.join(kept[:10])}{more}", also=kept)
     if not journal.is_same_boot:
         containers.checked = partial(
-            local.conflicts.correct, local.conflicts.told(), ports.disk.exists
+            local.conflicts.correct, local.conflicts.reported(), ports.disk.exists
         )
-    for ours in local.conflicts.untold(containers.kept_aside()):
-        _tell(ports, local, "/", ours, f"locally written data could not be used. It is in {ours}")
+    for ours in local.conflicts.unreported_files(containers.quarantined_paths()):
+        _report(ports, local, "/", ours, f"locally written data could not be used. It is in {ours}")
     if not journal.is_same_boot:
         journal.is_settled = True
         await journal.sync()
@@ -194,13 +194,13 @@ class Leftovers:
     async def settle(self) -> list[str]:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
         kept = []
-        found = [*self._containers.only_here(), *self._containers.left]
+        found = [*self._containers.local_only(), *self._containers.left]
         for container in sorted(found, key=lambda one: one.version, reverse=True):
             try:
                 sent_as = self._sent_as(container)
                 if sent_as and self._is_current(container, sent_as):
                     continue
-                if not sent_as and await self._is_of_use(container):
+                if not sent_as and await self._is_usable(container):
                     continue
             except TideError as error:
                 log.warning("inode %d cannot be logged yet: %s", container.inode, error)
@@ -210,17 +210,17 @@ class Leftovers:
             if sent_as:
                 self._containers.drop(container)
             elif self._was_unsynced(container):
-                ours = self._containers.set_aside(container)
+                ours = self._containers.quarantine(container)
                 self.unsynced.append((container.inode, ours))
             elif self._keeps and (container.changed or await self._containers.verify(container)):
-                kept.append(self._containers.set_aside(container))
+                kept.append(self._containers.quarantine(container))
             else:
                 self._containers.drop(container)
         return kept
 
-    async def _is_of_use(self, container: Container) -> bool:
+    async def _is_usable(self, container: Container) -> bool:
         inode = self._emulator.tree.inode(container.inode)
-        is_local = is_only_here(container) or container.inode >= FIRST_LOCAL_INODE
+        is_local = is_local_only(container) or container.inode >= FIRST_LOCAL_INODE
         if inode is None:
             return not is_local  # see `recovery.py`
         if not inode.links or self._was_unsynced(container):
@@ -261,7 +261,7 @@ class Leftovers:
         if version > LOCAL_VERSIONS or self._containers.has(container.inode, version):
             return False
         if not container.changed:
-            return is_only_here(container)
+            return is_local_only(container)
         is_new = not inode.size and container.version == version
         return not (is_new or was_synced(container))
 
@@ -289,7 +289,7 @@ class Leftovers:
 
 async def verify(containers: Containers) -> None:
     """Verify all local-only data. Damaged files are quarantined and reported."""
-    for container in containers.only_here():
+    for container in containers.local_only():
         if container.verified or container is not containers.newest(container.inode):
             continue
         containers.enter(container)

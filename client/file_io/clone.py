@@ -16,16 +16,16 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CLONE_CHUNKS_MAX, CLONE_MIN_BYTES, CLONES_IN_FLIGHT_MAX
 from ...fs.messages.meta import Commit, Extents, NewChunk
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ..cache.intervals import IntervalSet
 from .backend import Backend, extents, fetch_layout
 from .file import File
-from .push import give_back
+from .push import release_reservation
 from .writeback import Writer
 
 log = logging.getLogger(__name__)
 
-Fill = Callable[[ChunkPlace, int], Awaitable[None]]
+Fill = Callable[[ChunkLocation, int], Awaitable[None]]
 """Makes the chunkservers fill a fresh chunk with at most the given number of bytes."""
 
 
@@ -55,11 +55,11 @@ class Cloner:
         """
         if source is not target:
             await self._writer.flush(source)
-        async with self._writer.at_rest(target):
+        async with self._writer.flushed(target):
             plan = await self._plan(source, source_offset, target, target_offset, length)
             if plan.length:
                 try:
-                    await self._carry_out(plan, target)
+                    await self._execute(plan, target)
                 except TideError as error:
                     log.info("inode %d is copied, not cloned: %s", source.inode, error)
                     raise _not_cloned(str(error)) from error
@@ -68,12 +68,12 @@ class Cloner:
     async def fill(self, target: File, size: int, chunks: Mapping[int, Fill]) -> None:
         """Atomically append chunks to a file that has no inline data and no other writer. The file
         grows to ``size``."""
-        async with self._writer.at_rest(target):
+        async with self._writer.flushed(target):
             base = 0 if target.inline is False else target.version
-            await self._carry_out(_Plan(0, size, chunks, base), target)
+            await self._execute(_Plan(0, size, chunks, base), target)
 
-    async def _clone(self, source: ChunkPlace, place: ChunkPlace, length: int) -> None:
-        await self._backend.chunks.clone(place, source, length)
+    async def _clone(self, source: ChunkLocation, location: ChunkLocation, length: int) -> None:
+        await self._backend.chunks.clone(location, source, length)
 
     # --- what can be cloned ------------------------------------------------------------------
 
@@ -93,15 +93,15 @@ class Cloner:
         length = _clonable(length, source_offset, source_size, target_offset, before)
         if length < CLONE_MIN_BYTES:
             raise _not_cloned("too little of the range can be cloned as whole chunks")
-        places = await self._places(source, source_offset, length, found)
+        locations = await self._locations(source, source_offset, length, found)
         shift = (target_offset - source_offset) // CHUNK_BYTES
-        chunks = {place.index + shift: partial(self._clone, place) for place in places}
+        chunks = {location.index + shift: partial(self._clone, location) for location in locations}
         base = before.attributes.data_version if before.inline else 0
         return _Plan(target_offset, length, chunks, base)
 
-    async def _places(
+    async def _locations(
         self, source: File, offset: int, length: int, found: Extents
-    ) -> list[ChunkPlace]:
+    ) -> list[ChunkLocation]:
         first = offset // CHUNK_BYTES
         count = -(-length // CHUNK_BYTES)
         reply = await fetch_layout(self._backend, source.inode, first, count)
@@ -111,81 +111,84 @@ class Cloner:
 
     # --- cloning ----------------------------------------------------------------------------
 
-    async def _carry_out(self, plan: _Plan, target: File) -> None:
-        made: dict[int, ChunkPlace] = {}
+    async def _execute(self, plan: _Plan, target: File) -> None:
+        reserved: dict[int, ChunkLocation] = {}
         try:
-            await self._make_all(plan, target, made)
-            await self._commit(plan, target, made)
+            await self._create_all(plan, target, reserved)
+            await self._commit(plan, target, reserved)
         except BaseException:
-            await self._give_back(target, made)
+            await self._release_reserved(target, reserved)
             raise
 
-    async def _make_all(self, plan: _Plan, target: File, made: dict[int, ChunkPlace]) -> None:
-        """Reserve and fill the new chunks. Each reserved chunk is added to ``made``."""
+    async def _create_all(
+        self, plan: _Plan, target: File, reserved: dict[int, ChunkLocation]
+    ) -> None:
+        """Reserve and fill the new chunks. Each reserved chunk is added to ``reserved``."""
         limit = trio.CapacityLimiter(CLONES_IN_FLIGHT_MAX)
         failures: list[TideError] = []
 
-        async def make(index: int, source: Fill) -> None:
+        async def create(index: int, source: Fill) -> None:
             async with limit:
                 if failures:
                     return
                 try:
-                    await self._make(plan, target, index, source, made)
+                    await self._create(plan, target, index, source, reserved)
                 except TideError as error:
                     failures.append(error)
 
         async with trio.open_nursery() as nursery:
             for index, source in plan.chunks.items():
-                nursery.start_soon(make, index, source)
+                nursery.start_soon(create, index, source)
         if failures:
             raise failures[0]
 
-    async def _make(
+    async def _create(
         self,
         plan: _Plan,
         target: File,
         index: int,
         source: Fill,
-        made: dict[int, ChunkPlace],
+        reserved: dict[int, ChunkLocation],
     ) -> None:
         if index in target.reserved:
             raise _not_cloned("there were attempts to write to the target")
-        place = await self._writer.pusher.granted(target, index)
-        if place is None or not place.fresh:
+        location = await self._writer.pusher.granted(target, index)
+        if location is None or not location.fresh:
             raise _not_cloned(f"chunk {index} of the target was written meanwhile")
-        made[index] = place
+        reserved[index] = location
         length = min(CHUNK_BYTES, plan.offset + plan.length - index * CHUNK_BYTES)
-        await source(place, length)
+        await source(location, length)
 
-    async def _commit(self, plan: _Plan, target: File, made: dict[int, ChunkPlace]) -> None:
+    async def _commit(self, plan: _Plan, target: File, reserved: dict[int, ChunkLocation]) -> None:
         end = plan.offset + plan.length
         chunks = [
-            NewChunk(index, place.handle, place.version) for index, place in sorted(made.items())
+            NewChunk(index, location.handle, location.version)
+            for index, location in sorted(reserved.items())
         ]
         base = target.version
         request = Commit(target.inode, end, None, [], chunks, plan.inline_base, False)
         target.check_not_lost()
         reply = await self._backend.meta.call(request, session=target.locked_in)
-        for index in made:
+        for index in reserved:
             self._not_reserved(target, index)
             slot = target.layout.writable(index)
             if slot is not None:
-                slot.made()
+                slot.mark_created()
         target.forget_clean(plan.offset, end)
         target.see_own(reply.attributes, base)
         if chunks and target.version == reply.attributes.data_version:
             target.inline = False
         self._backend.absorb(reply.attributes, own=True)
 
-    async def _give_back(self, target: File, made: dict[int, ChunkPlace]) -> None:
+    async def _release_reserved(self, target: File, reserved: dict[int, ChunkLocation]) -> None:
         """Release reserved chunks for good: a delayed clone would overwrite any data put in
         them."""
-        for index, place in made.items():
+        for index, location in reserved.items():
             slot = target.layout.writable(index)
             if slot is not None:
                 target.layout.forget_slot(slot)
             self._not_reserved(target, index)
-            await give_back(self._backend, place.handle)
+            await release_reservation(self._backend, location.handle)
 
     def _not_reserved(self, target: File, index: int) -> None:
         held = target.reserved.pop(index, None)

@@ -12,12 +12,12 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES
 from ...fs.messages.meta import Commit, GetContent, GetSpace, NewChunk, Node, Patch
-from ..cache.intervals import FOREVER, IntervalSet
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
 from .pending import Written
-from .push import Pusher, give_back, send_quietly
+from .push import Pusher, release_reservation, send_quietly
 
 
 class _Attempt(NamedTuple):
@@ -48,7 +48,7 @@ class Committer:
         file.check_not_lost()
         attempt, request, payload = self._patches(file)
         try:
-            reply = self._here(file, request, payload)
+            reply = self._apply_locally(file, request, payload)
             if reply is None:
                 meta = self._backend.meta
                 reply = await meta.call(request, payload, session=file.locked_in)
@@ -57,15 +57,15 @@ class Committer:
             raise
         self._patched(file, attempt, reply)
 
-    def patch_here(self, file: File) -> None:
+    def patch_locally(self, file: File) -> None:
         """Commit the dirty ranges of a small file to the write-back log, under a write lease. The
         caller has checked ``Reintegrator.can_write``."""
         attempt, request, payload = self._patches(file)
-        reply = self._here(file, request, payload)
+        reply = self._apply_locally(file, request, payload)
         assert reply is not None
         self._patched(file, attempt, reply)
 
-    def _here(self, file: File, request: Commit, payload: list[Buffer]) -> Node | None:
+    def _apply_locally(self, file: File, request: Commit, payload: list[Buffer]) -> Node | None:
         return self._backend.reintegrator.do(request, payload) if file.locked_in is None else None
 
     def _patches(self, file: File) -> tuple[_Attempt, Commit, list[Buffer]]:
@@ -83,7 +83,7 @@ class Committer:
     def _not_patched(self, file: File) -> None:
         """Mark the data dirty again after a failed Commit, since no chunkserver has it."""
         file.changes.commit_failed()
-        file.changes.redo(0, FOREVER)
+        file.changes.redo(0, END_OF_FILE_MAX)
 
     def _patched(self, file: File, attempt: _Attempt, reply: Node) -> None:
         self._done(file, attempt, reply)
@@ -96,14 +96,14 @@ class Committer:
         self._pusher.void_reservations(file)
         if not file.changes.pushed and not file.written:
             return
-        assert not any(file.changes.dirty.intersects(*carried) for carried in file.carried)
+        assert not any(file.changes.dirty.intersects(*promoted) for promoted in file.promoted)
         attempt, request = self._chunks(file)
         try:
             reply = await self._backend.meta.call(request, session=file.locked_in)
         except BaseException as error:
             self._not_stored(file, attempt)
             if getattr(error, "code", None) is Code.OVER_QUOTA and self._backend.buffers:
-                await self._commit_front(file, request)
+                await self._commit_prefix(file, request)
             raise
         self._stored(file, attempt, request, reply)
 
@@ -155,18 +155,18 @@ class Committer:
         if reply.attributes.size > end and end // CHUNK_BYTES not in {
             chunk.index for chunk in request.chunks
         }:
-            file.layout.cut(end // CHUNK_BYTES)
+            file.layout.forget_truncated(end // CHUNK_BYTES)
         for index in attempt.fresh:
             held = file.reserved.pop(index, None)
             if held is not None:
                 self._backend.meta.committed(file.inode, index, held.handle)
         self._done(file, attempt, reply)
         file.inline_base = None
-        file.carried.clear()
+        file.promoted.clear()
         if file.version == reply.attributes.data_version:
             file.inline = False
 
-    async def _commit_front(self, file: File, request: Commit) -> None:
+    async def _commit_prefix(self, file: File, request: Commit) -> None:
         """Commit the prefix of the written data that fits in the volume's quota.
 
         As on a local disk, the prefix is stored if the file has only grown. In the cache all data
@@ -194,14 +194,14 @@ class Committer:
             attempt.ranges.end <= end
             or index in attempt.written
             or slot is None
-            or slot.place.fresh
+            or slot.location.fresh
         ):
             return []
         stop = (index + 1) * CHUNK_BYTES
         changes = file.changes
         if not (changes.pushing.intersects(end, stop) or changes.dirty.intersects(end, stop)):
             return []
-        return [NewChunk(index, slot.place.handle, slot.place.version)]
+        return [NewChunk(index, slot.location.handle, slot.location.version)]
 
     async def reload(self, file: File) -> None:
         """Fetch the state of a file that another client has changed, and prepare to rewrite the
@@ -210,14 +210,14 @@ class Committer:
         No push of the file may be in flight.
         """
         reply, content = await self._backend.meta.exchange(GetContent(file.inode, 0))
-        file.uncarry()
+        file.drop_promoted()
         self._pusher.redo_all(file)
         self._backend.absorb(reply.attributes)
         file.inline = reply.inline
         if reply.inline:
             file.store_content(content)
 
-    async def give_up(self, file: File, start: int = 0, timeout_ms: int = CALL_TIMEOUT_MS) -> bool:
+    async def discard(self, file: File, start: int = 0, timeout_ms: int = CALL_TIMEOUT_MS) -> bool:
         """Discard uncommitted changes from ``start`` on. Returns whether some may have reached the
         chunkservers and overwritten data that other clients have cached."""
         session = self._backend.meta.session
@@ -230,7 +230,7 @@ class Committer:
         self._pusher.redo_all(file)
         file.drop_changes(start)
         for handle in handles:
-            await give_back(self._backend, handle, timeout_ms)
+            await release_reservation(self._backend, handle, timeout_ms)
         return replaced and not file.inline
 
     async def invalidate_others(self, file: File) -> None:

@@ -8,7 +8,7 @@ creates the file is sent; ``stage`` builds its Commit.
 import logging
 from collections.abc import Awaitable, Callable
 
-from ...fs.attributes import Attributes, was_only_marked
+from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.leases import Claim
@@ -19,7 +19,7 @@ from .writeback import Writer
 
 log = logging.getLogger(__name__)
 
-CLAIMS_MAX = 2
+LEASE_ATTEMPTS_MAX = 2
 
 SCATTERED_COST_BYTES = 16 << 10
 """The cost of a random write in the write-back log. It loads the chunkservers about as much as a
@@ -47,25 +47,25 @@ class DeferredWrites:
         data: Buffer,
         mtime_ns: int | None = None,
         *,
-        in_turn: bool = False,
+        holds_append_lock: bool = False,
     ) -> bool:
         """Defer a write if possible, and return whether it was deferred.
 
-        ``mtime_ns`` is the time of a write that needs chunks, if not the current time. ``in_turn``
-        means that the caller holds ``file.appending``. Otherwise that lock must be free, because an
-        append is committed or discarded together with all other changes.
+        ``mtime_ns`` is the time of a write that needs chunks, if not the current time.
+        ``holds_append_lock`` means that the caller holds ``file.appending``. Otherwise that lock
+        must be free, because an append is committed or discarded together with all other changes.
         """
         if file.lost or file.failure:
             return False
         if file.lock.locked() and not (file.is_staging and offset + len(data) <= file.server_size):
             return False
-        if file.appending.locked() and not in_turn:
+        if file.appending.locked() and not holds_append_lock:
             return False
-        is_at_rest = not (file.has_deferred or file.modified or file.locked_in)
+        is_idle = not (file.has_deferred or file.modified or file.locked_in)
         end = max(offset + len(data), file.size)
-        if is_at_rest and self._reintegrator.can_write(file.inode, end):
+        if is_idle and self._reintegrator.can_write(file.inode, end):
             file.write(offset, data, self._backend.clock.wall_ns())
-            self._writer.committer.patch_here(file)
+            self._writer.committer.patch_locally(file)
             return True
         return self._write_to_chunks(file, offset, data, mtime_ns)
 
@@ -80,16 +80,16 @@ class DeferredWrites:
             return False
         if (not was_deferred and file.modified) or not self._writer.has_space(len(data)):
             return False
-        known = reintegrator.keeps(file, offset, offset + len(data))
+        known = reintegrator.may_buffer(file, offset, offset + len(data))
         if known is None:
             return False
         if is_new:
-            file.leave_inode()
+            file.move_to_chunks()
         elif not was_deferred:
             file.held_in = self._backend.meta.session
-        goes_on = not is_new and file.changes.dirty.intersects(offset - 1, offset)
+        is_sequential = not is_new and file.changes.dirty.intersects(offset - 1, offset)
         file.write(offset, data, now_ns)
-        cost_bytes = len(data) if is_new else 0 if goes_on else SCATTERED_COST_BYTES
+        cost_bytes = len(data) if is_new else 0 if is_sequential else SCATTERED_COST_BYTES
         written = reintegrator.wrote(file, known, cost_bytes, now_ns, mtime_ns)
         self._backend.absorb(written, own=1)
         if not is_new:
@@ -99,8 +99,8 @@ class DeferredWrites:
     def hand_over(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:
         """Drop a file's deferred data, which is stored elsewhere on this machine since the
         write-back log was taken over. ``stopped`` returns once no part of the log is being sent."""
-        if file.changes and not file.is_kept_elsewhere:
-            file.is_kept_elsewhere = True
+        if file.changes and not file.is_stored_elsewhere:
+            file.is_stored_elsewhere = True
             self._writer.stop_pushes(file)
             self._backend.nursery.start_soon(self._drop, file, stopped)
 
@@ -115,7 +115,7 @@ class DeferredWrites:
                 self._writer.pusher.redo_all(file)
                 file.drop_changes()
         finally:
-            file.is_kept_elsewhere = False
+            file.is_stored_elsewhere = False
 
     async def stage(
         self, file: File, before: Attributes, *, alone: bool, again: bool
@@ -130,7 +130,7 @@ class DeferredWrites:
             await file.lost.over.wait()
         try:
             if not alone:
-                await self._claim_again(file, before)
+                await self._reacquire_write_lease(file, before)
             return await self._stage(file, before.data_version, again)
         except TideError as error:
             if error.code is Code.STALE_HANDLE and self._reintegrator.is_new(file.inode):
@@ -148,7 +148,7 @@ class DeferredWrites:
     async def _stage(self, file: File, inline_base: int, again: bool) -> Staged:
         if again:
             async with file.lock, Quiesced(file):
-                self._writer.pusher.void_reservations(file, living=True)
+                self._writer.pusher.void_reservations(file, all_sessions=True)
                 self._writer.pusher.redo_all(file)
         while True:
             async with file.lock, Quiesced(file):
@@ -162,16 +162,16 @@ class DeferredWrites:
                 if file.changes.redone == before:
                     return self._writer.committer.stage(file, inline_base)
 
-    async def _claim_again(self, file: File, before: Attributes) -> None:
+    async def _reacquire_write_lease(self, file: File, before: Attributes) -> None:
         """Reacquire the write lease on the file. Raises STALE_VERSION if another client has changed
         the data or is about to: its change may be waiting for this write-back."""
         session = self._backend.meta.session
-        for _ in range(CLAIMS_MAX):
+        for _ in range(LEASE_ATTEMPTS_MAX):
             reply = await self._backend.meta.call(Claim(file.inode), session=session)
             if reply.leased:
                 break
         now = reply.attributes
-        is_same = now.data_version == file.version or was_only_marked(before, now)
+        is_same = now.data_version == file.version or was_only_invalidated(before, now)
         if not (reply.leased and is_same):
             detail = f"inode {file.inode} was changed by another client meanwhile"
             raise TideError(Code.STALE_VERSION, detail)

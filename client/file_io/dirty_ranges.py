@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
-from ..cache.intervals import FOREVER, IntervalSet, Range
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 
 WRITE_RANGES_MAX = 32
 WRITE_SCATTERED_MAX_BYTES = 256 << 10
@@ -61,7 +61,7 @@ class Changes:
         """Whether the range contains a changed byte."""
         return bool(self) and any(ranges.intersects(start, end) for ranges in self._sets())
 
-    def pinned_ranges(self, start: int = 0, end: int = FOREVER) -> IntervalSet:
+    def pinned_ranges(self, start: int = 0, end: int = END_OF_FILE_MAX) -> IntervalSet:
         """The changed bytes of a range."""
         return IntervalSet(piece for ranges in self._sets() for piece in ranges.within(start, end))
 
@@ -107,7 +107,7 @@ class Changes:
             self._account.bytes += self.pushed.add(start, end)
         self.commit_done()
 
-    def drop(self, start: int, end: int = FOREVER) -> None:
+    def drop(self, start: int, end: int = END_OF_FILE_MAX) -> None:
         """Stop tracking a range that was truncated, or replaced by data from a server."""
         for ranges in self._sets():
             self._account.bytes -= ranges.remove(start, end)
@@ -140,7 +140,7 @@ def only_batch(ranges: IntervalSet) -> list[Range]:
     return batch if is_one else []
 
 
-def placed(batch: Sequence[Range]) -> tuple[int, list[tuple[int, int]]]:
+def write_offsets(batch: Sequence[Range]) -> tuple[int, list[tuple[int, int]]]:
     """The fields ``offset`` and ``also`` of the write request for a batch."""
     offset = batch[0][0] % CHUNK_BYTES
     if len(batch) == 1:

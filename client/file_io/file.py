@@ -18,7 +18,7 @@ from ...fs.errors import TideError
 from ...fs.limits import CACHE_BLOCK_BYTES, INLINE_MAX_BYTES
 from ...fs.quick_lock import QuickLock
 from ..cache.blocks import BlockCache, Loan
-from ..cache.intervals import FOREVER, IntervalSet, Range
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from .dirty_ranges import Account, Changes
 from .layout import FileLayout
 from .pending import Fetch, Loss, Reservation, Written
@@ -43,15 +43,15 @@ class File:
     reading = 0
     """The number of reads in progress that began under a lease."""
 
-    is_kept_elsewhere = False
+    is_stored_elsewhere = False
     """Whether the changed data is stored elsewhere on this machine and will be dropped from this
     cache."""
 
-    is_removed_here = False
+    is_removed_locally = False
     """Whether this mount removed the last name. Cached attributes do not survive a
     disconnection."""
 
-    is_whole_here = False
+    is_cached_whole = False
     """Whether the file was opened as a whole file. It probably will be again, so it is retained."""
 
     def __init__(
@@ -101,7 +101,7 @@ class File:
         """Whether the data is stored in the inode, as of ``version``. None: unknown."""
         self.inline_base: int | None = None
         """The data version at which the inline data was moved to chunk 0, if it was."""
-        self.carried = IntervalSet()
+        self.promoted = IntervalSet()
 
         self.valid = IntervalSet()
         self.changes = Changes(account)
@@ -139,7 +139,7 @@ class File:
     @property
     def modified(self) -> bool:
         """Whether there are uncommitted changes."""
-        return bool(self.changes) and not self.is_kept_elsewhere
+        return bool(self.changes) and not self.is_stored_elsewhere
 
     def report_loss(self, error: TideError) -> None:
         """Report to every open file that changes were dropped."""
@@ -156,7 +156,7 @@ class File:
         return self.modified or self.failure is not None
 
     @property
-    def leaves_inode(self) -> bool:
+    def moves_to_chunks(self) -> bool:
         """Whether the next Commit deletes inline data, which is on stable storage in the inode."""
         return self.inline_base is not None and self.server_size > 0
 
@@ -164,7 +164,7 @@ class File:
     def is_blank(self) -> bool:
         """Whether the file has no local state beyond what the servers have."""
         return not (
-            self.is_whole_here
+            self.is_cached_whole
             or self.valid
             or self.needs_flush
             or self.lost
@@ -229,7 +229,7 @@ class File:
         self.server_size = size
         shown = max(size, self.changes.end)
         if shown < self.size:
-            self._forget_valid(shown, FOREVER)
+            self._forget_valid(shown, END_OF_FILE_MAX)
         self.size = shown
 
     def replace(self, attributes: Attributes) -> None:
@@ -252,7 +252,7 @@ class File:
         """Give the file a new inode number, and drop its clean data."""
         self.drop_clean()
         kept = [(start, bytes(self.get(start, end))) for start, end in self.valid]
-        self._forget_valid(0, FOREVER)
+        self._forget_valid(0, END_OF_FILE_MAX)
         self.inode = inode
         for start, data in kept:
             self._blocks.put(inode, start, data, pinned=True)
@@ -266,8 +266,8 @@ class File:
         self._blocks.put(self.inode, offset, data, pinned=True)
         self.valid.add(offset, end)
         self.changes.write(offset, end)
-        if self.carried.bytes:
-            self.carried.remove(offset, end)
+        if self.promoted.bytes:
+            self.promoted.remove(offset, end)
         for fetch in self.fetches:
             fetch.wanted.remove(offset, end)
         self.size = max(self.size, end)
@@ -292,7 +292,7 @@ class File:
         """Store zeros for an unwritten range past the committed end."""
         self.store(Fetch(start, end), start, bytes(end - start))
 
-    def carry(self, size: int) -> None:
+    def promote_inline(self, size: int) -> None:
         """Turn the inline data below ``size`` into changes for chunk 0, with zeros where uncached.
 
         The zeros are needed because the chunk may contain other data from an earlier attempt.
@@ -300,9 +300,9 @@ class File:
         for start, end in self.valid.gaps(0, size):
             self.store_zeros(start, end)
         for start, end in self._change_again(0, size):
-            self.carried.add(start, end)
+            self.promoted.add(start, end)
 
-    def leave_inode(self) -> None:
+    def move_to_chunks(self) -> None:
         """Switch a new file from inline data to chunks. No server knows the file yet, and all its
         data is cached."""
         if self.inline is not False:
@@ -332,12 +332,12 @@ class File:
                 self._blocks.pin(self.inode, index)
         return ranges
 
-    def uncarry(self) -> None:
+    def drop_promoted(self) -> None:
         """Discard the inline data that was moved to chunk 0, because it is outdated."""
-        for start, end in self.carried:
+        for start, end in self.promoted:
             self.changes.drop(start, end)
             self._forget_valid(start, end)
-        self.carried.clear()
+        self.promoted.clear()
         self.inline_base = None
         self.settle(0, CACHE_BLOCK_BYTES)
 
@@ -354,14 +354,14 @@ class File:
             if not self.changes.pinned(begin, begin + CACHE_BLOCK_BYTES):
                 self._blocks.unpin(self.inode, index)
 
-    def cut(self, size: int) -> None:
+    def truncate(self, size: int) -> None:
         """Truncate (or extend) the cached file to ``size``."""
         pinned = self.changes.pinned_ranges()
         self.changes.drop(size)
-        self.unsynced.drop(size, FOREVER)
-        self.carried.remove(size, FOREVER)
-        self._forget_valid(size, FOREVER)
-        for start, end in pinned.within(size, FOREVER):
+        self.unsynced.drop(size, END_OF_FILE_MAX)
+        self.promoted.remove(size, END_OF_FILE_MAX)
+        self._forget_valid(size, END_OF_FILE_MAX)
+        for start, end in pinned.within(size, END_OF_FILE_MAX):
             self.settle(start, end)
         self.size = size
         if not self.changes:
@@ -378,7 +378,7 @@ class File:
             self._forget_valid(begin, stop)
 
     def drop_clean(
-        self, start: int = 0, end: int = FOREVER, *, keep_unsynced: bool = False
+        self, start: int = 0, end: int = END_OF_FILE_MAX, *, keep_unsynced: bool = False
     ) -> None:
         """Drop the clean data of a range; with ``keep_unsynced``, only data that is synced."""
         pinned = self.changes.pinned_ranges(start, end)
@@ -399,11 +399,11 @@ class File:
         pinned = self.changes.pinned_ranges()
         self.changes.drop(begin)
         if not self.changes:
-            self.carried.clear()
+            self.promoted.clear()
             self.inline_base = None
             self.written.clear()
             self.mtime_ns = None
-        for start, end in pinned.within(begin, FOREVER):
+        for start, end in pinned.within(begin, END_OF_FILE_MAX):
             self.unsynced.ranges.remove(start, end)
             self._forget_valid(start, end)
             self.settle(start, end)
@@ -411,7 +411,7 @@ class File:
 
     def forget(self) -> None:
         """Drop all cached data of the file."""
-        self._forget_valid(0, FOREVER)
+        self._forget_valid(0, END_OF_FILE_MAX)
 
     def _forget_valid(self, start: int, end: int) -> None:
         for fetch in self.fetches:

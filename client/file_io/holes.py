@@ -54,7 +54,7 @@ class Holes:
 
     async def _punch(self, file: File, start: int, end: int, size: int) -> int:
         """Have the metaserver delete whole chunks. Returns the new size of the file."""
-        async with self._writer.at_rest(file):
+        async with self._writer.flushed(file):
             file.check_not_lost()
             base = file.version
             request = Punch(file.inode, start, end, size)

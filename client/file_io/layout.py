@@ -8,7 +8,7 @@ import msgspec
 
 from ...fs.errors import Code
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ...fs.quick_lock import QuickLock
 
 PLACEMENT_ERRORS = frozenset(
@@ -27,27 +27,27 @@ PLACEMENT_ERRORS = frozenset(
 
 
 class Slot:
-    """The location of one chunk. The first write to a fresh chunk holds ``making``, so that other
+    """The location of one chunk. The first write to a fresh chunk holds ``creating``, so that other
     writes wait until the chunk exists. ``granted``: the chunk may be written at this version."""
 
-    __slots__ = ("granted", "making", "place")
+    __slots__ = ("creating", "granted", "location")
 
-    def __init__(self, place: ChunkPlace, granted: bool) -> None:
-        self.place = place
+    def __init__(self, location: ChunkLocation, granted: bool) -> None:
+        self.location = location
         self.granted = granted
-        self.making = QuickLock() if place.fresh else None
+        self.creating = QuickLock() if location.fresh else None
 
     def is_same(self, other: "Slot") -> bool:
         """Whether both slots have the same chunk at the same version."""
-        return (self.place.handle, self.place.version) == (
-            other.place.handle,
-            other.place.version,
+        return (self.location.handle, self.location.version) == (
+            other.location.handle,
+            other.location.version,
         )
 
-    def made(self) -> None:
+    def mark_created(self) -> None:
         """Record that the chunk exists on all its replicas."""
-        self.place = msgspec.structs.replace(self.place, fresh=False)
-        self.making = None
+        self.location = msgspec.structs.replace(self.location, fresh=False)
+        self.creating = None
 
 
 class FileLayout:
@@ -66,34 +66,34 @@ class FileLayout:
         """Whether a range is known to lie in existing chunks, so that writing it needs no more
         space. The file must have no uncommitted chunks."""
         return all(
-            slot is not None and not slot.place.fresh
+            slot is not None and not slot.location.fresh
             for slot in map(self._slots.get, range(start // CHUNK_BYTES, -(-end // CHUNK_BYTES)))
         )
 
-    def readable(self, index: int) -> ChunkPlace | None:
+    def readable(self, index: int) -> ChunkLocation | None:
         """The location of a known chunk; None for a hole."""
         slot = self._slots[index]
-        return None if slot is None or slot.place.fresh else slot.place
+        return None if slot is None or slot.location.fresh else slot.location
 
     def writable(self, index: int) -> Slot | None:
         """The slot of a chunk, if it may be written now."""
         slot = self._slots.get(index)
         return slot if slot is not None and slot.granted else None
 
-    def put(self, first: int, count: int, places: list[ChunkPlace], *, granted: bool) -> None:
+    def put(self, first: int, count: int, locations: list[ChunkLocation], *, granted: bool) -> None:
         """Store the reply to a request for ``count`` chunks from ``first`` on."""
         for index in range(first, first + count):
             slot = self._slots.get(index)
             if granted or slot is None or not slot.granted:
                 self._slots[index] = None
-        for place in places:
-            if self._slots.get(place.index) is None:
-                self._slots[place.index] = Slot(place, granted)
+        for location in locations:
+            if self._slots.get(location.index) is None:
+                self._slots[location.index] = Slot(location, granted)
 
     def forget_slot(self, slot: Slot) -> None:
         """Drop an outdated slot, if there is no newer one."""
-        if self._slots.get(slot.place.index) is slot:
-            del self._slots[slot.place.index]
+        if self._slots.get(slot.location.index) is slot:
+            del self._slots[slot.location.index]
 
     def forget_read(self) -> None:
         """Drop all slots that are not granted for writing."""
@@ -107,7 +107,7 @@ class FileLayout:
         if slot is not None and not slot.granted and before % CHUNK_BYTES:
             self.forget_slot(slot)
 
-    def cut(self, index: int) -> None:
+    def forget_truncated(self, index: int) -> None:
         """Drop the slot of a partly written chunk beyond which the file has grown. The servers
         truncate the rest of the chunk, and refuse writes under the current grant."""
         self._slots.pop(index, None)
@@ -116,13 +116,13 @@ class FileLayout:
         """Drop the slots of chunks that could not be read, except for fresh chunks."""
         for index in range(first, last + 1):
             slot = self._slots.get(index)
-            if slot is None or not slot.place.fresh:
+            if slot is None or not slot.location.fresh:
                 self._slots.pop(index, None)
 
     def forget(self) -> None:
         self._slots.clear()
 
 
-def question(index: int, last: int) -> int:
+def chunks_to_request(index: int, last: int) -> int:
     """How many chunks to request when ``index`` is needed and ``last`` is the file's last chunk."""
     return max(1, min(LAYOUT_CHUNKS_MAX, last - index + 1))

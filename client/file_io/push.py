@@ -12,12 +12,12 @@ from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, PUSHES_
 from ...fs.messages.base import Message, Request
 from ...fs.messages.locks import GetSessionLocks
 from ...fs.messages.meta import GetContent, GetSpace, Layout, ReportFailure
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ...fs.quick_lock import QuickLock
-from ..cache.intervals import FOREVER, Range
+from ..cache.intervals import END_OF_FILE_MAX, Range
 from ..servers.interface import MetaServers
 from .backend import Backend, chunk_runs, fetch_layout
-from .dirty_ranges import placed
+from .dirty_ranges import write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .pending import Reservation, Written
@@ -25,7 +25,9 @@ from .pending import Reservation, Written
 R = TypeVar("R", bound=Message)
 
 
-async def give_back(backend: Backend, handle: int, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
+async def release_reservation(
+    backend: Backend, handle: int, timeout_ms: int = CALL_TIMEOUT_MS
+) -> None:
     """Have an unused reserved chunk deleted. It may hold, or later receive, data that must never be
     read, and the next client to write at that offset would get the same chunk."""
     await send_quietly(backend, ReportFailure(handle, 0, []), timeout_ms)
@@ -64,21 +66,21 @@ class Pusher:
                 if error.code is Code.FENCED:
                     await _raise_fence(self._backend.meta, file, error)
                     continue
-                judged = retry.judge(error)
-                is_final = judged.code not in PLACEMENT_ERRORS and not await self._gets_space(
-                    judged
+                classified = retry.classify(error)
+                is_final = classified.code not in PLACEMENT_ERRORS and not await self._gets_space(
+                    classified
                 )
                 if slot is not None and (error.code in PLACEMENT_ERRORS or not is_final):
                     self.lose(file, slot)
                 if is_final:
-                    raise judged from None
-                await retry.pause(judged)
+                    raise classified from None
+                await retry.pause(classified)
             else:
                 if good:
-                    note_written(file, slot.place)
+                    note_written(file, slot.location)
                     for start, end in ranges:
                         if not sync:
-                            file.unsynced.note(slot.place, start, end)
+                            file.unsynced.note(slot.location, start, end)
                         file.changes.arrived(start, end)
                     return
 
@@ -134,21 +136,21 @@ class Pusher:
                 # The file may have grown meanwhile, but has no data past ``content``.
                 inline_size = min(file.server_size, len(content))
             used_before = 0 in file.reserved
-            file.carry(min(file.size, INLINE_MAX_BYTES) if used_before else inline_size)
+            file.promote_inline(min(file.size, INLINE_MAX_BYTES) if used_before else inline_size)
             file.inline_base = file.version
 
     def redo_all(self, file: File) -> None:
         """Mark all uncommitted data for another push, as after the session has expired."""
-        file.changes.redo(0, FOREVER)
+        file.changes.redo(0, END_OF_FILE_MAX)
         file.written.clear()
         file.layout.forget()
 
-    def void_reservations(self, file: File, *, living: bool = False) -> None:
+    def void_reservations(self, file: File, *, all_sessions: bool = False) -> None:
         """Mark for another push the data in chunks that an expired session reserved; with
-        ``living``, the data in all reserved chunks."""
+        ``all_sessions``, the data in all reserved chunks."""
         session = self._backend.meta.session
         for index, reservation in list(file.reserved.items()):
-            if living or reservation.session != session:
+            if all_sessions or reservation.session != session:
                 slot = file.layout.writable(index)
                 if slot is not None:
                     file.layout.forget_slot(slot)
@@ -171,33 +173,35 @@ class Pusher:
                 raise TideError(Code.UNAVAILABLE, detail)
         return slot
 
-    async def granted(self, file: File, index: int) -> ChunkPlace | None:
+    async def granted(self, file: File, index: int) -> ChunkLocation | None:
         """Request a write grant for a chunk, and return its location."""
         async with file.layout.lock:
             slot = file.layout.writable(index)
             if slot is not None:
-                return slot.place
+                return slot.location
             session = self._backend.meta.session
             reply = await fetch_layout(self._backend, file.inode, index, 1, write=True)
             self._backend.absorb(reply.attributes)
             _check_still_inline(file, reply)
             file.layout.put(index, 1, reply.chunks, granted=True)
-            place = next((place for place in reply.chunks if place.index == index), None)
-            if place is None:
+            location = next(
+                (location for location in reply.chunks if location.index == index), None
+            )
+            if location is None:
                 return None
-            self._reserve(file, place, session)
+            self._reserve(file, location, session)
             written = file.written.get(index)
-            if written is not None and written.handle != place.handle:
+            if written is not None and written.handle != location.handle:
                 self.redo(file, index)
-            return place
+            return location
 
-    def _reserve(self, file: File, place: ChunkPlace, session: int) -> None:
-        held = file.reserved.get(place.index)
-        if held is not None and held.handle != place.handle:
-            self._unreserve(file, place.index)
-        if place.fresh:
-            file.reserved[place.index] = Reservation(place.handle, session)
-            self._backend.meta.reserved(file.inode, place.index, place.handle)
+    def _reserve(self, file: File, location: ChunkLocation, session: int) -> None:
+        held = file.reserved.get(location.index)
+        if held is not None and held.handle != location.handle:
+            self._unreserve(file, location.index)
+        if location.fresh:
+            file.reserved[location.index] = Reservation(location.handle, session)
+            self._backend.meta.reserved(file.inode, location.index, location.handle)
 
     def _unreserve(self, file: File, index: int) -> None:
         reservation = file.reserved.pop(index)
@@ -211,39 +215,39 @@ class Pusher:
         Meanwhile the index may have been given another chunk, or the chunk another grant. A server
         that is outside that grant and lacks the chunk would create a fresh one at the old version.
         """
-        index = slot.place.index
-        if slot.making is not None:
-            async with slot.making:
-                if slot.place.fresh:
-                    return await self._make(file, slot, ranges, sync=sync)
-        await self._send_now(file, slot.place, ranges, sync=sync)
+        index = slot.location.index
+        if slot.creating is not None:
+            async with slot.creating:
+                if slot.location.fresh:
+                    return await self._create(file, slot, ranges, sync=sync)
+        await self._send_now(file, slot.location, ranges, sync=sync)
         current = file.layout.writable(index)
         return current is None or current.is_same(slot)
 
-    async def _make(self, file: File, slot: Slot, ranges: Sequence[Range], *, sync: bool) -> bool:
+    async def _create(self, file: File, slot: Slot, ranges: Sequence[Range], *, sync: bool) -> bool:
         """Send the first write to a fresh chunk. Returns whether its location is still current."""
-        index = slot.place.index
+        index = slot.location.index
         if file.layout.writable(index) is not slot:
             return False
-        await self._send_now(file, slot.place, ranges, sync=sync)
+        await self._send_now(file, slot.location, ranges, sync=sync)
         if file.layout.writable(index) is not slot:
             return False
-        slot.made()
+        slot.mark_created()
         return True
 
     async def _send_now(
-        self, file: File, place: ChunkPlace, ranges: Sequence[Range], *, sync: bool
+        self, file: File, location: ChunkLocation, ranges: Sequence[Range], *, sync: bool
     ) -> None:
-        offset, also = placed(ranges)
+        offset, also = write_offsets(ranges)
         async with self._limit:
             file.check_not_lost()
             loan = file.lend(ranges)
             await self._backend.chunks.write(
-                place, offset, loan.buffers, file.fence, sync=sync, also=also
+                location, offset, loan.buffers, file.fence, sync=sync, also=also
             )
             loan.give_back()
 
-    async def grant_anew(self, file: File) -> None:
+    async def renew_grants(self, file: File) -> None:
         """Get new grants for all chunks of the file, which voids the grants of an expired
         session."""
         retry = self._backend.retry()
@@ -267,7 +271,7 @@ class Pusher:
         """After a replica failed, drop the slot and mark the chunk's uncommitted data dirty
         again."""
         file.layout.forget_slot(slot)
-        self.redo(file, slot.place.index)
+        self.redo(file, slot.location.index)
 
     def redo(self, file: File, index: int) -> None:
         """Mark the uncommitted data of a chunk for another push."""
@@ -314,20 +318,22 @@ def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
     )
 
 
-def note_written(file: File, place: ChunkPlace) -> None:
+def note_written(file: File, location: ChunkLocation) -> None:
     """Record that the chunk has uncommitted data."""
-    before = file.written.get(place.index)
+    before = file.written.get(location.index)
     if before is None:
-        file.written[place.index] = Written(place.handle, place.version)
-    elif before != (place.handle, place.version):
-        file.written[place.index] = Written(place.handle, min(before.version, place.version))
+        file.written[location.index] = Written(location.handle, location.version)
+    elif before != (location.handle, location.version):
+        file.written[location.index] = Written(
+            location.handle, min(before.version, location.version)
+        )
 
 
 def _check_still_inline(file: File, layout: Layout) -> None:
     """Raise LAYOUT_CHANGED if another client changed the file after its inline data was moved."""
     if file.inline_base is None:
         return
-    fresh = all(place.fresh for place in layout.chunks)
+    fresh = all(location.fresh for location in layout.chunks)
     if not fresh or layout.attributes.data_version != file.inline_base:
         raise TideError(Code.LAYOUT_CHANGED, f"inode {file.inode} was changed elsewhere")
 

@@ -13,12 +13,12 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CACHE_BLOCK_BYTES, CHUNK_BYTES, READ_AHEAD_BYTES
 from ...fs.messages.meta import GetContent
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ..servers.future import finally_, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .backend import Backend, fetch_layout
 from .file import File
-from .layout import PLACEMENT_ERRORS, question
+from .layout import PLACEMENT_ERRORS, chunks_to_request
 from .pending import Fetch
 
 FETCH_MAX_BYTES = READ_AHEAD_BYTES // 4
@@ -39,11 +39,11 @@ class Reader:
             return b""
         if file.valid.covers(offset, end):
             return file.get(offset, end)
-        return self.ask(file, offset, length, unit_bytes) or self.wait(
+        return self.start_read(file, offset, length, unit_bytes) or self.wait(
             file, offset, length, unit_bytes
         )
 
-    def ask(
+    def start_read(
         self, file: File, offset: int, length: int, unit_bytes: int, *, keep: bool = True
     ) -> Awaitable[Buffer] | None:
         """Fast path of ``wait`` that needs no task. Returns None if the read needs more than one
@@ -66,11 +66,11 @@ class Reader:
             return None
         if any(_overlaps(other, first, last) for other in file.fetches):
             return None
-        place = file.layout.readable(index) if file.layout.known(index) else None
-        asked = place and self._backend.chunks.start_read(
-            place, first % CHUNK_BYTES, last - first, file.version
+        location = file.layout.readable(index) if file.layout.known(index) else None
+        pending = location and self._backend.chunks.start_read(
+            location, first % CHUNK_BYTES, last - first, file.version
         )
-        if not asked:
+        if not pending:
             return None
         fetch = Fetch(first, last)
         file.fetches.append(fetch)
@@ -87,7 +87,7 @@ class Reader:
         def failed(_: TideError) -> Awaitable[Buffer]:
             return self.wait(file, offset, length, unit_bytes)
 
-        return finally_(then(asked, learn, failed), lambda: _is_over(file, fetch))
+        return finally_(then(pending, learn, failed), lambda: _end_fetch(file, fetch))
 
     def read_new(self, file: File, offset: int, length: int) -> Buffer:
         """Read from a file that no server knows yet. Unwritten ranges read as zeros."""
@@ -157,7 +157,7 @@ class Reader:
         try:
             self._store(file, fetch, await self._bytes(file, fetch.start, fetch.end))
         finally:
-            _is_over(file, fetch)
+            _end_fetch(file, fetch)
 
     def _store(self, file: File, fetch: Fetch, found: Sequence[Buffer]) -> None:
         at = fetch.start
@@ -178,11 +178,11 @@ class Reader:
                     content, size = await self._content(file)
                     if content is not None:
                         stop = min(end, size) if newest else end
-                        return _cut_out(content, start, max(start, stop))
-                places = await self._places(file, start, end, newest)
-                if places is not None and file.inline is not None:
+                        return _slice_padded(content, start, max(start, stop))
+                locations = await self._locations(file, start, end, newest)
+                if locations is not None and file.inline is not None:
                     stop = min(end, file.server_size) if newest else end
-                    return await self._from_chunks(places, start, stop)
+                    return await self._from_chunks(locations, start, stop)
                 if file.version == version:  # the attributes in the reply were not applied
                     await retry.pause(TideError(Code.LAYOUT_CHANGED, _BEING_SENT))
             except TideError as error:
@@ -208,16 +208,18 @@ class Reader:
             file.store_content(content)
         return content, reply.attributes.size
 
-    async def _places(
+    async def _locations(
         self, file: File, start: int, end: int, newest: bool
-    ) -> list[ChunkPlace | None] | None:
+    ) -> list[ChunkLocation | None] | None:
         """The chunk locations of a range, with None for each hole. Returns None if the file has
         changed meanwhile."""
         first, last = start // CHUNK_BYTES, max(end - 1, start) // CHUNK_BYTES
         layout = file.layout
         wanted = range(first, last + 1)
         if newest or not all(layout.known(index) for index in wanted):
-            count = len(wanted) if newest else question(first, file.server_size // CHUNK_BYTES)
+            count = (
+                len(wanted) if newest else chunks_to_request(first, file.server_size // CHUNK_BYTES)
+            )
             count = max(count, len(wanted))
             reply = await fetch_layout(self._backend, file.inode, first, count)
             self._backend.absorb(reply.attributes)
@@ -227,26 +229,26 @@ class Reader:
         return [layout.readable(index) for index in wanted]
 
     async def _from_chunks(
-        self, places: list[ChunkPlace | None], start: int, end: int
+        self, locations: list[ChunkLocation | None], start: int, end: int
     ) -> list[Buffer]:
         found: list[Buffer] = []
-        for place in places:
+        for location in locations:
             stop = min(end, (start // CHUNK_BYTES + 1) * CHUNK_BYTES)
             if stop <= start:
                 break
-            if place is None:
+            if location is None:
                 found += _zeros(stop - start)
-            elif not place.replicas:
-                detail = f"no replica of chunk {place.handle:#x} is reachable"
+            elif not location.replicas:
+                detail = f"no replica of chunk {location.handle:#x} is reachable"
                 raise TideError(Code.UNAVAILABLE, detail)
             else:
                 offset = start % CHUNK_BYTES
-                found += await self._backend.chunks.read(place, offset, stop - start)
+                found += await self._backend.chunks.read(location, offset, stop - start)
             start = stop
         return found
 
 
-def _is_over(file: File, fetch: Fetch) -> None:
+def _end_fetch(file: File, fetch: Fetch) -> None:
     file.fetches.remove(fetch)
     fetch.done.set()
 
@@ -265,7 +267,7 @@ def _zeros(length: int) -> list[Buffer]:
     return [*pieces, _ZEROS[:rest]] if rest else pieces
 
 
-def _cut_out(content: memoryview, start: int, end: int) -> list[Buffer]:
+def _slice_padded(content: memoryview, start: int, end: int) -> list[Buffer]:
     """Extract a range from a file that consists of ``content`` followed by zeros."""
     piece = content[start:end]
     return [piece, *_zeros(end - start - len(piece))]

@@ -12,7 +12,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import PUSHES_IN_FLIGHT_MAX
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
 from ..servers.retry import Retry
@@ -27,11 +27,14 @@ class Syncer:
     """Syncs chunks for all files of a mount. The caller holds the file's lock."""
 
     def __init__(
-        self, backend: Backend, pusher: Pusher, claim: Callable[[File], Awaitable[None]]
+        self,
+        backend: Backend,
+        pusher: Pusher,
+        acquire_write_lease: Callable[[File], Awaitable[None]],
     ) -> None:
         self._backend = backend
         self._pusher = pusher
-        self._claim = claim
+        self._acquire_write_lease = acquire_write_lease
         self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
 
     async def sync(self, file: File, retry: Retry | None = None) -> None:
@@ -43,8 +46,8 @@ class Syncer:
         sync.
         """
         if file.sync_all and file.inline is not True:
-            for place in await self._all_places(file):
-                file.unsynced.note_all(place)
+            for location in await self._all_locations(file):
+                file.unsynced.note_all(location)
         file.sync_all = False
         before = file.changes.redone
         own = self._backend.retry()
@@ -54,7 +57,7 @@ class Syncer:
             async with trio.open_nursery() as nursery:
                 for chunk in chunks.values():
                     nursery.start_soon(self._sync, file, chunk, failures)
-            for error in map((retry or own).judge, failures):
+            for error in map((retry or own).classify, failures):
                 if error.code not in PLACEMENT_ERRORS:
                     raise error
             if failures:
@@ -62,10 +65,10 @@ class Syncer:
 
     async def _sync(self, file: File, chunk: UnsyncedChunk, failures: list[TideError]) -> None:
         """Sync one chunk, or note the failure and prepare another attempt."""
-        ranges = file.unsynced.take_ranges(chunk.place.index)
+        ranges = file.unsynced.take_ranges(chunk.location.index)
         try:
             async with self._limit:
-                await self._backend.chunks.sync(chunk.place, chunk.since)
+                await self._backend.chunks.sync(chunk.location, chunk.since)
         except TideError as error:
             failures.append(error)
             file.unsynced.put_back(chunk, ranges)
@@ -79,7 +82,7 @@ class Syncer:
 
     async def _repair(self, file: File, chunk: UnsyncedChunk, error: TideError) -> None:
         """After a replica failed or lost data, rewrite the cached data under a new grant."""
-        index = chunk.place.index
+        index = chunk.location.index
         slot = file.layout.writable(index)
         if slot is not None:
             self._pusher.lose(file, slot)
@@ -90,38 +93,38 @@ class Syncer:
             file.unsynced.forget(index)
             return
         # A rewrite is a change like any other, and needs the write lease.
-        await self._claim(file)
+        await self._acquire_write_lease(file)
         if file.unsynced.ranges_of(index) and file.write_again(index):
             file.unsynced.chunks.pop(index, None)
             return
         if error.code is Code.OUT_OF_ORDER:
-            _give_up(file, index, error)
+            _report_lost(file, index, error)
             return  # the lost data was truncated, or written by another client
-        place = await self._pusher.granted(file, index)
-        if place is None or place.handle != chunk.place.handle:
+        location = await self._pusher.granted(file, index)
+        if location is None or location.handle != chunk.location.handle:
             # The file has another chunk or a hole at this index, so this chunk was truncated.
             file.unsynced.forget(index)
-        elif place.fresh:
-            _give_up(file, index, error)
+        elif location.fresh:
+            _report_lost(file, index, error)
         else:
-            file.unsynced.chunks[index] = chunk.at(place)
+            file.unsynced.chunks[index] = chunk.at(location)
 
     async def _is_replaced(self, file: File, chunk: UnsyncedChunk) -> bool:
         """Whether the file has another chunk or a hole in place of this chunk, which means that
         another client has replaced or truncated the data."""
-        reply = await fetch_layout(self._backend, file.inode, chunk.place.index, 1)
+        reply = await fetch_layout(self._backend, file.inode, chunk.location.index, 1)
         self._backend.absorb(reply.attributes)
-        return all(place.handle != chunk.place.handle for place in reply.chunks)
+        return all(location.handle != chunk.location.handle for location in reply.chunks)
 
-    async def _all_places(self, file: File) -> list[ChunkPlace]:
-        places: list[ChunkPlace] = []
+    async def _all_locations(self, file: File) -> list[ChunkLocation]:
+        locations: list[ChunkLocation] = []
         for first, count in await chunk_runs(self._backend, file):
             reply = await fetch_layout(self._backend, file.inode, first, count)
-            places += reply.chunks
-        return places
+            locations += reply.chunks
+        return locations
 
 
-def _give_up(file: File, index: int, error: TideError) -> None:
+def _report_lost(file: File, index: int, error: TideError) -> None:
     """Stop syncing a chunk. Raises DEVICE_ERROR if all replicas lost data that is not cached."""
     file.unsynced.chunks.pop(index, None)
     lost: list[Range] = file.unsynced.take_ranges(index)

@@ -13,7 +13,7 @@ from ..cache.intervals import Range
 from ..servers.future import Future
 from ..servers.interface import Rest
 from .backend import Backend
-from .dirty_ranges import only_batch, placed
+from .dirty_ranges import only_batch, write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
 from .push import Pusher, note_written
@@ -29,7 +29,7 @@ def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bo
         return None
     ranges = only_batch(file.changes.dirty)
     slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
-    if slot is None or slot.place.fresh:
+    if slot is None or slot.location.fresh:
         return None
     push = _SyncedPush(backend, pusher, file, slot, ranges)
     return push.outcome if push.send() else None
@@ -69,9 +69,9 @@ class _SyncedPush:
         file.quiesced += 1
         for start, end in ranges:
             file.changes.take(start, end)
-        offset, also = placed(ranges)
+        offset, also = write_offsets(ranges)
         if self._backend.chunks.start_write(
-            self._slot.place, offset, self._loan.buffers, file.fence, also, self._answered
+            self._slot.location, offset, self._loan.buffers, file.fence, also, self._answered
         ):
             return True
         self._end(arrived=False)
@@ -81,9 +81,9 @@ class _SyncedPush:
         if rest is None:
             self._end(arrived=True)
         else:
-            self._backend.nursery.start_soon(self._go_on, rest)
+            self._backend.nursery.start_soon(self._finish, rest)
 
-    async def _go_on(self, rest: Rest) -> None:
+    async def _finish(self, rest: Rest) -> None:
         """Finish the write in a task. An error is left to the flush, which hits it again if it
         persists."""
         arrived = False
@@ -100,10 +100,10 @@ class _SyncedPush:
         file, changes = self._file, self._file.changes
         if arrived:
             self._loan.give_back()
-            current = file.layout.writable(self._slot.place.index)
+            current = file.layout.writable(self._slot.location.index)
             arrived = current is self._slot or current is None or current.is_same(self._slot)
         if arrived:
-            note_written(file, self._slot.place)
+            note_written(file, self._slot.location)
         for start, end in self._ranges:
             (changes.arrived if arrived else changes.failed)(start, end)
         file.quiesced -= 1

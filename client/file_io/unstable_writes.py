@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from ...fs.limits import CHUNK_BYTES
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ..cache.intervals import IntervalSet, Range
 
 
@@ -11,12 +11,12 @@ class UnsyncedChunk(NamedTuple):
     """A chunk with unsynced data. ``since`` is the oldest version at which this client wrote any of
     it; 0 if other clients wrote it or the writes were not tracked."""
 
-    place: ChunkPlace
+    location: ChunkLocation
     since: int
 
-    def at(self, place: ChunkPlace) -> "UnsyncedChunk":
+    def at(self, location: ChunkLocation) -> "UnsyncedChunk":
         """The same unsynced data, at another version or on other replicas."""
-        return UnsyncedChunk(place, self.since)
+        return UnsyncedChunk(location, self.since)
 
 
 class Unsynced:
@@ -32,17 +32,17 @@ class Unsynced:
     def __bool__(self) -> bool:
         return bool(self.chunks)
 
-    def note(self, place: ChunkPlace, start: int, end: int) -> None:
+    def note(self, location: ChunkLocation, start: int, end: int) -> None:
         """Record that this client has written a range of the file to a chunk."""
-        known = self.chunks.get(place.index)
-        if known is None or known.place.handle != place.handle or not known.since:
-            known = UnsyncedChunk(place, place.version)
-        self.chunks[place.index] = known.at(place)
+        known = self.chunks.get(location.index)
+        if known is None or known.location.handle != location.handle or not known.since:
+            known = UnsyncedChunk(location, location.version)
+        self.chunks[location.index] = known.at(location)
         self.ranges.add(start, end)
 
-    def note_all(self, place: ChunkPlace) -> None:
+    def note_all(self, location: ChunkLocation) -> None:
         """Record that any client may have written to this chunk."""
-        self.chunks.setdefault(place.index, UnsyncedChunk(place, 0))
+        self.chunks.setdefault(location.index, UnsyncedChunk(location, 0))
 
     def ranges_of(self, index: int) -> list[Range]:
         """The unsynced ranges that this client wrote to a chunk."""
@@ -57,12 +57,12 @@ class Unsynced:
 
     def put_back(self, chunk: UnsyncedChunk, ranges: list[Range]) -> None:
         """Restore a chunk and its ranges after its sync failed."""
-        newer = self.chunks.get(chunk.place.index)
+        newer = self.chunks.get(chunk.location.index)
         if newer is None:
-            self.chunks[chunk.place.index] = chunk
-        elif newer.place.handle == chunk.place.handle:
+            self.chunks[chunk.location.index] = chunk
+        elif newer.location.handle == chunk.location.handle:
             since = min(chunk.since or newer.since, newer.since or chunk.since)
-            self.chunks[chunk.place.index] = UnsyncedChunk(newer.place, since)
+            self.chunks[chunk.location.index] = UnsyncedChunk(newer.location, since)
         for start, end in ranges:
             self.ranges.add(start, end)
 

@@ -25,7 +25,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.limits import DIRTY_MAX_BYTES, WRITE_BEHIND_AGE_MS, WRITE_BEHIND_BYTES
 from ...fs.messages.meta import Node, SetAttributes
-from ..cache.intervals import FOREVER, Range
+from ..cache.intervals import END_OF_FILE_MAX, Range
 from ..servers.retry import Retry
 from .backend import Backend
 from .commit import Committer
@@ -47,14 +47,18 @@ class Writer:
     """Writes back the changes of all files of a mount."""
 
     def __init__(
-        self, backend: Backend, files: FileTable, claim: Callable[[File], Awaitable[None]]
+        self,
+        backend: Backend,
+        files: FileTable,
+        acquire_write_lease: Callable[[File], Awaitable[None]],
     ) -> None:
-        """``claim`` returns when a file may be written: see `client/vfs/leases.py`."""
+        """``acquire_write_lease`` returns when a file may be written: see
+        `client/vfs/leases.py`."""
         self._backend = backend
-        self._claim = claim
+        self._acquire_write_lease = acquire_write_lease
         self._files = files
         self.pusher = Pusher(backend)
-        self._syncer = Syncer(backend, self.pusher, claim)
+        self._syncer = Syncer(backend, self.pusher, acquire_write_lease)
         self.committer = Committer(backend, self.pusher)
         self._busy = 0  # pushes and commits in the background
         self._pushes: dict[File, set[trio.CancelScope]] = {}
@@ -152,7 +156,7 @@ class Writer:
         before = file.changes.redone
         try:
             if await self.pusher.push_head(file):
-                if file.leaves_inode:
+                if file.moves_to_chunks:
                     await self._syncer.sync(file)
                 if file.changes.redone == before:
                     await self.committer.commit(file)
@@ -253,7 +257,9 @@ class Writer:
                 reason = error
             await retry.pause(reason)
             file.check_not_lost()
-            await self._claim(file)  # other sessions may have been granted leases meanwhile
+            await self._acquire_write_lease(
+                file
+            )  # other sessions may have been granted leases meanwhile
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
         """Make one attempt to flush. It is incomplete if data became dirty again
@@ -264,7 +270,7 @@ class Writer:
             return
         before = file.changes.redone
         await self.push_all(file)
-        if sync or file.leaves_inode:
+        if sync or file.moves_to_chunks:
             await self._syncer.sync(file, retry)
         if file.changes.redone == before:
             await self.committer.commit(file)
@@ -306,7 +312,7 @@ class Writer:
             file.pushes.unpark_all()
 
     @asynccontextmanager
-    async def at_rest(self, file: File) -> AsyncIterator[None]:
+    async def flushed(self, file: File) -> AsyncIterator[None]:
         """Commit all earlier writes and suspend write-back, while the servers change the file.
         Writes made meanwhile are ordered after that change."""
         async with self._without_deferred(file):
@@ -325,10 +331,10 @@ class Writer:
             if reply is None:
                 reply = await self._backend.meta.call(request, session=file.locked_in)
             if request.size is not None:
-                if request.size == 0 and await self.committer.give_up(file):
+                if request.size == 0 and await self.committer.discard(file):
                     await self.committer.invalidate_others(file)
                 file.layout.forget()
-                file.cut(request.size)
+                file.truncate(request.size)
                 if reply.attributes.change == change + 1:
                     file.see_own(reply.attributes, base)
                 else:  # an unchanged size creates no version, so another client created this one
@@ -355,7 +361,7 @@ class Writer:
             if size:
                 raise  # a truncation to 0 must work on a full disk
 
-    async def give_up(self, file: File, start: int = 0) -> None:
+    async def discard(self, file: File, start: int = 0) -> None:
         """Discard uncommitted changes from ``start`` on, because they will never be read, or
         because they could not be written and the error was reported."""
         if await self._drop(file, start):
@@ -366,21 +372,21 @@ class Writer:
         for its pushes, and waits only briefly for the metaservers."""
         self.stop_pushes(file)
         async with file.lock, Quiesced(file):
-            await self.committer.give_up(file, timeout_ms=ABANDON_TIMEOUT_MS)
+            await self.committer.discard(file, timeout_ms=ABANDON_TIMEOUT_MS)
         self._space.unpark_all()
 
     async def _drop(self, file: File, start: int) -> bool:
         """Discard changes from ``start`` on. Returns whether other clients must drop cached
         data."""
         async with file.lock, Quiesced(file):
-            replaced = await self.committer.give_up(file, start)
+            replaced = await self.committer.discard(file, start)
         self._space.unpark_all()
         return replaced
 
-    async def give_up_last(self, file: File) -> None:
+    async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
         async with file.lock, Quiesced(file):
-            replaced = file.openings == 1 and await self.committer.give_up(file)
+            replaced = file.openings == 1 and await self.committer.discard(file)
         self._space.unpark_all()
         if replaced:
             await self.committer.invalidate_others(file)
@@ -396,8 +402,8 @@ class Writer:
         replaced = is_missed = False
         try:
             async with file.lock, Quiesced(file):  # pushes and Commits in flight may have succeeded
-                is_missed = file.changes.pinned(loss.start, FOREVER)
-                replaced = await self.committer.give_up(file, loss.start)
+                is_missed = file.changes.pinned(loss.start, END_OF_FILE_MAX)
+                replaced = await self.committer.discard(file, loss.start)
             self._space.unpark_all()
         finally:
             file.lost = None

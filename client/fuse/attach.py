@@ -58,14 +58,16 @@ def check_rights(options: MountOptions) -> None:
     """Raise NOT_PERMITTED if this user may not use one of the options."""
     if os.geteuid() == 0:
         return
-    for word, wanted in (
+    for option, wanted in (
         ("suid", options.suid),
         ("dev", options.devices),
         ("nosymfollow", not options.symbolic_links),
         *((label, bool(getattr(options, label))) for label in LABELS),
     ):
         if wanted:
-            raise TideError(Code.NOT_PERMITTED, f"-o {word}: only root may mount with this option")
+            raise TideError(
+                Code.NOT_PERMITTED, f"-o {option}: only root may mount with this option"
+            )
 
 
 def open_to_others(options: MountOptions) -> bool:
@@ -96,14 +98,14 @@ def labels_of(options: MountOptions) -> list[str]:
     return [f"{label}={value}" for label in LABELS if (value := getattr(options, label))]
 
 
-def words_of(name: str, options: MountOptions) -> list[str]:
+def fuse_options(name: str, options: MountOptions) -> list[str]:
     """All options in the form that libfuse and fusermount3 accept after ``-o``.
 
     Neither accepts relatime or strictatime, which the kernel ignores for FUSE.
     """
     source = mountinfo.source_of(name).replace("\\", "\\\\").replace(",", "\\,")
-    words = [f"fsname={source}", "subtype=tidefs", "default_permissions"]
-    for word, wanted in (
+    names = [f"fsname={source}", "subtype=tidefs", "default_permissions"]
+    for option, wanted in (
         ("allow_other", open_to_others(options)),
         ("ro", options.read_only),
         ("suid", options.suid),
@@ -113,8 +115,8 @@ def words_of(name: str, options: MountOptions) -> list[str]:
         ("nosymfollow", not options.symbolic_links),
     ):
         if wanted:
-            words.append(word)
-    return words + labels_of(options)
+            names.append(option)
+    return names + labels_of(options)
 
 
 def _attach_as_root(point: str, name: str, options: MountOptions) -> int:
@@ -136,7 +138,7 @@ def _attach_as_root(point: str, name: str, options: MountOptions) -> int:
         _mount(mountinfo.source_of(name), point, mountinfo.TYPE, flags_of(options), ",".join(data))
     except OSError as error:
         os.close(device)
-        raise _refused(point, _in_words(error)) from None
+        raise _refused(point, _describe(error)) from None
     return device
 
 
@@ -164,11 +166,11 @@ def set_read_only(mount: mountinfo.Mount, *, read_only: bool) -> None:
         "noexec": MS_NOEXEC,
         "nosymfollow": MS_NOSYMFOLLOW,
     }
-    flags = sum(kept.get(word, 0) for word in set(mountinfo.options_of(mount)))
+    flags = sum(kept.get(option, 0) for option in set(mountinfo.options_of(mount)))
     _mount("", mount.point, mount.type, MS_REMOUNT | flags | MS_RDONLY * read_only, "")
 
 
-def _in_words(error: OSError) -> str:
+def _describe(error: OSError) -> str:
     if error.errno == errno.EPERM:
         return "root lacks the capability to mount here (a container needs --cap-add SYS_ADMIN)"
     if error.errno == errno.ENODEV:
@@ -177,16 +179,22 @@ def _in_words(error: OSError) -> str:
 
 
 def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    with ours:
-        with theirs:
+    parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    with parent_end:
+        with child_end:
             try:
                 process = subprocess.Popen(
-                    [mountinfo.FUSERMOUNT, "-o", ",".join(words_of(name, options)), "--", point],
-                    env={**os.environ, COMMUNICATION: str(theirs.fileno())},
+                    [
+                        mountinfo.FUSERMOUNT,
+                        "-o",
+                        ",".join(fuse_options(name, options)),
+                        "--",
+                        point,
+                    ],
+                    env={**os.environ, COMMUNICATION: str(child_end.fileno())},
                     stdin=subprocess.DEVNULL,
                     stderr=subprocess.PIPE,
-                    pass_fds=[theirs.fileno()],
+                    pass_fds=[child_end.fileno()],
                     text=True,
                 )
             except FileNotFoundError:
@@ -194,10 +202,10 @@ def _attach_as_user(point: str, name: str, options: MountOptions) -> int:
                     Code.NOT_SUPPORTED,
                     f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or mount as root",
                 ) from None
-        _, descriptors, _, _ = socket.recv_fds(ours, 1, 1)
-        _, said = process.communicate()
+        _, descriptors, _, _ = socket.recv_fds(parent_end, 1, 1)
+        _, stderr = process.communicate()
     if not descriptors:
-        raise _refused(point, said.strip() or f"{mountinfo.FUSERMOUNT} gives no reason")
+        raise _refused(point, stderr.strip() or f"{mountinfo.FUSERMOUNT} gives no reason")
     os.set_inheritable(descriptors[0], False)
     os.set_blocking(descriptors[0], False)
     return descriptors[0]

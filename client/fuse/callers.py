@@ -18,7 +18,7 @@ from pathlib import Path
 
 import trio
 
-from ...fs.limits import KERNEL_HEARD_CHECK_US
+from ...fs.limits import KERNEL_REPLY_POLL_US
 
 # --- whether the thread is terminating -----------------------------------------------------------
 
@@ -94,7 +94,7 @@ async def wait_processed(thread: int) -> None:
     """
     began_ns = _run_ns(thread)
     while began_ns is not None:
-        await trio.sleep(KERNEL_HEARD_CHECK_US / 10**6)
+        await trio.sleep(KERNEL_REPLY_POLL_US / 10**6)
         now_ns = _run_ns(thread)
         if now_ns is None or now_ns - began_ns >= PROCESSED_NS:
             return
@@ -144,35 +144,35 @@ removexattr(2), utimensat(2) and the like; and io_uring_enter(2), which can do a
 def makes_no_lookup(thread: int) -> bool:
     """Whether the thread is in a call such as getdents(2) or fsetxattr(2), which may hold a
     directory while it requests the attributes, but looks up no name."""
-    machine, words = os.uname().machine, _syscall(thread)
-    if not words:
+    machine, fields = os.uname().machine, _syscall(thread)
+    if not fields:
         return False
-    if int(words[0]) in _TIMES_CALLS.get(machine, ()):
-        return int(words[2], 16) == 0
-    return int(words[0]) in _NAMELESS_CALLS.get(machine, ())
+    if int(fields[0]) in _TIMES_CALLS.get(machine, ()):
+        return int(fields[2], 16) == 0
+    return int(fields[0]) in _NAMELESS_CALLS.get(machine, ())
 
 
 def uses_descriptor(thread: int) -> bool:
     """Whether the thread is in fstat(2), or in a similar call on a descriptor without a path."""
-    machine, words = os.uname().machine, _syscall(thread)
-    if not words:
+    machine, fields = os.uname().machine, _syscall(thread)
+    if not fields:
         return False
-    call = int(words[0])
+    call = int(fields[0])
     flags = _STAT_CALLS.get(machine, {}).get(call)
-    return flags is not None and (flags == 0 or bool(int(words[flags], 16) & _AT_EMPTY_PATH))
+    return flags is not None and (flags == 0 or bool(int(fields[flags], 16) & _AT_EMPTY_PATH))
 
 
 def may_hold_directory(thread: int) -> bool:
     """Whether the thread may be in a call that holds a directory while requesting its
     attributes."""
-    machine, words = os.uname().machine, _syscall(thread)
+    machine, fields = os.uname().machine, _syscall(thread)
     calls = _HOLDING_CALLS.get(machine)
-    if not words or calls is None:
+    if not fields or calls is None:
         return True
-    call = int(words[0])
+    call = int(fields[0])
     flags = _OPEN_CALLS.get(machine, {}).get(call)
     if flags is not None:
-        return bool(int(words[flags], 16) & os.O_CREAT)
+        return bool(int(fields[flags], 16) & os.O_CREAT)
     return call in calls
 
 
@@ -188,8 +188,8 @@ _LINE_MAX_BYTES = 256
 
 def syscall_of(thread: int) -> int | None:
     """The number of the system call in which the thread is blocked; None if unknown."""
-    words = _syscall(thread)
-    return int(words[0]) if words else None
+    fields = _syscall(thread)
+    return int(fields[0]) if fields else None
 
 
 def _syscall(thread: int) -> list[str]:
@@ -199,12 +199,12 @@ def _syscall(thread: int) -> list[str]:
     except OSError:
         return []
     try:  # runs for every opendir(3), and ``Path.read_text`` costs three times as much
-        words = os.read(descriptor, _LINE_MAX_BYTES).decode().split()
+        fields = os.read(descriptor, _LINE_MAX_BYTES).decode().split()
     except OSError:
         return []
     finally:
         os.close(descriptor)
-    return words if len(words) > 3 else []  # "running", or -1: in no call
+    return fields if len(fields) > 3 else []  # "running", or -1: in no call
 
 
 # --- the kernel functions in which the thread is blocked -----------------------------------------

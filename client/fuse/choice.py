@@ -15,7 +15,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import DriverName, MountOptions
 from ..vfs.interface import Driver, FileSystem, KernelCaches
-from .attach import attach, check_rights, words_of
+from .attach import attach, check_rights, fuse_options
 from .directory_modes import OpenMode
 from .kernel_driver import KernelDriver
 from .st_ino import live_st_ino_of, st_ino_of
@@ -39,7 +39,7 @@ class Opened(NamedTuple):
     caches: KernelCaches
 
 
-class Place(NamedTuple):
+class MountTarget(NamedTuple):
     """What to mount where. ``name`` appears in the mount table. ``root`` is the inode at the mount
     point. ``open_mode`` opens per-directory consistency modes; with None they are ignored."""
 
@@ -78,63 +78,63 @@ def _pyfuse3_problem() -> str | None:
     return None
 
 
-def open_driver(name: DriverName, file_system: FileSystem, place: Place) -> Opened:
+def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) -> Opened:
     """Mount with the named driver. Raises NOT_SUPPORTED if this driver is unusable here but another
     might work. Any other TideError means that no driver can mount at this point."""
     if name is DriverName.KERNEL:
-        return _open_kernel(file_system, place)
-    return _open_pyfuse3(file_system, place)
+        return _open_kernel(file_system, target)
+    return _open_pyfuse3(file_system, target)
 
 
-def _open_kernel(file_system: FileSystem, place: Place) -> Opened:
-    device = attach(place.point, place.name, place.options)
-    mode, numbering = place.options.mode, st_ino_of
-    if place.options.snapshot:  # immutable, so the kernel's caches are never invalidated
+def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
+    device = attach(target.point, target.name, target.options)
+    mode, numbering = target.options.mode, st_ino_of
+    if target.options.snapshot:  # immutable, so the kernel's caches are never invalidated
         mode, numbering = mode._replace(leases=False), live_st_ino_of
     driver = KernelDriver(
         file_system,
         device,
-        place.point,
+        target.point,
         mode=mode,
-        open_mode=place.open_mode,
-        root=place.root,
+        open_mode=target.open_mode,
+        root=target.root,
         numbering=numbering,
     )
     return Opened(driver, driver.caches)
 
 
-def _open_pyfuse3(file_system: FileSystem, place: Place) -> Opened:
-    if place.root != ROOT:
+def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
+    if target.root != ROOT:
         raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot mount a single volume or snapshot")
     if problem := _pyfuse3_problem():
         raise TideError(Code.NOT_SUPPORTED, problem)
     from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency
 
-    check_rights(place.options)
+    check_rights(target.options)
     invalidation = Invalidation()
-    words = set(words_of(place.name, place.options))
-    with _said_by_libfuse() as said:
+    options = set(fuse_options(target.name, target.options))
+    with _capture_stderr() as captured:
         try:
             return Opened(
-                Pyfuse3Driver(file_system, place.point, words, invalidation), invalidation
+                Pyfuse3Driver(file_system, target.point, options, invalidation), invalidation
             )
         except (RuntimeError, OSError) as error:
             raise TideError(
-                Code.NOT_PERMITTED, f"{place.point} cannot be mounted: {said() or error}"
+                Code.NOT_PERMITTED, f"{target.point} cannot be mounted: {captured() or error}"
             ) from None
 
 
 @contextlib.contextmanager
-def _said_by_libfuse() -> Iterator[Callable[[], str]]:
+def _capture_stderr() -> Iterator[Callable[[], str]]:
     """Capture standard error, the only place where libfuse gives its reasons."""
-    with tempfile.TemporaryFile() as said:
+    with tempfile.TemporaryFile() as captured:
         saved = os.dup(2)
-        os.dup2(said.fileno(), 2)
+        os.dup2(captured.fileno(), 2)
         try:
 
             def text() -> str:
-                said.seek(0)
-                return " | ".join(said.read().decode(errors="replace").split("\n")).strip(" |")
+                captured.seek(0)
+                return " | ".join(captured.read().decode(errors="replace").split("\n")).strip(" |")
 
             yield text
         finally:

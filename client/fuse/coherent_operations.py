@@ -52,17 +52,17 @@ def keep_coherent(operations: Operations, coherence: KernelCoherence) -> None:
     def replace(opcode: Opcode, change: Replace) -> None:
         wrap(opcode, lambda call, _: lambda h, a: then(call(h, a), lambda got: change(h, a, got)))
 
-    def created(place: int) -> Replace:
-        return lambda h, a, known: coherence.created(h[PID], h[NODEID], a[place], known)
+    def created(position: int) -> Replace:
+        return lambda h, a, known: coherence.created(h[PID], h[NODEID], a[position], known)
 
-    replace(Opcode.SETATTR, lambda h, a, known: known._replace(attributes_trust_ms=0))
+    replace(Opcode.SETATTR, lambda h, a, known: known._replace(attributes_ttl_ms=0))
     replace(Opcode.OPENDIR, _directory_opened)
     wrap(Opcode.LOOKUP, _lookup)
     wrap(Opcode.READDIRPLUS, _readdirplus)
     wrap(Opcode.CREATE, _create)
     wrap(Opcode.TMPFILE, _create)
-    for opcode, place in CREATES.items():
-        replace(opcode, created(place))
+    for opcode, position in CREATES.items():
+        replace(opcode, created(position))
     for opcode, names_of in REMOVES.items():
         wrap(opcode, _removal(names_of))
     for opcode in (Opcode.CREATE, *CREATES, *REMOVES):
@@ -92,7 +92,7 @@ def _removal(names_of: NamesOf) -> Callable[[Call, KernelCoherence], Call]:
 
             def failed(error: TideError) -> None:
                 if error.code not in REFUSALS:  # it may have been applied, unknown to the kernel
-                    coherence.doubt(names)
+                    coherence.expire_names(names)
 
             answered = coherence.begin_removal(header[PID], names)
             try:
@@ -114,11 +114,11 @@ def _removal(names_of: NamesOf) -> Callable[[Call, KernelCoherence], Call]:
 def _create(call: Call, coherence: KernelCoherence) -> Call:
     def replace(header: Header, arguments: Arguments, both: tuple[Known, Opened]) -> Any:
         known, opened = both
-        inode, trust_ms = known.attributes.inode, 0
+        inode, ttl_ms = known.attributes.inode, 0
         if not coherence.cached.may_have(inode):  # else it existed, and other threads may have it
-            trust_ms = coherence.created_files.note(inode, header[PID])
+            ttl_ms = coherence.created_files.note(inode, header[PID])
         name = arguments[4]
-        return coherence.created(header[PID], header[NODEID], name, known, trust_ms), opened
+        return coherence.created(header[PID], header[NODEID], name, known, ttl_ms), opened
 
     return lambda h, a: then(call(h, a), lambda both: replace(h, a, both))
 
@@ -183,7 +183,7 @@ def _getattr(call: Call, coherence: KernelCoherence) -> Call:
                 return entered(header, arguments)
             if coherence.has_other_pages(inode, known.attributes.data_version):
                 return emptied(header, arguments)
-            if known.attributes_trust_ms:
+            if known.attributes_ttl_ms:
                 coherence.cached.add_attributes(inode)
             return known
 
@@ -196,16 +196,16 @@ def _getattr(call: Call, coherence: KernelCoherence) -> Call:
             return await settled(called(header, arguments))
         known: Known = await settled(call(header, arguments))
         while coherence.has_other_pages(header[NODEID], known.attributes.data_version):
-            await forget_pages(header[NODEID])
+            await invalidate_pages(header[NODEID])
             known = await settled(call(header, arguments))
-        return known._replace(attributes_trust_ms=0)
+        return known._replace(attributes_ttl_ms=0)
 
     async def emptied(header: Header, arguments: Arguments) -> Known:
-        await forget_pages(header[NODEID])
+        await invalidate_pages(header[NODEID])
         return await settled(called(header, arguments))
 
-    async def forget_pages(inode: int) -> None:
-        coherence.forget_bytes(inode)
-        await coherence.bytes_forgotten(inode)
+    async def invalidate_pages(inode: int) -> None:
+        coherence.invalidate_pages(inode)
+        await coherence.wait_pages_invalidated(inode)
 
     return called

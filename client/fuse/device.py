@@ -10,7 +10,7 @@ from .protocol.structures import OUT_HEADER
 
 log = logging.getLogger(__name__)
 
-GONE = (errno.ENODEV, errno.ECONNABORTED, errno.EBADF, errno.ENOTCONN)
+DISCONNECTED_ERRNOS = (errno.ENODEV, errno.ECONNABORTED, errno.EBADF, errno.ENOTCONN)
 """The file system was unmounted, or the connection was aborted."""
 WITHDRAWN = errno.ENOENT
 """For a read: the request was interrupted while being copied. For a write: its caller was
@@ -39,7 +39,7 @@ class Device:
             except BlockingIOError:
                 return 0
             except OSError as error:
-                if error.errno in GONE:
+                if error.errno in DISCONNECTED_ERRNOS:
                     raise UnmountedError(error.strerror) from None
                 if error.errno != WITHDRAWN:
                     raise
@@ -52,7 +52,7 @@ class Device:
             else:
                 os.writev(self.descriptor, reply)
         except OSError as error:
-            if error.errno not in GONE and error.errno != WITHDRAWN:
+            if error.errno not in DISCONNECTED_ERRNOS and error.errno != WITHDRAWN:
                 self._refused(reply, error)
             return False
         return True

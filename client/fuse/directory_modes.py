@@ -28,7 +28,7 @@ from .inherited_files import inherits
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .nodeids import INODE_MASK, OTHER_MODES, mode_of
-from .notifications import KernelNotices
+from .notifications import KernelNotifier
 from .operations import Operation, Operations
 from .protocol.opcodes import Opcode
 from .protocol.requests import Arguments, Decoder, Header
@@ -50,7 +50,7 @@ class ServedMode(NamedTuple):
     mode: str
     number: int
     operations: Operations
-    caches: KernelNotices
+    caches: KernelNotifier
     coherence: KernelCoherence | None
     mappings: Mappings
 
@@ -59,11 +59,11 @@ class OtherMode(NamedTuple):
     """The result of looking up a directory that is served in another mode."""
 
     known: Known
-    there: ServedMode
+    target: ServedMode
 
 
 def serve(
-    mode: Mode, number: int, operations: Operations, caches: KernelNotices, dispatcher: Dispatcher
+    mode: Mode, number: int, operations: Operations, caches: KernelNotifier, dispatcher: Dispatcher
 ) -> ServedMode:
     """Assemble the components of one mode."""
     coherence = None
@@ -108,15 +108,15 @@ class DirectoryModes:
                 [(node & INODE_MASK, n) for node, n in nodes if mode_of(node) == number]
             )
 
-    def _connect(self, here: ServedMode) -> None:
+    def _connect(self, current: ServedMode) -> None:
         """Make a table aware of the other modes."""
-        table = here.operations.by_opcode
-        for opcode, place in OTHER_NODES.items():
-            decode = _within(here.number, table[opcode].decode, place)
+        table = current.operations.by_opcode
+        for opcode, position in OTHER_NODES.items():
+            decode = _within(current.number, table[opcode].decode, position)
             table[opcode] = table[opcode]._replace(decode=decode)
-        table[Opcode.LOOKUP] = self._crossing(here, table[Opcode.LOOKUP])
+        table[Opcode.LOOKUP] = self._crossing(current, table[Opcode.LOOKUP])
 
-    def _crossing(self, here: ServedMode, lookup: Operation) -> Operation:
+    def _crossing(self, current: ServedMode, lookup: Operation) -> Operation:
         """Wrap the LOOKUP of a table so that it can return a directory of another mode."""
         call, encode, undo = lookup.call, lookup.encode, lookup.undo
         assert encode is not None
@@ -124,7 +124,7 @@ class DirectoryModes:
 
         def found(known: Known) -> MaybeAwaitable[Known | OtherMode]:
             mode = known.attributes.caching
-            return known if not mode or mode == here.mode else self._cross(here, known)
+            return known if not mode or mode == current.mode else self._cross(current, known)
 
         def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Known | OtherMode]:
             answer = call(header, arguments)
@@ -134,41 +134,43 @@ class DirectoryModes:
 
         def encoded(unique: int, answer: Known | OtherMode) -> Any:
             if type(answer) is OtherMode:
-                return answer.there.operations.entry(unique, answer.known)
+                return answer.target.operations.entry(unique, answer.known)
             return encode(unique, answer)
 
         def forget(answer: Known | OtherMode) -> None:
             if isinstance(answer, OtherMode):
-                answer.there.operations.forget([(answer.known.attributes.inode, 1)])
+                answer.target.operations.forget([(answer.known.attributes.inode, 1)])
             else:
                 undo(answer)
 
         return lookup._replace(call=called, encode=encoded, undo=forget)
 
-    def _cross(self, here: ServedMode, known: Known) -> MaybeAwaitable[OtherMode]:
-        there = self._served.get(known.attributes.caching)
-        if there is None:
-            return self._cross_later(here, known)
+    def _cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[OtherMode]:
+        target = self._served.get(known.attributes.caching)
+        if target is None:
+            return self._cross_later(current, known)
         inode = known.attributes.inode
-        if there.coherence is not None:
-            there.coherence.cached.add_lookup(inode)
-        if here.coherence is None:
-            here.operations.forget([(inode, 1)])  # the kernel counts the lookup in the other mode
+        if target.coherence is not None:
+            target.coherence.cached.add_lookup(inode)
+        if current.coherence is None:
+            current.operations.forget(
+                [(inode, 1)]
+            )  # the kernel counts the lookup in the other mode
         else:
-            here.coherence.cached.drop_attributes(inode)
-            self._note_name(inode, here.coherence, there)
-        return OtherMode(known._replace(attributes_trust_ms=0), there)
+            current.coherence.cached.drop_attributes(inode)
+            self._note_name(inode, current.coherence, target)
+        return OtherMode(known._replace(attributes_ttl_ms=0), target)
 
-    def _note_name(self, inode: int, coherence: KernelCoherence, there: ServedMode) -> None:
+    def _note_name(self, inode: int, coherence: KernelCoherence, target: ServedMode) -> None:
         """Arrange to notify the coherence state of the parent's mode when the kernel forgets the
         directory."""
-        if there.mode not in self._names:
-            self._names[there.mode] = {}
-            there.operations.forgets.append(lambda inodes: self._forgotten(there, inodes))
-        self._names[there.mode][inode] = coherence
+        if target.mode not in self._names:
+            self._names[target.mode] = {}
+            target.operations.forgets.append(lambda inodes: self._forgotten(target, inodes))
+        self._names[target.mode][inode] = coherence
 
-    def _forgotten(self, there: ServedMode, inodes: Iterable[tuple[int, int]]) -> None:
-        names = self._names[there.mode]
+    def _forgotten(self, target: ServedMode, inodes: Iterable[tuple[int, int]]) -> None:
+        names = self._names[target.mode]
         for inode, count in inodes:
             coherence = names.get(inode)
             if coherence is not None:
@@ -176,20 +178,20 @@ class DirectoryModes:
                 if not coherence.cached.may_have(inode):
                     del names[inode]
 
-    async def _cross_later(self, here: ServedMode, known: Known) -> OtherMode:
+    async def _cross_later(self, current: ServedMode, known: Known) -> OtherMode:
         mode = known.attributes.caching
         async with self._opening:
             if mode not in self._served:
                 await self._open(mode)
-        crossed = self._cross(here, known)
+        crossed = self._cross(current, known)
         assert isinstance(crossed, OtherMode)
         return crossed
 
     async def _open(self, mode: str) -> None:
         own = next(iter(self._served.values()))
         number = OTHER_MODES + len(self._served) - 1
-        caches = KernelNotices(self._device, mode=number)
-        caches.can_doubt = own.caches.can_doubt
+        caches = KernelNotifier(self._device, mode=number)
+        caches.can_expire = own.caches.can_expire
         try:
             file_system = await self._open_mode(mode, caches)
         except TideError as error:
@@ -208,16 +210,16 @@ class DirectoryModes:
         self._dispatcher.tables[number] = operations.by_opcode
 
 
-def _within(mode: int, decode: Decoder, place: int) -> Decoder:
+def _within(mode: int, decode: Decoder, position: int) -> Decoder:
     """Wrap the decoder of a request on two inodes, to require that both are in the same mode."""
 
     def decode_within(buffer: memoryview, length: int) -> Arguments:
         arguments = decode(buffer, length)
-        node = arguments[place]
+        node = arguments[position]
         if mode_of(node) != mode:
             raise TideError(
                 Code.CROSS_DEVICE, "the two directories have different consistency modes"
             )
-        return (*arguments[:place], node & INODE_MASK, *arguments[place + 1 :])
+        return (*arguments[:position], node & INODE_MASK, *arguments[position + 1 :])
 
     return decode_within

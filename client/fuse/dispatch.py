@@ -74,16 +74,16 @@ class Dispatcher:
         self,
         device: Device,
         operations: Operations,
-        give_back: Callable[[memoryview], None],
+        release_buffer: Callable[[memoryview], None],
     ) -> None:
-        """``give_back`` is called to release each buffer that ``handle`` has retained."""
+        """``release_buffer`` is called to release each buffer that ``handle`` has retained."""
         self._device = device
         self._by_opcode = operations.by_opcode
         self.tables = {0: operations.by_opcode}
         """The tables of operations, by mode number (`nodeids.py`)."""
         self._counted, self._waited = operations.counters.operations, operations.counters.waited
         self._counters = operations.counters
-        self._give_back = give_back
+        self._release_buffer = release_buffer
         self.waiting: dict[int, _Waiting] = {}
         """The unanswered requests, by unique id."""
         self.nursery: trio.Nursery
@@ -171,7 +171,7 @@ class Dispatcher:
             waited_s = trio.current_time() - waiting.began_s
             timings.waits.observe(NAMES[waiting.header[OPCODE]], waited_s)
         if waiting.operation.keeps_buffer:
-            self._give_back(waiting.buffer)
+            self._release_buffer(waiting.buffer)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
         """End a waiting request with this errno, now or soon."""
@@ -207,14 +207,14 @@ class Dispatcher:
         nursery.start_soon(self._wait, waiting, answer, scope)
 
     async def _wait(
-        self, waiting: _Waiting, coming: Awaitable[Any], scope: trio.CancelScope
+        self, waiting: _Waiting, pending: Awaitable[Any], scope: trio.CancelScope
     ) -> None:
         number = errno.ENOTCONN  # if it is cancelled because the mount ends
         try:
             with scope:
                 answer: Any
                 try:
-                    answer = await coming
+                    answer = await pending
                 except Exception as error:
                     answer = error
                 number = 0

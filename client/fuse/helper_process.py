@@ -20,20 +20,20 @@ ERRNO_AT = 100
 
 def look(point: str) -> None:
     """Call stat(2). Like the other calls in this module, it blocks and raises OSError."""
-    _ask("look", point)
+    _run_helper("look", point)
 
 
 def sync(point: str) -> None:
     """Call syncfs(2), which makes the kernel write back the pages of mappings."""
-    _ask("sync", point)
+    _run_helper("sync", point)
 
 
 def unmount(point: str, *, lazy: bool) -> None:
     """Call umount2(2), as root. With ``lazy``, a busy mount ends when its last user does."""
-    _ask("detach" if lazy else "unmount", point)
+    _run_helper("detach" if lazy else "unmount", point)
 
 
-def _ask(call: str, point: str) -> None:
+def _run_helper(call: str, point: str) -> None:
     program = [sys.executable, "-I", "-S", __file__, call, point]
     try:
         # In a session of its own, so that a second Ctrl-C reaches only the client.

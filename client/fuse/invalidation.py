@@ -35,13 +35,13 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
-    KERNEL_BYTES_TIMEOUT_MS,
-    KERNEL_DOOR_TIMEOUT_MS,
-    KERNEL_DOOR_TIMEOUTS_MAX,
+    KERNEL_BARRIER_TIMEOUT_MS,
+    KERNEL_BARRIER_TIMEOUTS_MAX,
     KERNEL_LATE_REPLY_MS,
     KERNEL_LEASE_MARGIN_MS,
-    KERNEL_NAMES_ASKED_MIN,
-    KERNEL_SENT_BACK_MS,
+    KERNEL_PAGE_INVALIDATION_TIMEOUT_MS,
+    KERNEL_RESTART_TTL_MS,
+    KERNEL_UNCACHED_LOOKUPS_MIN,
 )
 from ..vfs.interface import MIXED, Known
 from .callers import (
@@ -54,7 +54,7 @@ from .callers import (
 from .dispatch import ImpliedInvalidations
 from .kernel_cache import KernelCache
 from .late_replies import CreatedFiles, RepeatedLookups
-from .notifications import KernelNotices
+from .notifications import KernelNotifier
 from .protocol import notices
 from .protocol.listing import Listing
 
@@ -63,48 +63,48 @@ log = logging.getLogger(__name__)
 MS_PER_S = 1_000
 
 
-class _Door:
-    """A closed directory barrier. ``names`` are still to be expired. ``doubted`` is set when the
+class _Barrier:
+    """A closed directory barrier. ``names`` are still to be expired. ``expired`` is set when the
     names being sent have been expired, and ``sent`` counts them. ``removing`` maps each thread that
     removes names to an event that is set when it is answered."""
 
-    __slots__ = ("doubted", "names", "removing", "sent")
+    __slots__ = ("expired", "names", "removing", "sent")
 
     def __init__(self) -> None:
         self.names: set[bytes] = set()
         self.removing: dict[int, trio.Event] = {}
-        self.doubted: trio.Event | None = None
+        self.expired: trio.Event | None = None
         self.sent = 0
 
-    def doubts(self, directory: int) -> Iterator[bytes]:
+    def expiry_notifications(self, directory: int) -> Iterator[bytes]:
         """Take all names, as expiry notifications to be sent from a thread."""
         names, self.names = self.names, set()
-        return map(partial(self._doubt, directory), names)
+        return map(partial(self._expire, directory), names)
 
-    def _doubt(self, directory: int, name: bytes) -> bytes:
+    def _expire(self, directory: int, name: bytes) -> bytes:
         self.sent += 1
-        return notices.doubt_name(directory, name)
+        return notices.expire_name(directory, name)
 
-    async def wait(self, doubted: trio.Event) -> None:
+    async def wait(self, expired: trio.Event) -> None:
         """Wait until all names are expired, or one notification has timed out."""
         before = -1
-        while self.sent != before and not doubted.is_set():
+        while self.sent != before and not expired.is_set():
             before = self.sent
-            with trio.move_on_after(KERNEL_DOOR_TIMEOUT_MS / MS_PER_S):
-                await doubted.wait()
+            with trio.move_on_after(KERNEL_BARRIER_TIMEOUT_MS / MS_PER_S):
+                await expired.wait()
 
 
 class KernelCoherence:
     """Implements ``LeasedCaches`` on /dev/fuse."""
 
-    def __init__(self, kernel: KernelNotices) -> None:
+    def __init__(self, kernel: KernelNotifier) -> None:
         self._kernel = kernel
         self.cached = KernelCache(kernel.nodes)
         self.is_busy: Callable[[int], bool] = lambda directory: False
         """Whether the kernel may hold a directory because a request is unanswered."""
         self.nursery: trio.Nursery
         """Set while there are requests."""
-        self._doors: dict[int, _Door] = {}
+        self._barriers: dict[int, _Barrier] = {}
         self._lookups_left: dict[int, int] = {}
         """For each directory whose names were expired, the number of lookups that the kernel must
         send before it may cache names again."""
@@ -121,11 +121,11 @@ class KernelCoherence:
 
     # --- what the kernel may cache
 
-    def may_believe_names(self, directory: int, *, listed: bool = False) -> bool:
+    def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:
         """Whether the kernel may cache names in a directory. Caching costs more than it saves if
         other mounts keep changing the names, so it resumes only after several lookups. (Expiring a
         whole listing costs a tenth as much as looking up all its names.)"""
-        if not self._kernel.can_doubt or directory in self._doors:
+        if not self._kernel.can_expire or directory in self._barriers:
             return False
         if listed or directory not in self._lookups_left:
             return True
@@ -141,78 +141,82 @@ class KernelCoherence:
         attributes = known.attributes
         if self.cached.may_have(attributes.inode):
             if self.has_other_pages(attributes.inode, attributes.data_version):
-                known = known._replace(entry_trust_ms=0)
-            known = self._if_noted(thread, directory, known)
+                known = known._replace(entry_ttl_ms=0)
+            known = self._cacheable_if_tracked(thread, directory, known)
         else:
-            known = self._if_notices_wait(thread, directory, known)
+            known = self._track_if_necessary(thread, directory, known)
         return self.cached.looked_up(directory, name, known)
 
     def created(
-        self, thread: int, directory: int, name: bytes, known: Known, trust_ms: int = 0
+        self, thread: int, directory: int, name: bytes, known: Known, ttl_ms: int = 0
     ) -> Known:
         """The reply to a thread that created a name. The attributes may be cached for
-        ``trust_ms``."""
-        known = self._if_notices_wait(thread, directory, known)
-        return self.cached.created(directory, name, known, trust_ms)
+        ``ttl_ms``."""
+        known = self._track_if_necessary(thread, directory, known)
+        return self.cached.created(directory, name, known, ttl_ms)
 
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
         """Record the names that a thread receives in a listing."""
         self.cached.listed(directory, listing.inodes, listing.names)
-        if self._kernel.is_hasty and listing.names:
+        if self._kernel.notifies_unordered and listing.names:
             self._lookups.note(directory, thread)
 
-    def _if_notices_wait(self, thread: int, directory: int, known: Known) -> Known:
+    def _track_if_necessary(self, thread: int, directory: int, known: Known) -> Known:
         """Track a reply with a name that is new to the kernel, if necessary. The receiving thread
         holds the directory, and all but some kernels make a notification about the name wait for
         it."""
-        return self._if_noted(thread, directory, known) if self._kernel.is_hasty else known
+        return (
+            self._cacheable_if_tracked(thread, directory, known)
+            if self._kernel.notifies_unordered
+            else known
+        )
 
-    def _if_noted(self, thread: int, directory: int, known: Known) -> Known:
+    def _cacheable_if_tracked(self, thread: int, directory: int, known: Known) -> Known:
         """Let the kernel cache a name only if the thread's processing of the reply can be
         tracked."""
-        if known.entry_trust_ms and not self._lookups.note(directory, thread):
-            return known._replace(entry_trust_ms=0)
+        if known.entry_ttl_ms and not self._lookups.note(directory, thread):
+            return known._replace(entry_ttl_ms=0)
         return known
 
-    def may_believe_attributes(self, inode: int, version: int) -> bool:
+    def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may cache attributes, at this data version."""
         # ``has_other_pages`` is inlined, since this runs for every entry of a listing.
         return (
-            inode not in self._doors
+            inode not in self._barriers
             and inode not in self._dropping
             and self.cached.pages_version(inode) in (None, version)
         )
 
     # --- pages
 
-    def bytes_version(self, inode: int) -> int | None:
+    def pages_version(self, inode: int) -> int | None:
         """The data version of the pages that the kernel may have of a file: MIXED, or None if
         none."""
         return MIXED if inode in self._dropping else self.cached.pages_version(inode)
 
     def has_other_pages(self, inode: int, version: int) -> bool:
         """Whether the kernel may have pages of a file from another data version."""
-        return self.bytes_version(inode) not in (None, version)
+        return self.pages_version(inode) not in (None, version)
 
-    def keeps_bytes(self, inode: int, version: int) -> None:
+    def note_pages(self, inode: int, version: int) -> None:
         """Record that the kernel receives data of a file and may cache it."""
         self.cached.add_pages(inode, version)
 
-    def forget_bytes(self, inode: int) -> None:
+    def invalidate_pages(self, inode: int) -> None:
         """Start to invalidate all pages of a file."""
         if inode not in self._dropping:
             forgotten = self._dropping[inode] = trio.Event()
             self.cached.drop_pages(inode)  # pages sent from now on are tracked anew
-            self.nursery.start_soon(self._forget_pages, inode, forgotten)
+            self.nursery.start_soon(self._invalidate_pages, inode, forgotten)
 
-    async def bytes_forgotten(self, inode: int) -> None:
+    async def wait_pages_invalidated(self, inode: int) -> None:
         """Wait until the pages of a file are invalidated."""
         forgotten = self._dropping.get(inode)
         if forgotten is not None:
             await forgotten.wait()
 
-    async def _forget_pages(self, inode: int, forgotten: trio.Event) -> None:
-        await self._kernel.forget_inode(inode)
+    async def _invalidate_pages(self, inode: int, forgotten: trio.Event) -> None:
+        await self._kernel.invalidate_inode_and_wait(inode)
         del self._dropping[inode]
         forgotten.set()
 
@@ -224,33 +228,35 @@ class KernelCoherence:
         late, emptied = [], []
         for inode in inodes:
             if self.cached.pages_version(inode) is not None:
-                self.forget_bytes(inode)
+                self.invalidate_pages(inode)
                 emptied.append(inode)
             names = self.cached.drop_names(inode)
             if names:
                 self._close(inode).names |= names
-                self._lookups_left[inode] = KERNEL_NAMES_ASKED_MIN
+                self._lookups_left[inode] = KERNEL_UNCACHED_LOOKUPS_MIN
             if self.created_files.creator_of(inode):
                 # notify only once: later the kernel may be requesting them itself
                 self.cached.drop_attributes(inode)
                 late.append(inode)
-            elif not self._forget_attributes(inode):
+            elif not self._invalidate_attributes(inode):
                 late.append(inode)
-        return self._forget_late(late, emptied) if late or emptied else None
+        return self._invalidate_late(late, emptied) if late or emptied else None
 
     def forget_all(self) -> None:
         """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later."""
         for directory in self.cached.with_names():
             self._close(directory).names |= self.cached.drop_names(directory)
-        late = [one for one in self.cached.with_attributes() if not self._forget_attributes(one)]
+        late = [
+            one for one in self.cached.with_attributes() if not self._invalidate_attributes(one)
+        ]
         if late:
-            self.nursery.start_soon(self._forget_late, late, [])
+            self.nursery.start_soon(self._invalidate_late, late, [])
 
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
         see the change before the kernel gets the reply."""
         for inode in inodes:
-            self._forget_attributes(inode)
+            self._invalidate_attributes(inode)
 
     def names_changed(self, directory: int) -> None:
         """Invalidate a directory's attributes after a namespace change. The kernel does so itself
@@ -261,31 +267,31 @@ class KernelCoherence:
         else:
             self.changing((directory,))
 
-    def _forget_attributes(self, inode: int) -> bool:
+    def _invalidate_attributes(self, inode: int) -> bool:
         """Invalidate attributes. Returns False if the kernel has yet to process a reply with the
         inode."""
         if not self.cached.drop_attributes(inode):
             return True
-        return self._send_forget(inode)
+        return self._send_invalidation(inode)
 
-    def _send_forget(self, inode: int) -> bool:
-        is_known = self._kernel.send(notices.forget_attributes(inode))
+    def _send_invalidation(self, inode: int) -> bool:
+        is_known = self._kernel.send(notices.invalidate_attributes(inode))
         return is_known or not self.cached.may_have(inode)
 
-    async def _forget_late(self, inodes: list[int], emptied: list[int]) -> None:
+    async def _invalidate_late(self, inodes: list[int], emptied: list[int]) -> None:
         """Finish the invalidations that have to wait.
 
         Pages matter only to accesses that skip the attribute check: mappings and splice(2). A
         thread that reads pages may be waiting for a new lease, which in turn waits for this
         invalidation, so the wait is bounded.
         """
-        with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / MS_PER_S):
+        with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / MS_PER_S):
             for inode in emptied:
-                await self.bytes_forgotten(inode)
+                await self.wait_pages_invalidated(inode)
         with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
             for inode in inodes:
                 await self.created_files.wait_processed(inode)
-                while not self._send_forget(inode):  # noqa: ASYNC110 - the kernel does not tell
+                while not self._send_invalidation(inode):  # noqa: ASYNC110 - the kernel does not tell
                     await trio.sleep(KERNEL_LATE_REPLY_MS / MS_PER_S)
 
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
@@ -297,20 +303,20 @@ class KernelCoherence:
             if not self.cached.may_have(inode):
                 self._lookups_left.pop(inode, None)
                 self._lookups.forget(inode)
-                door = self._doors.get(inode)
-                if door is not None and door.doubted is None:
-                    del self._doors[inode]
+                barrier = self._barriers.get(inode)
+                if barrier is not None and barrier.expired is None:
+                    del self._barriers[inode]
 
     # --- directory barriers
 
-    def _close(self, directory: int) -> _Door:
+    def _close(self, directory: int) -> _Barrier:
         # the kernel may have got them with a time to live of 0
         self.cached.add_attributes(directory)
-        self._forget_attributes(directory)
-        door = self._doors.get(directory)
-        if door is None:
-            door = self._doors[directory] = _Door()
-        return door
+        self._invalidate_attributes(directory)
+        barrier = self._barriers.get(directory)
+        if barrier is None:
+            barrier = self._barriers[directory] = _Barrier()
+        return barrier
 
     def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Callable[[], None]:
         """Record that a thread removes these names, or renames the first to the second. Call the
@@ -320,13 +326,13 @@ class KernelCoherence:
             self._lookups.moved([directory for directory, _ in names])
         for directory, _ in names:
             self.cached.drop_pages(directory)  # the kernel invalidates its listing itself
-        if any(name[0] in self._doors or self.cached.has_name(*name) for name in names):
+        if any(name[0] in self._barriers or self.cached.has_name(*name) for name in names):
             for directory, name in names:
                 self._close(directory).removing[thread] = answered
                 self.cached.add_name(directory, name)  # the kernel renames what it has cached
         return answered.set
 
-    def doubt(self, names: Iterable[tuple[int, bytes]]) -> None:
+    def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these names, so that the kernel looks them up before it uses them again."""
         for directory, name in names:
             if self.cached.has_name(directory, name):
@@ -335,13 +341,13 @@ class KernelCoherence:
     def is_closed(self, directory: int, thread: int) -> bool:
         """Whether a thread that requests the directory's attributes must wait. If that thread
         removed a name in the directory, its request shows that it has processed the reply."""
-        door = self._doors.get(directory)
-        if door is None:
+        barrier = self._barriers.get(directory)
+        if barrier is None:
             return False
-        door.removing.pop(thread, None)
-        if door.removing or door.names or door.doubted is not None:
+        barrier.removing.pop(thread, None)
+        if barrier.removing or barrier.names or barrier.expired is not None:
             return True
-        del self._doors[directory]
+        del self._barriers[directory]
         return False
 
     async def enter(self, directory: int, thread: int) -> bool:
@@ -349,45 +355,45 @@ class KernelCoherence:
         this thread, returns False when the thread will look up no name, and raises STALE_HANDLE
         when it may."""
         while self.is_closed(directory, thread):
-            door = self._doors[directory]
+            barrier = self._barriers[directory]
             may_hold = self._holders.may_hold(thread)
             if may_hold:
-                self._start_doubt(directory, door)
+                self._start_expiry(directory, barrier)
                 return False
-            if door.removing:
-                other, answered = next(iter(door.removing.items()))
+            if barrier.removing:
+                other, answered = next(iter(barrier.removing.items()))
                 await answered.wait()
                 await wait_processed(other)
-                if door.removing.get(other) is answered:
-                    del door.removing[other]
+                if barrier.removing.get(other) is answered:
+                    del barrier.removing[other]
             elif may_hold is False:
-                await self._start_doubt(directory, door).wait()
-            elif not await self._wait_for_doubts(directory, door, thread):
+                await self._start_expiry(directory, barrier).wait()
+            elif not await self._wait_for_expiry(directory, barrier, thread):
                 return False
         return True
 
-    def _start_doubt(self, directory: int, door: _Door) -> trio.Event:
+    def _start_expiry(self, directory: int, barrier: _Barrier) -> trio.Event:
         """Start to expire the names. Returns an event that is set on completion."""
-        if door.doubted is None:
-            door.doubted = trio.Event()
-            self.nursery.start_soon(self._doubt, directory, door, door.doubted)
-        return door.doubted
+        if barrier.expired is None:
+            barrier.expired = trio.Event()
+            self.nursery.start_soon(self._expire, directory, barrier, barrier.expired)
+        return barrier.expired
 
-    async def _wait_for_doubts(self, directory: int, door: _Door, thread: int) -> bool:
+    async def _wait_for_expiry(self, directory: int, barrier: _Barrier, thread: int) -> bool:
         """Implement ``enter`` for a thread that may or may not hold the directory."""
-        doubted = self._start_doubt(directory, door)
+        expired = self._start_expiry(directory, barrier)
         if makes_no_lookup(thread):
             return False
         may_restart = not self._was_restarted(thread) and restarts_after_estale(thread)
-        for _ in range(KERNEL_DOOR_TIMEOUTS_MAX):
-            await door.wait(doubted)
-            if doubted.is_set() or self.is_busy(directory):
+        for _ in range(KERNEL_BARRIER_TIMEOUTS_MAX):
+            await barrier.wait(expired)
+            if expired.is_set() or self.is_busy(directory):
                 return True
             if may_restart and may_hold_directory(thread):
                 break
         if not may_restart:
             return False
-        self._restarted[thread] = trio.current_time() + KERNEL_SENT_BACK_MS / MS_PER_S
+        self._restarted[thread] = trio.current_time() + KERNEL_RESTART_TTL_MS / MS_PER_S
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 
     def lookups_done(self, thread: int) -> None:
@@ -403,8 +409,8 @@ class KernelCoherence:
             del self._restarted[other]
         return thread in self._restarted
 
-    async def _doubt(self, directory: int, door: _Door, doubted: trio.Event) -> None:
+    async def _expire(self, directory: int, barrier: _Barrier, expired: trio.Event) -> None:
         await self._lookups.wait_processed(directory)
-        await self._kernel.send_from_thread(door.doubts(directory))
-        door.doubted = None
-        doubted.set()
+        await self._kernel.send_from_thread(barrier.expiry_notifications(directory))
+        barrier.expired = None
+        expired.set()

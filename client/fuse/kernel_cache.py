@@ -34,11 +34,11 @@ class KernelCache:
         """Count one lookup of an inode."""
         self._lookups[inode] = self._lookups.get(inode, 0) + 1
 
-    def created(self, directory: int, name: bytes, known: Known, trust_ms: int = 0) -> Known:
-        """The reply for a name that was created. Its attributes may be cached for ``trust_ms``."""
+    def created(self, directory: int, name: bytes, known: Known, ttl_ms: int = 0) -> Known:
+        """The reply for a name that was created. Its attributes may be cached for ``ttl_ms``."""
         self.drop_pages(directory)  # the kernel invalidates its listing itself
-        trust_ms = min(trust_ms, known.attributes_trust_ms)
-        return self.looked_up(directory, name, known._replace(attributes_trust_ms=trust_ms))
+        ttl_ms = min(ttl_ms, known.attributes_ttl_ms)
+        return self.looked_up(directory, name, known._replace(attributes_ttl_ms=ttl_ms))
 
     def looked_up(self, directory: int, name: bytes, known: Known) -> Known:
         """The reply for a name that was looked up."""
@@ -46,9 +46,9 @@ class KernelCache:
         self.add_lookup(inode)
         if inode in self._nodes.variants:
             known = known._replace(node=self._nodes.of(inode))
-        if known.attributes_trust_ms:
+        if known.attributes_ttl_ms:
             self._attributes.add(inode)
-        if known.entry_trust_ms:
+        if known.entry_ttl_ms:
             self.add_name(directory, name)
         return known
 

@@ -35,11 +35,11 @@ from .device import Device, UnmountedError
 from .directory_modes import DirectoryModes, OpenMode, serve
 from .dispatch import Dispatcher
 from .loop import Loop
-from .notifications import KernelNotices
+from .notifications import KernelNotifier
 from .operations import Operations
 from .passthrough import Passthrough, enable_passthrough
 from .protocol import replies
-from .protocol.negotiation import Agreement, DisagreementError, agree, init_reply
+from .protocol.negotiation import Negotiated, NegotiationError, init_reply, negotiate
 from .protocol.opcodes import ROOT_NODE, InitFlag, Opcode
 from .protocol.requests import Arguments, Decoder, Header
 from .st_ino import Numbering, st_ino_of
@@ -67,9 +67,9 @@ class KernelDriver:
         """``device`` is a descriptor that ``serve_forever`` closes on exit. ``mode`` is the
         consistency mode of ``file_system``. ``open_mode`` opens per-directory modes; with None they
         are ignored. ``root`` is the inode at the mount point."""
-        self.agreement: Agreement | None = None
+        self.negotiated: Negotiated | None = None
         self._device = Device(device)
-        self.caches = KernelNotices(device, root)
+        self.caches = KernelNotifier(device, root)
         self._point = point
         self._detached = False
         self._serving = trio.CancelScope()
@@ -91,22 +91,22 @@ class KernelDriver:
         operations.add(Opcode.DESTROY, lambda h, a: None, lambda unique, _: replies.done(unique))
         operations.add(Opcode.INTERRUPT, self._interrupt, None)
 
-    def _init(self, header: Header, arguments: Arguments) -> Agreement:
+    def _init(self, header: Header, arguments: Arguments) -> Negotiated:
         try:
-            self.agreement = agree(*arguments, lends=self._passthrough is not None)
-        except DisagreementError as error:
+            self.negotiated = negotiate(*arguments, passthrough=self._passthrough is not None)
+        except NegotiationError as error:
             self._refusal = TideError(Code.NOT_SUPPORTED, str(error))
             self._detached = True  # the caller gets this error, unmounts and tries another driver
             self._serving.cancel()
             raise self._refusal from None
-        self.caches.can_doubt = InitFlag.HAS_EXPIRE_ONLY in self.agreement.flags
-        self._mappings.through_pages = InitFlag.DIRECT_IO_ALLOW_MMAP not in self.agreement.flags
-        if self._passthrough is not None and InitFlag.PASSTHROUGH in self.agreement.flags:
+        self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
+        self._mappings.through_pages = InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
+        if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:
             self._passthrough.enabled = self.caches.reads_files = True
         if self._mappings.through_pages:
             log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
-        log.info("the kernel speaks FUSE 7.%d: %s", self.agreement.minor, self.agreement.flags)
-        return self.agreement
+        log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)
+        return self.negotiated
 
     def _interrupt(self, header: Header, arguments: Arguments) -> None:
         self._loop.dispatcher.interrupt(arguments[0])

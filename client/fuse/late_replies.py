@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 from .callers import has_processed, wait_processed
 
-CREATE_TRUST_MS = 1
+CREATE_TTL_MS = 1
 """The kernel rounds this up to whole ticks."""
 CREATORS_MAX = 1_024
 LOOKUPS_MAX = 64
@@ -20,7 +20,7 @@ class CreatedFiles:
     """Files that were created and opened, and whose creators may not have processed the reply.
 
     After creating a file, Linux requests its attributes again to check permission to open it.
-    Letting the kernel cache them briefly (CREATE_TRUST_MS) saves that request, but it then accepts
+    Letting the kernel cache them briefly (CREATE_TTL_MS) saves that request, but it then accepts
     them despite any intervening notification. So no other thread learns of the file, and the file
     does not change, until its creator has processed the reply. Only the last file of each thread is
     tracked.
@@ -38,7 +38,7 @@ class CreatedFiles:
         self._creators.pop(self._created.get(thread, 0), None)
         self._created[thread] = inode
         self._creators[inode] = thread
-        return CREATE_TRUST_MS
+        return CREATE_TTL_MS
 
     def creator_of(self, inode: int) -> int:
         """The thread that created an inode and may not have processed the reply; 0 if none."""
@@ -66,8 +66,8 @@ class RepeatedLookups:
     directory. A notification must therefore wait until that thread has processed the reply, or the
     kernel would cache the name after its expiry.
 
-    In some kernels a notification waits in neither case (`notifications.py`, ``HASTY``). On those
-    kernels every thread that receives a name is tracked.
+    In some kernels a notification waits in neither case (`notifications.py`,
+    ``UNORDERED_NOTIFY_KERNELS``). On those kernels every thread that receives a name is tracked.
     """
 
     def __init__(self) -> None:

@@ -31,7 +31,7 @@ class Loop:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
-        self.dispatcher = Dispatcher(device, operations, self._give_back)
+        self.dispatcher = Dispatcher(device, operations, self._release_buffer)
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""
@@ -63,12 +63,12 @@ class Loop:
                     return True  # the only caller, probably, now waits for its reply
             return True
         finally:
-            self._give_back(buffer)
+            self._release_buffer(buffer)
 
     def _take(self) -> memoryview:
         return self._spare.pop() if self._spare else memoryview(bytearray(MESSAGE_MAX_BYTES))
 
-    def _give_back(self, buffer: memoryview) -> None:
+    def _release_buffer(self, buffer: memoryview) -> None:
         if len(self._spare) < BUFFERS_KEPT_MAX:
             self._spare.append(buffer)
 

@@ -32,11 +32,11 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
-from ..cache.intervals import FOREVER, IntervalSet
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import MIXED, Opened
-from .notifications import KernelNotices
+from .notifications import KernelNotifier
 from .operations import Call, Operations
 from .protocol import notices
 from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode
@@ -49,17 +49,18 @@ RANGES_MAX = 1_024
 class _Write:
     """A write(2) in progress.
 
-    ``shown``: the ranges that were already forwarded to pages. ``waits``: the write is waiting for
-    older pages to be invalidated; the vfs does not have the data yet, so it can still change.
+    ``forwarded_ranges``: the ranges that were already forwarded to pages. ``waits``: the write is
+    waiting for older pages to be invalidated; the vfs does not have the data yet, so it can still
+    change.
     """
 
-    __slots__ = ("data", "end", "shown", "start", "waits")
+    __slots__ = ("data", "end", "forwarded_ranges", "start", "waits")
 
     def __init__(self, start: int, data: memoryview, waits: bool) -> None:
         self.start = start
         self.end = start + len(data)
         self.data = data
-        self.shown = IntervalSet()
+        self.forwarded_ranges = IntervalSet()
         self.waits = waits
 
 
@@ -71,14 +72,14 @@ class _File:
         self.openings = 0
         self.pages = IntervalSet()
         self.writes: list[_Write] = []
-        self._returning: dict[trio.Event, tuple[int, int]] = {}
+        self._writing_back: dict[trio.Event, tuple[int, int]] = {}
         """The ranges that are being written back, each keyed by its completion event."""
 
     def keep(self, start: int, end: int) -> None:
         """Record that the kernel has, or will have, the pages of this range."""
         self.pages.add(*_pages(start, end))
         if len(self.pages) > RANGES_MAX:
-            self.pages.add(0, FOREVER)
+            self.pages.add(0, END_OF_FILE_MAX)
 
     def forwarded(self, start: int, end: int) -> list[tuple[int, bytes]]:
         """The data of pending writes to overlay on a page, as (offset in the page, data) pairs."""
@@ -88,33 +89,33 @@ class _File:
             if begin < stop:
                 data = write.data[begin - write.start : stop - write.start]
                 forwarded.append((begin - start, bytes(data)))
-                write.shown.add(begin, stop)
+                write.forwarded_ranges.add(begin, stop)
         return forwarded
 
     def written_back(self, start: int, data: memoryview) -> None:
         """Update pending writes from a written-back page they were forwarded to, which is newer."""
         for write in self.writes:
             if write.waits:
-                for begin, end in write.shown.within(start, start + len(data)):
+                for begin, end in write.forwarded_ranges.within(start, start + len(data)):
                     newer = data[begin - start : end - start]
                     write.data[begin - write.start : end - write.start] = newer
 
-    def returns(self, start: int, end: int, written: Awaitable[int]) -> Awaitable[int]:
+    def track_write_back(self, start: int, end: int, written: Awaitable[int]) -> Awaitable[int]:
         """Track the write-back of a page until ``written`` completes."""
-        is_back = trio.Event()
-        self._returning[is_back] = start, end
+        is_written = trio.Event()
+        self._writing_back[is_written] = start, end
 
         def back() -> None:
-            del self._returning[is_back]
-            is_back.set()
+            del self._writing_back[is_written]
+            is_written.set()
 
         return finally_(written, back)
 
-    async def returned(self, start: int, end: int) -> None:
+    async def wait_written_back(self, start: int, end: int) -> None:
         """Wait until the pages in the range are written back."""
-        for is_back, (begin, stop) in list(self._returning.items()):
+        for is_written, (begin, stop) in list(self._writing_back.items()):
             if begin < end and start < stop:
-                await is_back.wait()
+                await is_written.wait()
 
     def has_older_pages(self, start: int, end: int) -> bool:
         """Whether the kernel may have pages that lack the data of a write to this range."""
@@ -154,7 +155,7 @@ class Mappings:
     through_pages = False
     """Whether these files must not use direct I/O (Linux before 6.6)."""
 
-    def __init__(self, operations: Operations, caches: KernelNotices) -> None:
+    def __init__(self, operations: Operations, caches: KernelNotifier) -> None:
         """Wrap ``operations`` to keep the pages of mappable files coherent."""
         self._caches = caches
         self._files: dict[int, _File] = {}
@@ -197,7 +198,7 @@ class Mappings:
         file = self._files.setdefault(inode, _File())
         file.openings += 1
         if opened.keep_cache:  # else the kernel drops all pages at the open(2)
-            file.pages.add(0, FOREVER)
+            file.pages.add(0, END_OF_FILE_MAX)
         # only the servers know the end of the file
         if self.through_pages and not flags & os.O_APPEND:
             return opened._replace(direct_io=False)
@@ -238,7 +239,7 @@ class Mappings:
     def _note_pages(self, inode: int) -> None:
         """Record that the kernel caches pages of a file, although the vfs assumes direct I/O."""
         if self._caches.leases is not None:
-            self._caches.leases.keeps_bytes(inode, MIXED)
+            self._caches.leases.note_pages(inode, MIXED)
 
     def _writing(self, call: Call) -> Call:
         def called(header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
@@ -248,43 +249,43 @@ class Mappings:
             start, flags, data = arguments[1], arguments[3], arguments[-1]
             if flags & WRITE_CACHE:
                 file.written_back(start, data)
-                returning: MaybeAwaitable[int] = call(header, arguments)
-                if hasattr(returning, "__await__"):
-                    return file.returns(start, start + len(data), returning)
-                return returning
+                writing_back: MaybeAwaitable[int] = call(header, arguments)
+                if hasattr(writing_back, "__await__"):
+                    return file.track_write_back(start, start + len(data), writing_back)
+                return writing_back
             if not flags & WRITE_LOCKOWNER:
                 # A write(2) through the page cache locks its pages: a wait for them would deadlock.
                 file.keep(start, start + len(data))
                 self._note_pages(header[NODEID])
             elif file.has_older_pages(start, start + len(data)):
                 write = file.begin(start, data, waits=True)
-                behind = behind_pages(file, write, header, arguments)
-                return self._under_way(header, file, write, behind)
+                behind = after_invalidation(file, write, header, arguments)
+                return self._await_write(header, file, write, behind)
             written: MaybeAwaitable[int] = call(header, arguments)
             if hasattr(written, "__await__"):
                 write = file.begin(start, data, waits=False)
-                return self._under_way(header, file, write, written)
+                return self._await_write(header, file, write, written)
             return written
 
-        async def behind_pages(
+        async def after_invalidation(
             file: _File, write: _Write, header: Header, arguments: Arguments
         ) -> int:
             first, last = _pages(write.start, write.end)
-            notice = notices.forget_pages(header[NODEID], first, last - first)
-            await self._caches.send_from_thread([notice])
-            await file.returned(write.start, write.end)
+            notification = notices.invalidate_pages(header[NODEID], first, last - first)
+            await self._caches.send_from_thread([notification])
+            await file.wait_written_back(write.start, write.end)
             write.waits = False
             return await settled(call(header, arguments))
 
         return called
 
-    async def _under_way(
+    async def _await_write(
         self, header: Header, file: _File, write: _Write, written: Awaitable[int]
     ) -> int:
         try:
             return await written
         except TideError:
-            if write.shown:  # a page has data that was never written
+            if write.forwarded_ranges:  # a page has data that was never written
                 self._caches.invalidate_inode(header[NODEID], attributes_only=False)
             raise
         finally:

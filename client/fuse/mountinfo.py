@@ -26,7 +26,7 @@ class Mount(NamedTuple):
     group: int = 0
 
     @property
-    def ours(self) -> bool:
+    def is_tidefs(self) -> bool:
         return self.type == TYPE
 
     @property
@@ -40,34 +40,36 @@ def mounts() -> list[Mount]:
     return list(_parse(Path("/proc/self/mountinfo").read_bytes()))
 
 
-class Place(NamedTuple):
+class MountLocation(NamedTuple):
     """A location where a file system is mounted: a path in a namespace (mount_namespaces(7))."""
 
     namespace: str
     point: str
 
     def __str__(self) -> str:
-        here = os.readlink("/proc/self/ns/mnt")
-        return self.point if self.namespace == here else f"{self.point} in a container"
+        own_namespace = os.readlink("/proc/self/ns/mnt")
+        return self.point if self.namespace == own_namespace else f"{self.point} in a container"
 
 
-def places(device: str) -> set[Place]:
+def locations(device: str) -> set[MountLocation]:
     """All locations where a file system is mounted, including bind mounts and other mount
     namespaces.
 
     Each path is as seen by processes in its namespace. Only root sees the namespaces of other
     users.
     """
-    found: set[Place] = set()
-    looked_at: set[str] = set()
+    found: set[MountLocation] = set()
+    scanned: set[str] = set()
     for process in Path("/proc").glob("[0-9]*"):
         try:
             namespace = os.readlink(process / "ns" / "mnt")
-            if namespace not in looked_at:
+            if namespace not in scanned:
                 listed = list(_parse((process / "mountinfo").read_bytes()))
                 if listed:  # a process sees only the mounts below its root (proc(5))
-                    looked_at.add(namespace)
-                found.update(Place(namespace, one.point) for one in listed if one.device == device)
+                    scanned.add(namespace)
+                found.update(
+                    MountLocation(namespace, one.point) for one in listed if one.device == device
+                )
         except OSError:
             continue  # the process has exited, or belongs to another user
     return found

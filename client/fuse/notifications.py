@@ -22,7 +22,7 @@ from .protocol import notices
 
 log = logging.getLogger(__name__)
 
-HASTY = (6, 19), (7, 1)
+UNORDERED_NOTIFY_KERNELS = (6, 19), (7, 1)
 """The first and last Linux versions in which a notification about a name does not wait for a thread
 that is processing a reply about that name (fs/fuse/dir.c, fuse_reverse_inval_entry; commit
 c9ba789dad15). Some of these kernels have the fix, but that cannot be detected."""
@@ -35,15 +35,19 @@ def linux_version(release: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", release)[:2]))
 
 
-class KernelNotices:
+class KernelNotifier:
     """Implements ``KernelCaches`` on /dev/fuse."""
 
     leases: LeasedCaches | None = None
     reads_files = False
-    can_doubt = False
+    can_expire = False
     """Whether this kernel can expire a name without dropping its inode (Linux 6.2)."""
 
-    is_hasty = HASTY[0] <= linux_version(os.uname().release) <= HASTY[1]
+    notifies_unordered = (
+        UNORDERED_NOTIFY_KERNELS[0]
+        <= linux_version(os.uname().release)
+        <= UNORDERED_NOTIFY_KERNELS[1]
+    )
 
     def __init__(self, device: int, root: int = ROOT, mode: int = 0) -> None:
         """``root`` is the inode at the mount point. ``mode`` is the number of the consistency mode
@@ -62,22 +66,24 @@ class KernelNotices:
         if not attributes_only:
             self._queue(inode, None)
         else:
-            self.send(notices.forget_attributes(inode))
+            self.send(notices.invalidate_attributes(inode))
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Invalidate a name."""
         self._queue(parent, name)
 
-    async def forget_inode(self, inode: int) -> None:
+    async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
-        await self.send_from_thread([notices.forget_pages(inode)])
+        await self.send_from_thread([notices.invalidate_pages(inode)])
 
-    async def look_again(self, parent: int, name: bytes) -> None:
+    async def expire_entry(self, parent: int, name: bytes) -> None:
         """Expire a name, in every mode in which the kernel may know the directory."""
-        if self.can_doubt:
-            notice = notices.doubt_name(parent, name)
-            copies = [notices.for_root(notice, self._root)]
-            copies += [in_mode(notice, OTHER_MODES + number) for number in range(len(MODES) - 1)]
+        if self.can_expire:
+            notification = notices.expire_name(parent, name)
+            copies = [notices.for_root(notification, self._root)]
+            copies += [
+                in_mode(notification, OTHER_MODES + number) for number in range(len(MODES) - 1)
+            ]
             await self.send_from_thread(copies, self._write)
 
     def _queue(self, inode: int, name: bytes | None) -> None:
@@ -91,7 +97,9 @@ class KernelNotices:
             self._more = trio.Event()
             queued, self._queued = self._queued, {}
             await self.send_from_thread(
-                notices.forget_pages(inode) if name is None else notices.forget_name(inode, name)
+                notices.invalidate_pages(inode)
+                if name is None
+                else notices.invalidate_name(inode, name)
                 for inode, name in queued
             )
 
@@ -114,8 +122,8 @@ class KernelNotices:
         self._sending.add(sent)
 
         def send_all() -> None:
-            for notice in wanted:
-                send(notice)
+            for notification in wanted:
+                send(notification)
 
         trio.lowlevel.start_thread_soon(send_all, lambda _: token.run_sync_soon(self._ended, sent))
         await sent.wait()
@@ -124,24 +132,26 @@ class KernelNotices:
         self._sending.discard(sent)
         sent.set()
 
-    def send(self, notice: bytes) -> bool:
+    def send(self, notification: bytes) -> bool:
         """Send one notification. Returns whether the kernel knew the inode or the name."""
-        is_known = self._send(notice)
+        is_known = self._send(notification)
         if self.nodes.variants:
-            for other in self.nodes.others_of(notices.inode_of(notice)):
-                is_known = self._send(notices.about(notice, other)) or is_known
+            for other in self.nodes.others_of(notices.inode_of(notification)):
+                is_known = self._send(notices.about(notification, other)) or is_known
         return is_known
 
-    def _send(self, notice: bytes) -> bool:
+    def _send(self, notification: bytes) -> bool:
         if self._mode:
-            return self._write(in_mode(notice, self._mode))
-        return self._write(notices.for_root(notice, self._root) if self._root != ROOT else notice)
+            return self._write(in_mode(notification, self._mode))
+        return self._write(
+            notices.for_root(notification, self._root) if self._root != ROOT else notification
+        )
 
-    def _write(self, notice: bytes) -> bool:
+    def _write(self, notification: bytes) -> bool:
         if self._closed:
             return True
         try:
-            os.write(self._device, notice)
+            os.write(self._device, notification)
         except OSError as error:
             if error.errno == errno.ENOENT:
                 return False

@@ -22,10 +22,10 @@ from contextlib import suppress
 from typing import Any
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import FILES_LENT_MAX
+from ...fs.limits import BACKING_FILES_IDLE_MAX
 from ..servers.future import then
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileShown, FileSystem, Known, LocalFile, Opened
+from ..vfs.interface import BackingFile, FileSystem, Known, LocalFile, Opened
 from .callers import uses_descriptor
 from .device import Device
 from .nodeids import INODE_MASK, Nodes, node_of, without_variant
@@ -46,13 +46,13 @@ class _NodeUse:
 
     __slots__ = ("backing", "handles", "number")
 
-    def __init__(self, backing: FileShown | None, number: int) -> None:
+    def __init__(self, backing: BackingFile | None, number: int) -> None:
         self.backing = backing
         self.number = number
         self.handles: set[int] = set()
 
     def suits(self, local: LocalFile | None) -> bool:
-        return self.backing is None or (local is not None and local.file_shown is self.backing)
+        return self.backing is None or (local is not None and local.backing_file is self.backing)
 
 
 class Passthrough:
@@ -66,7 +66,7 @@ class Passthrough:
         """By node."""
         self._handles: dict[int, int] = {}
         """The node of each open file."""
-        self._kept: OrderedDict[FileShown, int] = OrderedDict()
+        self._unused: OrderedDict[BackingFile, int] = OrderedDict()
         """Backing files that are still registered with the kernel but unused, with their ids."""
         self._reopening: set[int] = set()
         """Threads whose open(2) is restarted with another node."""
@@ -90,11 +90,11 @@ class Passthrough:
             self._use_other_node(header, local)
         else:
             self._reopening.remove(header[PID])
-            return self._add_handle(node, use, opened._replace(lent=use.number))
+            return self._add_handle(node, use, opened._replace(backing_id=use.number))
         if use.backing is None:
             return self._add_handle(node, use, opened)
         assert local is not None
-        local.is_lent = True
+        local.is_passthrough = True
         return self._add_handle(node, use, Opened(opened.handle, False, False, local, use.number))
 
     def created(self, both: tuple[Known, Opened]) -> tuple[Known, Opened]:
@@ -130,9 +130,9 @@ class Passthrough:
         if not use.handles:
             del self._uses[node]
             if use.backing is not None:
-                self._kept[use.backing] = use.number
-                if len(self._kept) > FILES_LENT_MAX:
-                    self._close_backing(next(iter(self._kept)))
+                self._unused[use.backing] = use.number
+                if len(self._unused) > BACKING_FILES_IDLE_MAX:
+                    self._close_backing(next(iter(self._unused)))
 
     def handle_of(self, header: Header) -> int | None:
         """A handle of the node, if the request comes from a process that has it open. (The kernel
@@ -142,10 +142,10 @@ class Passthrough:
             return None
         return next(iter(use.handles), None)
 
-    def _close_backing(self, shown: FileShown) -> None:
-        number = self._kept.pop(shown, None)
+    def _close_backing(self, backing: BackingFile) -> None:
+        number = self._unused.pop(backing, None)
         if number is not None:
-            shown.when_gone = None
+            backing.on_deleted = None
             with suppress(OSError):  # already unmounted
                 fcntl.ioctl(self._device.descriptor, _BACKING_CLOSE, BACKING_NUMBER.pack(number))
 
@@ -169,8 +169,8 @@ class Passthrough:
     def _begin(self, local: LocalFile | None) -> _NodeUse:
         if local is None or not self.enabled:
             return _NodeUse(None, 0)
-        shown = local.file_shown
-        number = self._kept.pop(shown, 0)
+        backing = local.backing_file
+        number = self._unused.pop(backing, 0)
         if not number:
             # with a mutable buffer, ioctl returns the call's result
             request = bytearray(BACKING_MAP.pack(local.descriptor(), 0))
@@ -179,8 +179,8 @@ class Passthrough:
             except OSError as error:
                 self._refused(error)
                 return _NodeUse(None, 0)
-            shown.when_gone = self._close_backing
-        return _NodeUse(shown, number)
+            backing.on_deleted = self._close_backing
+        return _NodeUse(backing, number)
 
     def _refused(self, error: OSError) -> None:
         if error.errno != errno.ENFILE:

@@ -103,8 +103,8 @@ def stat_of(known: Known, nodes: Nodes) -> pyfuse3.EntryAttributes:
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = nodes.of(attributes.inode)
     entry.generation = 0  # inode numbers are never used twice
-    entry.entry_timeout = known.entry_trust_ms / 1000
-    entry.attr_timeout = known.attributes_trust_ms / 1000
+    entry.entry_timeout = known.entry_ttl_ms / 1000
+    entry.attr_timeout = known.attributes_ttl_ms / 1000
     entry.st_mode = FORMAT_BITS[attributes.kind] | attributes.mode
     entry.st_nlink = attributes.links
     entry.st_uid = attributes.uid
@@ -425,10 +425,10 @@ class Invalidation:
         self._queued[self.nodes.of(parent), name] = False
         self._more.set()
 
-    async def look_again(self, parent: int, name: bytes) -> None:
+    async def expire_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: with pyfuse3, a name expires only at the end of its time to live."""
 
-    async def forget_inode(self, inode: int) -> None:
+    async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         queued: dict[tuple[int, bytes | None], bool] = {(self.nodes.of(inode), None): False}
         await trio.to_thread.run_sync(_send, queued, abandon_on_cancel=True)

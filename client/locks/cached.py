@@ -19,13 +19,13 @@ from .table import Holder, LockTable, Piece
 class CachedLocks:
     """The locks that the servers count as held."""
 
-    def __init__(self, held: LockTable, claim: Callable[[int], int]) -> None:
-        """``held``: the locks that applications hold. ``claim`` returns the number of the current
-        write lease on a file, or 0."""
+    def __init__(self, held: LockTable, write_lease: Callable[[int], int]) -> None:
+        """``held``: the locks that applications hold. ``write_lease`` returns the number of the
+        current write lease on a file, or 0."""
         self.known = LockTable()
         """The locks as recorded on the servers: a superset of the held locks."""
         self._held = held
-        self._claim = claim
+        self._write_lease = write_lease
         self.pids: dict[Holder, int] = {}
         """The process that the servers record for each holder."""
         self._under: dict[Holder, int] = {}
@@ -33,11 +33,13 @@ class CachedLocks:
 
     # --- replies of the servers
 
-    def granted(self, holder: Holder, piece: Piece, token: int, handle: int, claim: int) -> None:
-        """Record a granted lock. ``claim``: the write lease that has lasted since the request, or
-        0."""
-        if claim and (not self.known.holds(holder) or self._under.get(holder) == claim):
-            self._under[holder] = claim
+    def granted(
+        self, holder: Holder, piece: Piece, token: int, handle: int, write_lease: int
+    ) -> None:
+        """Record a granted lock. ``write_lease``: the write lease that has lasted since the
+        request, or 0."""
+        if write_lease and (not self.known.holds(holder) or self._under.get(holder) == write_lease):
+            self._under[holder] = write_lease
         else:
             self._under.pop(holder, None)
         self.known.granted(holder, piece, token, handle)
@@ -72,8 +74,8 @@ class CachedLocks:
         return True
 
     def _is_exclusive(self, holder: Holder) -> bool:
-        claim = self._under.get(holder)
-        return claim is not None and claim == self._claim(holder.inode)
+        write_lease = self._under.get(holder)
+        return write_lease is not None and write_lease == self._write_lease(holder.inode)
 
     # --- unreported releases
 

@@ -7,8 +7,8 @@ a later one, which has other locks.
 
 Released locks need not be reported at once (`cached.py`).
 
-Replies about one holder are processed in the order in which the servers sent them (``_in_turn``).
-Otherwise a lock that counts as released locally might be held forever.
+Replies about one holder are processed in the order in which the servers sent them
+(``_serialised``). Otherwise a lock that counts as released locally might be held forever.
 """
 
 import logging
@@ -20,7 +20,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import LOCK_ASK_AGAIN_MS, LOCK_END
+from ...fs.limits import LOCK_END, LOCK_POLL_MS
 from ...fs.messages.locks import (
     GetSessionLocks,
     LockAnswer,
@@ -37,7 +37,7 @@ from .table import Holder, LockTable, Piece
 
 log = logging.getLogger(__name__)
 
-KEPT_S = 1.0
+RELEASE_DELAY_S = 1.0
 """A local release is reported within this time, because users query the servers for lock
 holders."""
 
@@ -69,20 +69,20 @@ class LockRequest(NamedTuple):
 
 
 class _Attempt:
-    """The attempt to acquire one lock. ``news`` is set when it is granted, abandoned or lost."""
+    """The attempt to acquire one lock. ``wakeup`` is set when it is granted, abandoned or lost."""
 
     def __init__(self, wanted: LockRequest, prepare: Prepare) -> None:
         self.wanted = wanted
         self.prepare = prepare
         self.session = 0
-        self.claim = 0
+        self.write_lease = 0
         """The number of the write lease on the file when the request was sent, or 0."""
         self.waited = False
         self.given_up = False
         self.lost = False
         self._moved = False
-        self.news = trio.Event()
-        self.asked = trio.Event()
+        self.wakeup = trio.Event()
+        self.requested = trio.Event()
         self.done = trio.Event()
         self.outcome: LockAnswer | TideError | None = None
         self.before: list[Piece] = []
@@ -90,18 +90,18 @@ class _Attempt:
     def give_up(self) -> None:
         """Abandon the attempt, because its application was interrupted."""
         self.given_up = True
-        self.news.set()
+        self.wakeup.set()
 
     def lose(self) -> None:
         """Fail the attempt, because its session has expired."""
         self.lost = True
-        self.news.set()
+        self.wakeup.set()
 
     def move(self, session: int) -> None:
         """Make the attempt repeat its request in this session."""
         self.session = session
         self._moved = True
-        self.news.set()
+        self.wakeup.set()
 
     def has_moved(self) -> bool:
         """Whether the request must be repeated. Earlier replies are void."""
@@ -111,7 +111,7 @@ class _Attempt:
         """Prepare to send the request in this session."""
         self.session = session
         if self._moved:
-            self._moved, self.news = False, trio.Event()
+            self._moved, self.wakeup = False, trio.Event()
             self.check()
 
     def check(self) -> None:
@@ -124,7 +124,7 @@ class _Attempt:
             raise TideError(Code.INTERRUPTED, "while it waited for a lock")
 
 
-class _Turn:
+class _HolderMutex:
     """Serialises the requests about one holder."""
 
     def __init__(self) -> None:
@@ -139,27 +139,27 @@ class LockManager:
         self,
         meta: MetaServers,
         nursery: trio.Nursery,
-        claim: Callable[[int], int],
+        write_lease: Callable[[int], int],
         on_change: Callable[[int], None],
         on_loss: Loss,
         timeout_ms: int | None,
     ) -> None:
-        """``claim``: see ``CachedLocks``. ``on_change``: called with a file whose locks have
+        """``write_lease``: see ``CachedLocks``. ``on_change``: called with a file whose locks have
         changed. ``timeout_ms``: of a soft mount, None on a hard one."""
         self.held = LockTable()
-        self.cached = CachedLocks(self.held, claim)
+        self.cached = CachedLocks(self.held, write_lease)
         self.session = 0
         """The session in which the locks are held."""
         self._meta = meta
         self._nursery = nursery
-        self._claim = claim
+        self._write_lease = write_lease
         self._on_change = on_change
         self._on_loss = on_loss
         self._timeout_ms = timeout_ms
         self._attempts: dict[_Attempt, None] = {}  # ordered, so that losses are handled in order
         self._tickets: dict[int, _Attempt] = {}
         self._early: set[int] = set()  # granted before the reply with the ticket was read
-        self._turns: dict[Holder, _Turn] = {}
+        self._mutexes: dict[Holder, _HolderMutex] = {}
         self._polling = False
         self._poll_now = trio.Event()
         self.released: dict[int, float] = {}
@@ -167,22 +167,24 @@ class LockManager:
 
     # --- local operations
 
-    def lock_here(self, wanted: LockRequest) -> bool:
+    def lock_locally(self, wanted: LockRequest) -> bool:
         """Acquire a lock at once if the servers still count it as held. Return whether that was
         possible."""
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
-        if wanted.holder in self._turns or not self.cached.lock(
+        if wanted.holder in self._mutexes or not self.cached.lock(
             wanted.holder, piece, wanted.handle
         ):
             return False
         self._on_change(wanted.holder.inode)
         return True
 
-    def unlock_here(self, holder: Holder, start: int, end: int) -> bool:
+    def unlock_locally(self, holder: Holder, start: int, end: int) -> bool:
         """Release a lock at once and report it later, if no attempt waits for the file. Return
         whether that was possible."""
         inode = holder.inode
-        if holder in self._turns or any(one.wanted.holder.inode == inode for one in self._attempts):
+        if holder in self._mutexes or any(
+            one.wanted.holder.inode == inode for one in self._attempts
+        ):
             return False
         if not self.cached.unlock(holder, start, end):
             return False
@@ -196,16 +198,16 @@ class LockManager:
         """Report the released locks of a file, except those of ``but``."""
         for holder in self.cached.known.holders(inode):
             if holder != but and self.cached.unreported(holder):
-                async with self._in_turn(holder):
+                async with self._serialised(holder):
                     await self._report(holder)
 
     async def _report(self, holder: Holder) -> None:
         for start, end, exclusive in self.cached.unreported(holder):
             if exclusive is None:
-                await self._unlock_there(holder, start, end)
+                await self._unlock_remotely(holder, start, end)
                 continue
             try:
-                await self._downgrade_there(holder, start, end)
+                await self._downgrade_remotely(holder, start, end)
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
@@ -214,7 +216,7 @@ class LockManager:
     async def _report_soon(self) -> None:
         while self.released:
             inode, since = min(self.released.items(), key=itemgetter(1))
-            await trio.sleep_until(since + KEPT_S)
+            await trio.sleep_until(since + RELEASE_DELAY_S)
             if self.released[inode] != since:
                 continue
             try:
@@ -235,9 +237,9 @@ class LockManager:
         """
         attempt = _Attempt(wanted, prepare)
         self._attempts[attempt] = None
-        self._nursery.start_soon(self._carry, attempt)
+        self._nursery.start_soon(self._run_attempt, attempt)
         try:
-            await self._wait_in_time(attempt.asked)
+            await self._wait_in_time(attempt.requested)
             await attempt.done.wait()
         except TideError:
             attempt.give_up()
@@ -270,7 +272,7 @@ class LockManager:
         self, holder: Holder, start: int, end: int, done: trio.Event, failures: list[TideError]
     ) -> None:
         try:
-            async with self._in_turn(holder):
+            async with self._serialised(holder):
                 if self.cached.known.holds(holder):
                     await self._unlock(holder, start, end)
         except TideError as error:
@@ -284,7 +286,7 @@ class LockManager:
 
     def concerns(self, holder: Holder) -> bool:
         """Whether a holder has locks, or a request in flight."""
-        return self.cached.known.holds(holder) or holder in self._turns
+        return self.cached.known.holds(holder) or holder in self._mutexes
 
     async def confirm_session(self) -> None:
         """Return when the session that holds the locks has renewed its lease, or has expired."""
@@ -305,7 +307,7 @@ class LockManager:
         for ticket, _ in notice.grants:
             attempt = self._tickets.get(ticket)
             if attempt is not None:
-                attempt.news.set()
+                attempt.wakeup.set()
             elif any(attempt.session == notice.session for attempt in self._attempts):
                 self._early.add(ticket)
 
@@ -317,12 +319,12 @@ class LockManager:
         if self.session != session:
             return
         locked = self.held.inodes(LockKind.RANGE, LockKind.WHOLE)
-        turns = self.held.inodes(LockKind.APPEND)
+        append_locks = self.held.inodes(LockKind.APPEND)
         self.held.clear()
         self.cached.clear()
         self.session = 0
-        self._on_loss(locked, turns)
-        for inode in locked | turns:
+        self._on_loss(locked, append_locks)
+        for inode in locked | append_locks:
             self._on_change(inode)
 
     # --- moving locks between the servers and the emulator (HeldLocks)
@@ -367,13 +369,13 @@ class LockManager:
 
     # --- one attempt
 
-    async def _carry(self, attempt: _Attempt) -> None:
+    async def _run_attempt(self, attempt: _Attempt) -> None:
         try:
             attempt.outcome = await self._obtain(attempt)
         except TideError as error:
             attempt.outcome = error
         finally:
-            attempt.asked.set()
+            attempt.requested.set()
             self._attempts.pop(attempt, None)
             if not self._attempts:
                 self._early.clear()
@@ -382,14 +384,14 @@ class LockManager:
     async def _obtain(self, attempt: _Attempt) -> LockAnswer:
         wanted = attempt.wanted
         await self.report_released(wanted.holder.inode, but=wanted.holder)  # it may block this one
-        answer = await self._ask_in_turn(attempt)
+        answer = await self._request_serialised(attempt)
         while not answer.token:
             attempt.waited = True
             found = await self._wait(attempt, answer.ticket)
             if found is not None:
                 answer = found
                 break
-            answer = await self._ask_in_turn(attempt)
+            answer = await self._request_serialised(attempt)
         try:
             attempt.check()
             if answer.token:
@@ -400,27 +402,27 @@ class LockManager:
             raise
         return answer
 
-    async def _ask_in_turn(self, attempt: _Attempt) -> LockAnswer:
+    async def _request_serialised(self, attempt: _Attempt) -> LockAnswer:
         wanted = attempt.wanted
-        async with self._in_turn(wanted.holder):
+        async with self._serialised(wanted.holder):
             try:
-                answer = await self._ask(attempt)
+                answer = await self._request(attempt)
             except TideError as error:
                 if error.code is Code.WOULD_BLOCK:
                     self._release_for_conversion(wanted)
                 raise
-            attempt.asked.set()
+            attempt.requested.set()
             if answer.token:
                 self._accept(attempt, answer)
             else:
                 self._release_for_conversion(wanted)
         return answer
 
-    async def _ask(self, attempt: _Attempt) -> LockAnswer:
+    async def _request(self, attempt: _Attempt) -> LockAnswer:
         request = attempt.wanted.request()
         while True:
             attempt.begin(self._meta.session)
-            attempt.claim = self._claim(request.inode)
+            attempt.write_lease = self._write_lease(request.inode)
             try:
                 answer = await self._meta.call(request, session=attempt.session)
             except TideError as error:
@@ -439,13 +441,13 @@ class LockManager:
         self._start_polling()
         try:
             if ticket not in self._early:
-                await attempt.news.wait()
+                await attempt.wakeup.wait()
         finally:
             del self._tickets[ticket]
         if attempt.lost or attempt.has_moved():
             attempt.check()
             return None
-        async with self._in_turn(attempt.wanted.holder):
+        async with self._serialised(attempt.wanted.holder):
             request = Withdraw(attempt.wanted.holder.inode, ticket)
             answer = await self._meta.call(request, session=attempt.session)
             if attempt.has_moved():
@@ -462,10 +464,10 @@ class LockManager:
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
         self.session = attempt.session
         self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
-        claim = 0 if attempt.waited else self._claim(wanted.holder.inode)
-        if claim != attempt.claim:
-            claim = 0
-        self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, claim)
+        write_lease = 0 if attempt.waited else self._write_lease(wanted.holder.inode)
+        if write_lease != attempt.write_lease:
+            write_lease = 0
+        self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
         self.cached.pids[wanted.holder] = wanted.pid
         self._on_change(wanted.holder.inode)
 
@@ -484,18 +486,18 @@ class LockManager:
             return
         wanted = attempt.wanted
         with suppress(TideError):
-            async with self._in_turn(wanted.holder):
+            async with self._serialised(wanted.holder):
                 for start, end, exclusive in attempt.before:
                     if exclusive is None:
                         await self._unlock(wanted.holder, start, end)
                     elif exclusive is False and wanted.exclusive:
-                        token = await self._downgrade_there(wanted.holder, start, end)
+                        token = await self._downgrade_remotely(wanted.holder, start, end)
                         self.held.granted(
                             wanted.holder, Piece(start, end, False), token, wanted.handle
                         )
                 self._on_change(wanted.holder.inode)
 
-    async def _downgrade_there(self, holder: Holder, start: int, end: int) -> int:
+    async def _downgrade_remotely(self, holder: Holder, start: int, end: int) -> int:
         """Convert a lock to shared mode on the servers. Return its token."""
         pid = self.cached.pids.get(holder, 0)
         request = SetLock(*holder, False, start, end, wait=False, pid=pid)
@@ -504,11 +506,11 @@ class LockManager:
         return answer.token
 
     async def _unlock(self, holder: Holder, start: int, end: int) -> None:
-        await self._unlock_there(holder, start, end)
+        await self._unlock_remotely(holder, start, end)
         self.held.unlocked(holder, start, end)
         self._on_change(holder.inode)
 
-    async def _unlock_there(self, holder: Holder, start: int, end: int) -> None:
+    async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:
         """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
         stay held, unused, until the session ends."""
         session, is_full = self.session, True
@@ -522,20 +524,20 @@ class LockManager:
                     raise
                 is_full = error.code is Code.NO_SPACE
             if is_full:
-                await trio.sleep(LOCK_ASK_AGAIN_MS / 1000)
+                await trio.sleep(LOCK_POLL_MS / 1000)
         self.cached.unlocked(holder, start, end)
 
     @asynccontextmanager
-    async def _in_turn(self, holder: Holder) -> AsyncIterator[None]:
-        turn = self._turns.setdefault(holder, _Turn())
-        turn.users += 1
+    async def _serialised(self, holder: Holder) -> AsyncIterator[None]:
+        mutex = self._mutexes.setdefault(holder, _HolderMutex())
+        mutex.users += 1
         try:
-            async with turn.lock:
+            async with mutex.lock:
                 yield
         finally:
-            turn.users -= 1
-            if not turn.users:
-                del self._turns[holder]
+            mutex.users -= 1
+            if not mutex.users:
+                del self._mutexes[holder]
 
     # --- polling for grants whose notifications may be lost
 
@@ -547,7 +549,7 @@ class LockManager:
     async def _poll(self) -> None:
         try:
             while self._tickets:
-                with trio.move_on_after(LOCK_ASK_AGAIN_MS / 1000):
+                with trio.move_on_after(LOCK_POLL_MS / 1000):
                     await self._poll_now.wait()
                 self._poll_now = trio.Event()
                 with suppress(TideError):
@@ -562,4 +564,4 @@ class LockManager:
             for ticket, attempt in tickets.items():
                 is_same = attempt.session == session and self._tickets.get(ticket) is attempt
                 if is_same and ticket not in held.waiting:
-                    attempt.news.set()
+                    attempt.wakeup.set()

@@ -18,7 +18,7 @@ Charges = dict[Owner, Used]
 it also needs a budget, so that the leader knows which session to recall before it refuses another
 writer."""
 
-ASK_AGAIN_NS = 10**9
+RETRY_NS = 10**9
 """The pause after an unsuccessful request."""
 IDLE_MS = 10_000
 """Budgets that are unused for this long are returned."""
@@ -58,7 +58,7 @@ class Budgets:
         self._clock = clock
         self._held: dict[Owner, _Budget] = {}
         self._wanted: dict[Owner, None] = {}
-        self._asked: dict[Owner, Used] = {}
+        self._requested: dict[Owner, Used] = {}
         """The owners of the request in flight, and what was left of their budgets at its start."""
         self._paused: dict[Owner, int] = {}
         """The owners whose budgets were not granted, and when they may be requested again."""
@@ -80,7 +80,7 @@ class Budgets:
             budget = self._held.get(owner)
             if budget is None or min(budget.left.minus(amount)) < 0:
                 covered = False
-                if budget is None or self._clock.monotonic_ns() >= budget.granted_ns + ASK_AGAIN_NS:
+                if budget is None or self._clock.monotonic_ns() >= budget.granted_ns + RETRY_NS:
                     self._want(owner)
         return covered
 
@@ -94,7 +94,7 @@ class Budgets:
 
     def _want(self, owner: Owner) -> None:
         is_due = self._clock.monotonic_ns() >= self._paused.get(owner, 0)
-        if is_due and owner not in self._asked and len(self._wanted) < BUDGETS_MAX:
+        if is_due and owner not in self._requested and len(self._wanted) < BUDGETS_MAX:
             self._wanted[owner] = None
 
     def request(self, *, anew: bool = False) -> ReserveBudgets:
@@ -104,7 +104,7 @@ class Budgets:
         if anew or len({*self._held, *owners}) > BUDGETS_MAX:
             self._held.clear()
         self._wanted.clear()
-        self._asked = {
+        self._requested = {
             owner: self._held[owner].left if owner in self._held else Used() for owner in owners
         }
         return ReserveBudgets(owners, anew=not self._held)
@@ -114,16 +114,16 @@ class Budgets:
         changes that were made since the request."""
         now_ns = self._clock.monotonic_ns()
         self._paused = {owner: end_ns for owner, end_ns in self._paused.items() if end_ns > now_ns}
-        for owner, before in self._asked.items():
+        for owner, before in self._requested.items():
             if owner in granted:
                 spent = before.minus(self._held[owner].left) if owner in self._held else Used()
                 self._held[owner] = _Budget(granted[owner], spent, now_ns)
             else:
-                self._paused[owner] = now_ns + ASK_AGAIN_NS
-        self._asked = {}
+                self._paused[owner] = now_ns + RETRY_NS
+        self._requested = {}
 
     def void(self) -> None:
         """Drop all budgets, including those that the request in flight will be granted."""
         self._held.clear()
         self._wanted.clear()
-        self._asked = {}
+        self._requested = {}

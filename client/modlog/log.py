@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
 from ...fs.limits import REINTEGRATED_AT_ONCE_MAX, REINTEGRATED_BYTES_MAX
-from ...fs.messages.base import Message, as_sent
+from ...fs.messages.base import Message, to_wire
 from ...fs.messages.meta import (
     Change,
     Commit,
@@ -28,12 +28,12 @@ from ...fs.messages.meta import (
     RenameDone,
     Unlink,
 )
-from ...fs.messages.modlog import MAKING, Made
+from ...fs.messages.modlog import CREATING_CHANGES, BatchedChange
 
 T = TypeVar("T")
 
 OVERTAKEN = -1
-"""A ``Made.base`` that no inode has: the servers refuse such a change."""
+"""A ``BatchedChange.base`` that no inode has: the servers refuse such a change."""
 
 INODE_FIELDS = ("inode", "parent", "new_parent")
 """The fields of changes that name inodes."""
@@ -61,7 +61,7 @@ class Record:
     large to be stored inline. Its Commit is built when the chunkservers have the data.
     """
 
-    __slots__ = ("after", "before", "file", "kept_bytes", "payload", "request", "time_ns")
+    __slots__ = ("after", "before", "buffered_bytes", "file", "payload", "request", "time_ns")
 
     def __init__(
         self,
@@ -78,12 +78,12 @@ class Record:
         self.time_ns = time_ns
         self.before = before
         self.after = after
-        self.kept_bytes = 0
+        self.buffered_bytes = 0
 
     @property
-    def made_inode(self) -> int:
+    def created_inode(self) -> int:
         """The inode that the change creates; 0: none."""
-        return self.after[0].inode if isinstance(self.request, MAKING) else 0
+        return self.after[0].inode if isinstance(self.request, CREATING_CHANGES) else 0
 
     @property
     def whole_file_request(self) -> Change[Any]:
@@ -114,23 +114,24 @@ class Record:
             return RenameDone(first, others[0], others[1], others[2] if others[2:] else None)
         if isinstance(self.request, Unlink | RemoveDirectory):
             return Removed(first, others[0])
-        if isinstance(self.request, (*MAKING, Link)):
+        if isinstance(self.request, (*CREATING_CHANGES, Link)):
             return Entry(first, others[0])
         return Node(first)
 
-    def made(self, request: Change[Any], *, is_alone: bool) -> Made:
-        """The change in wire form. ``is_alone``: no other client can have changed its inodes."""
-        inode, base = self.made_inode, 0
-        if not is_alone and self.before is not None:
+    def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
+        """The change in wire form. ``is_exclusive``: no other client can have changed its
+        inodes."""
+        inode, base = self.created_inode, 0
+        if not is_exclusive and self.before is not None:
             inode, base = self.before.inode, self.before.change
-        fields = list(as_sent(request))
-        return Made(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
+        fields = list(to_wire(request))
+        return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
 
-    def refusable(self) -> Made:
+    def refusable(self) -> BatchedChange:
         """A change that the servers refuse, sent in place of stale data."""
         inode = self.after[0].inode
-        fields = list(as_sent(Commit(inode, 0, None, [], [], 0, False)))
-        return Made(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
+        fields = list(to_wire(Commit(inode, 0, None, [], [], 0, False)))
+        return BatchedChange(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:
         """Translate the inode numbers of the record."""
@@ -196,7 +197,7 @@ class Stage(Protocol):
         """``before``: the attributes before the change."""
 
 
-class ModificationLog:
+class WriteBackLog:
     """The unsent changes of one mount."""
 
     def __init__(self) -> None:
@@ -235,7 +236,7 @@ class ModificationLog:
         if record.request is None:
             self._written[inode] = record
             self.kept[inode] = self.kept.get(inode, 0) + 1
-        elif record.made_inode:
+        elif record.created_inode:
             self._made.add(inode)
         elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
@@ -254,7 +255,7 @@ class ModificationLog:
 
     def grow(self, record: Record, more_bytes: int) -> None:
         """Account for more buffered data in a record."""
-        record.kept_bytes += more_bytes
+        record.buffered_bytes += more_bytes
         self.bytes += more_bytes
 
     def touches(self, inode: int) -> bool:
@@ -311,11 +312,11 @@ class ModificationLog:
             assert first is record, "changes leave in their order"
             self.taken += 1
             self.count -= 1
-            self.bytes -= len(record.payload) + record.kept_bytes
+            self.bytes -= len(record.payload) + record.buffered_bytes
             if record.request is None:
                 _count_down(self.kept, record.after[0].inode)
             else:
-                self._made.discard(record.made_inode)
+                self._made.discard(record.created_inode)
             for attributes in record.after:
                 _count_down(self._touched, attributes.inode)
         self._transferred.intersection_update(self._touched)

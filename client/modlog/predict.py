@@ -146,14 +146,14 @@ def _new_inode(
 
 
 def _create(view: ExclusiveView, request: Create, now_ns: int, number: int) -> Prediction | None:
-    mode = acl.born(request.mode, request.umask, None, is_directory=False).mode
+    mode = acl.initial_permissions(request.mode, request.umask, None, is_directory=False).mode
     return _new_inode(view, request, request.kind, mode, now_ns, number)
 
 
 def _mkdir(
     view: ExclusiveView, request: MakeDirectory, now_ns: int, number: int
 ) -> Prediction | None:
-    mode = acl.born(request.mode, request.umask, None, is_directory=True).mode
+    mode = acl.initial_permissions(request.mode, request.umask, None, is_directory=True).mode
     return _new_inode(view, request, Kind.DIRECTORY, mode, now_ns, number)
 
 

@@ -19,9 +19,10 @@ Each change is then sent with its base version, and is refused if the inode has 
 in Coda's reintegration. A refused change is lost. It is reported in the process's log, and when the
 mount ends.
 
-Metaservers forget a log that is unused for MODLOG_KEPT_MS; some do so even while its session lives.
-So a log that has been unused for hours is replaced before it takes more changes. If a log with
-changes is forgotten anyway, as after the machine was suspended, its changes are sent in a new log.
+Metaservers forget a log that is unused for WRITE_BACK_LOG_RETENTION_MS; some do so even while its
+session lives. So a log that has been unused for hours is replaced before it takes more changes. If
+a log with changes is forgotten anyway, as after the machine was suspended, its changes are sent in
+a new log.
 
 One task sends all batches for all callers, so a cancelled caller leaves nothing half done.
 
@@ -44,14 +45,14 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import (
+    BUFFERED_FILE_MAX_BYTES,
     INLINE_MAX_BYTES,
-    KEPT_FILE_MAX_BYTES,
-    LOG_MAX_BYTES,
-    LOG_MAX_CHANGES,
-    MODLOG_KEPT_MS,
-    SPACE_KNOWN_MS,
-    SPACE_TO_KEEP_BYTES,
+    WRITE_BACK_FREE_MIN_BYTES,
+    WRITE_BACK_LOG_MAX_BYTES,
+    WRITE_BACK_LOG_MAX_CHANGES,
+    WRITE_BACK_LOG_RETENTION_MS,
     WRITE_BACK_MS,
+    WRITE_BACK_SPACE_TTL_MS,
 )
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Claim
@@ -76,7 +77,7 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, ModificationLog, Record, SentBatch, Stage, Staged, attributes_in
+from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog, attributes_in
 from .predict import ExclusiveView, predict
 from .sender import BatchSender
 from .single_flight import SingleFlight
@@ -97,7 +98,7 @@ _SENT_AGAIN = frozenset({Code.SESSION_EXPIRED, Code.LAYOUT_CHANGED})
 
 SEND_AGAIN_MS = 100
 """The pause before the third attempt, and before each later one."""
-RENEWED_MS = MODLOG_KEPT_MS // 8
+RENEWED_MS = WRITE_BACK_LOG_RETENTION_MS // 8
 """A log that is unused for this long is replaced."""
 
 Lost = Callable[[list[int], TideError | None], None]
@@ -115,7 +116,7 @@ class Reintegrator:
         clock: Clock,
         nursery: trio.Nursery,
         view: ExclusiveView,
-        changes: ModificationLog,
+        changes: WriteBackLog,
         lost: Lost,
         renumbered: Renumbered,
         *,
@@ -167,7 +168,7 @@ class Reintegrator:
         self._is_free_space_wrong = False
         """Whether the quota of the root volume may have been mistaken for the free space."""
         if enabled:
-            meta.go_first(self)
+            meta.send_first(self)
 
     # --- making changes ------------------------------------------------------------------------
 
@@ -190,7 +191,7 @@ class Reintegrator:
         if not self._is_covered(charges):
             return None
         self._spend(charges)
-        if record.made_inode:
+        if record.created_inode:
             self._sender.take_inodes(1)
             if not self._sender.next_inode:
                 self._more.set()
@@ -200,7 +201,7 @@ class Reintegrator:
     def _charges(self, record: Record) -> Charges:
         """The quota charges of a change."""
         first = record.after[0]
-        scope = self._view.scope(record.after[1].inode if record.made_inode else first.inode)
+        scope = self._view.scope(record.after[1].inode if record.created_inode else first.inode)
         if not scope.quotas:
             return {}
         is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
@@ -244,16 +245,16 @@ class Reintegrator:
             and self._is_covered(self._charges_for_bytes(known, max(known.stored_bytes, end)))
         )
 
-    def keeps(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
+    def may_buffer(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if data that needs chunks may be buffered: the file is under a
         write lease, the cluster has space, and the space that the data will take is known."""
-        if not self._accepts() or self._free_bytes < SPACE_TO_KEEP_BYTES:
+        if not self._accepts() or self._free_bytes < WRITE_BACK_FREE_MIN_BYTES:
             return None
         known = self._view.attributes(file.inode)
         if known is None:
             return None
         if self._log.is_new(file.inode):
-            is_certain = end <= KEPT_FILE_MAX_BYTES
+            is_certain = end <= BUFFERED_FILE_MAX_BYTES
         else:
             is_certain = start <= known.size == known.stored_bytes or (
                 end <= known.size and file.is_stored(start, end)
@@ -273,7 +274,7 @@ class Reintegrator:
         self, file: BufferedFile, known: Attributes, length: int, now_ns: int, mtime_ns: int | None
     ) -> Attributes:
         """Record a buffered write of ``length`` bytes, and return the file's new attributes.
-        ``known``: the result of ``keeps``. ``mtime_ns``: the time of the write, if that is not
+        ``known``: the result of ``may_buffer``. ``mtime_ns``: the time of the write, if that is not
         now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
@@ -326,8 +327,8 @@ class Reintegrator:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and self._is_exclusive
-            and self._log.count < LOG_MAX_CHANGES
-            and self._log.bytes < LOG_MAX_BYTES
+            and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
+            and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
             and self._meta.is_linked
         )
         if accepts and not 0 <= self._clock.wall_ns() - self._used_ns < RENEWED_MS * NS_PER_MS:
@@ -350,7 +351,10 @@ class Reintegrator:
 
     @property
     def _is_large(self) -> bool:
-        return self._log.count >= LOG_MAX_CHANGES // 8 or self._log.bytes >= LOG_MAX_BYTES // 8
+        return (
+            self._log.count >= WRITE_BACK_LOG_MAX_CHANGES // 8
+            or self._log.bytes >= WRITE_BACK_LOG_MAX_BYTES // 8
+        )
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
@@ -381,7 +385,7 @@ class Reintegrator:
                     await self.flush()  # the inodes with numbers of the previous range
                     await self._batches.start(self._begin)
                 if self._is_free_space_wrong:
-                    await self._ask_free_space()
+                    await self._query_free_space()
                 if self._budgets.is_wanted or idle.cancelled_caught:
                     await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
@@ -418,7 +422,7 @@ class Reintegrator:
         """Record that the servers have reported the scope of a write lease."""
         if not self.is_scoped:
             self.is_scoped = True
-            self._is_free_space_wrong = self._free_bytes < SPACE_TO_KEEP_BYTES
+            self._is_free_space_wrong = self._free_bytes < WRITE_BACK_FREE_MIN_BYTES
 
     def hurry(self) -> None:
         """Send the log now."""
@@ -455,7 +459,7 @@ class Reintegrator:
     async def _begin(self) -> None:
         """Begin a log in this session, unless a batch has just done so."""
         while self._needs_log:
-            await self._ask_free_space()
+            await self._query_free_space()
             session = self._meta.session
             if not self._sender.log or self._begun_in != session:
                 self._in_place.forget()
@@ -532,9 +536,9 @@ class Reintegrator:
         changes = []
         for at, record in enumerate(batch):
             if record.request is not None:
-                changes.append(record.made(record.request, is_alone=self._is_exclusive))
+                changes.append(record.made(record.request, is_exclusive=self._is_exclusive))
             elif at in staged:  # no other client has changed the file
-                changes.append(record.made(staged[at].request, is_alone=True))
+                changes.append(record.made(staged[at].request, is_exclusive=True))
             else:
                 changes.append(record.refusable())
         payload = [record.payload for record in batch if record.payload]
@@ -582,16 +586,16 @@ class Reintegrator:
         found = await self._staging.run(self.stage, batch, is_exclusive, again=again)
         needs_space = any(record.request is None for record in batch)
         if needs_space and self._clock.monotonic_ns() >= self._free_until_ns:
-            await self._ask_free_space()
+            await self._query_free_space()
         return found
 
-    async def _ask_free_space(self) -> None:
+    async def _query_free_space(self) -> None:
         self._is_free_space_wrong = False
         request = _SPACE_OF_CLUSTER if self.is_scoped else _SPACE
         self._free_bytes = (await self._meta.call(request)).free_bytes
-        self._free_until_ns = self._clock.monotonic_ns() + SPACE_KNOWN_MS * NS_PER_MS
+        self._free_until_ns = self._clock.monotonic_ns() + WRITE_BACK_SPACE_TTL_MS * NS_PER_MS
 
-    def not_alone(self) -> None:
+    def end_exclusivity(self) -> None:
         """Record that the session and its budgets have ended, so that other clients may have
         changed the inodes in the log."""
         self._is_exclusive = not self._log.count
@@ -639,7 +643,7 @@ class Reintegrator:
         self._may_send = trio.Event()
         return self._log.take_all(), sent, stopped
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume sending after the mount has reconnected."""
         self._may_send.set()
 
@@ -678,8 +682,8 @@ class Reintegrator:
 
 def _is_partial(request: Change[Any]) -> bool:
     """Whether a request changes part of a file's data."""
-    is_cut = isinstance(request, SetAttributes) and request.size is not None
-    return is_cut or isinstance(request, Commit)
+    is_truncation = isinstance(request, SetAttributes) and request.size is not None
+    return is_truncation or isinstance(request, Commit)
 
 
 def _give_up_staged(staged: Mapping[int, Staged]) -> None:

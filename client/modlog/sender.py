@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.modlog import BeginLog, LogBegun, Made, Reintegrate, Reintegrated
+from ...fs.messages.modlog import BatchedChange, BeginLog, LogBegun, Reintegrate, Reintegrated
 from ..servers.interface import MetaServers
 
 
@@ -87,7 +87,7 @@ class BatchSender:
 
     # --- batches
 
-    def request(self, changes: list[Made], overwritten: Sequence[int] = ()) -> Reintegrate:
+    def request(self, changes: list[BatchedChange], overwritten: Sequence[int] = ()) -> Reintegrate:
         """The next batch. It keeps its number until ``answered``, so it can be sent repeatedly."""
         assert self.log, "a log was begun"
         return Reintegrate(self.log, self.batch, changes, list(overwritten))

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.rpc.wakeups import Doorbell
+from ...fs.rpc.wakeups import WakeupEvent
 from ..servers.future import Future
 
 
@@ -16,7 +16,7 @@ class _Runner:
     def __init__(self) -> None:
         self.do: Callable[[], Awaitable[None]] | None = None
         self.waiting: list[Future[None]] = []
-        self.bell = Doorbell()
+        self.bell = WakeupEvent()
         self.scope = trio.CancelScope()
         self.over = trio.Event()
         """Set when the task has ended."""
@@ -44,7 +44,7 @@ class SingleFlight:
             runner = self._runner = _Runner()
             self._nursery.start_soon(self._run, runner)
         elif runner.do is None:
-            runner.bell.ring()
+            runner.bell.trigger()
         runner.do = runner.do or do
         future: Future[None] = Future()
         runner.waiting.append(future)

@@ -21,23 +21,23 @@ class Staging:
         self,
         stage: Stage,
         batch: Sequence[Record],
-        is_alone: Callable[[int], bool],
+        is_exclusive: Callable[[int], bool],
         *,
         again: bool,
     ) -> dict[int, Staged]:
         """Stage the data, and return the Commits by their position in the batch. If a file has
         several records, the first takes all its data. Stale data is omitted.
 
-        ``is_alone``: whether no other client can have changed an inode. ``again``: write all data
-        once more, because chunks may have been lost or replaced.
+        ``is_exclusive``: whether no other client can have changed an inode. ``again``: write all
+        data once more, because chunks may have been lost or replaced.
         """
         found: dict[int, Staged] = {}
         failures: list[TideError] = []
 
-        async def stage_all(places: list[int]) -> None:
-            first = batch[places[0]]
+        async def stage_all(positions: list[int]) -> None:
+            first = batch[positions[0]]
             assert first.before is not None, "only existing files have such records"
-            alone = is_alone(first.after[0].inode)
+            alone = is_exclusive(first.after[0].inode)
             try:
                 staged = await stage(first.file, first.before, alone=alone, again=again)
             except TideError as error:
@@ -45,8 +45,8 @@ class Staging:
                 return
             if staged is None:
                 return
-            for at in places:
-                one = staged if at == places[0] else staged.repeated()
+            for at in positions:
+                one = staged if at == positions[0] else staged.repeated()
                 request = replace(one.request, mtime_ns=batch[at].after[0].mtime_ns)
                 found[at] = replace(one, request=request)
 
@@ -57,8 +57,8 @@ class Staging:
                 await stage_all(*of_each.values())
             else:
                 async with trio.open_nursery() as nursery:
-                    for places in of_each.values():
-                        nursery.start_soon(stage_all, places)
+                    for positions in of_each.values():
+                        nursery.start_soon(stage_all, positions)
         except BaseException:
             for one in found.values():
                 one.done(None)

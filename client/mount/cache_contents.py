@@ -15,8 +15,8 @@ from ...fs.messages.meta import Publish
 from ..coda.disconnected.local import JOURNAL
 from ..coda.disconnected.logged import request_of
 from ..coda.disconnected.records import LOCAL_VERSIONS
-from ..coda.disconnected.salvage import ASIDE, Backlog, JournalImage
-from ..wholefile.cache_dir import ALONE
+from ..coda.disconnected.salvage import QUARANTINE, Backlog, JournalImage
+from ..wholefile.cache_dir import OFFLINE_SUFFIX
 from ..wholefile.store import DIRECTORY
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
@@ -67,10 +67,10 @@ class CacheContents:
         created = {one.made for one in changes if one.made}
         for inode in sorted({*containers, *written, *created}):
             self._add(inode, containers[inode], inode in written, inode in created)
-        for name in self._names(ASIDE):
+        for name in self._names(QUARANTINE):
             found = _SET_ASIDE.fullmatch(name)
             inode = int(found[1]) if found else 0
-            self.files.append(UnsentFile(inode, f"{ASIDE}/{name}", Origin.ASIDE))
+            self.files.append(UnsentFile(inode, f"{QUARANTINE}/{name}", Origin.ASIDE))
 
     @property
     def backlog(self) -> Backlog:
@@ -121,7 +121,8 @@ class CacheContents:
             image = JournalImage((self.directory / JOURNAL).read_bytes())
         except OSError as error:
             is_expected = (
-                self.directory.name.endswith(ALONE) and (self.directory / DIRECTORY).exists()
+                self.directory.name.endswith(OFFLINE_SUFFIX)
+                and (self.directory / DIRECTORY).exists()
             )
             if is_expected or not isinstance(error, FileNotFoundError):
                 self.problems.append(f"the journal cannot be read: {error.strerror}")

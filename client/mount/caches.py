@@ -9,9 +9,9 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from ...fs.process.identity import LOCK
-from ..coda.disconnected.salvage import ASIDE, Backlog
+from ..coda.disconnected.salvage import QUARANTINE, Backlog
 from ..fuse.mountinfo import mount_at
-from ..wholefile.cache_dir import ALONE, all_directories, default_directory
+from ..wholefile.cache_dir import OFFLINE_SUFFIX, all_directories, default_directory
 from ..wholefile.store import IDENTITY
 from .cache_contents import CacheContents, Origin
 from .remembered import remembered_in
@@ -38,17 +38,17 @@ class Cache(NamedTuple):
     @property
     def needs_attention(self) -> bool:
         """Whether there is anything to send, resolve or inspect."""
-        return bool(self.words)
+        return bool(self.phrases)
 
     @property
-    def words(self) -> list[str]:
+    def phrases(self) -> list[str]:
         """Phrases that describe the contents of the cache."""
-        words = backlog_words(self.backlog)
+        phrases = describe_backlog(self.backlog)
         if self.files and not self.backlog.changes:
-            words.append(_count(self.files, "unsent file"))
+            phrases.append(_count(self.files, "unsent file"))
         if self.kept:
-            words.append(f"{_count(self.kept, 'file')} kept in {ASIDE}/")
-        return [*words, *self.problems]
+            phrases.append(f"{_count(self.kept, 'file')} kept in {QUARANTINE}/")
+        return [*phrases, *self.problems]
 
     @property
     def notice(self) -> str:
@@ -60,17 +60,17 @@ class Cache(NamedTuple):
         elif self.is_mounted and self.backlog.conflicts:
             remedies.append(f"see `tidefs conflicts list {point}`")
         elif not self.is_mounted and (any(self.backlog) or self.files):
-            options = f"--mode {'coda' if self.directory.name.endswith(ALONE) else 'afs'}"
+            options = f"--mode {'coda' if self.directory.name.endswith(OFFLINE_SUFFIX) else 'afs'}"
             if str(self.directory.parent) != os.path.realpath(default_directory()):
                 options += f" -o cache_dir={shlex.quote(str(self.directory.parent))}"
             remedies.append(f"mount the same file system there with {options}")
         if self.has_unsent or self.kept or self.problems:
             remedies.append(f"export the files with `tidefs salvage {directory} DESTINATION`")
-        whose = "the mount" if self.is_mounted else "an earlier mount"
-        return f"{whose} on {self.point} has {', '.join(self.words)}: {', or '.join(remedies)}"
+        subject = "the mount" if self.is_mounted else "an earlier mount"
+        return f"{subject} on {self.point} has {', '.join(self.phrases)}: {', or '.join(remedies)}"
 
 
-def backlog_words(backlog: Backlog) -> list[str]:
+def describe_backlog(backlog: Backlog) -> list[str]:
     """A phrase for each count that is not zero."""
     counts = {
         "unsent change": backlog.changes,
@@ -102,7 +102,7 @@ def survey(
 
 
 def _identify(directory: Path, locked: set[int]) -> Cache:
-    point = remembered_in(directory).point or unquote(directory.name.removesuffix(ALONE))
+    point = remembered_in(directory).point or unquote(directory.name.removesuffix(OFFLINE_SUFFIX))
     cluster, is_locked = "", False
     with suppress(OSError):
         cluster = (directory / IDENTITY).read_text(errors="replace").partition("\n")[2].strip()
@@ -115,10 +115,10 @@ def _locked_inodes() -> set[int]:
     """The inode numbers in /proc/locks (proc(5)). Probing a lock would make a starting mount
     fail."""
     try:
-        words = Path("/proc/locks").read_text().split()
+        fields = Path("/proc/locks").read_text().split()
     except OSError:
         return set()
-    return {int(word.rpartition(":")[2]) for word in words if word.count(":") == 2}
+    return {int(field.rpartition(":")[2]) for field in fields if field.count(":") == 2}
 
 
 def _ended_clean(directory: Path) -> bool:
@@ -126,7 +126,7 @@ def _ended_clean(directory: Path) -> bool:
     before = remembered_in(directory)
     if (before.kept_changes, before.conflicts) != (0, 0):
         return False
-    patterns = (f"{ASIDE}/*", "c/kept.*", "c/open.*")
+    patterns = (f"{QUARANTINE}/*", "c/kept.*", "c/open.*")
     return not any(next(directory.glob(pattern), None) for pattern in patterns)
 
 

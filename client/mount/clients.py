@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 import trio
 
 from ...fs.errors import Code, TideError
-from ..client import Client, Standing
+from ..client import Client, WriteBackState
 from ..coda.disconnected.salvage import Backlog
 from ..modes import Mode, mode_named
 from ..vfs.interface import KernelCaches
@@ -35,12 +35,12 @@ class Clients:
         return next((client for client in self._all if client.disconnection is not None), None)
 
     @property
-    def standing(self) -> Standing:
+    def write_back_state(self) -> WriteBackState:
         """The combined write-back state of all clients."""
-        all_standing = [client.standing for client in self._all]
-        return Standing(
-            sum(one.unwritten_bytes for one in all_standing),
-            "; ".join(dict.fromkeys(one.waits_for for one in all_standing if one.waits_for)),
+        states = [client.write_back_state for client in self._all]
+        return WriteBackState(
+            sum(one.unwritten_bytes for one in states),
+            "; ".join(dict.fromkeys(one.waits_for for one in states if one.waits_for)),
         )
 
     @property

@@ -152,9 +152,9 @@ class Control:
         try:
             order = Order(request.order)
         except ValueError:
-            there = ", ".join(one.value for one in Order)
+            valid = ", ".join(one.value for one in Order)
             raise TideError(
-                Code.INVALID, f"there is no order {request.order!r}; there are {there}"
+                Code.INVALID, f"there is no order {request.order!r}; there are {valid}"
             ) from None
         log.info("ordered: %s", order.value)
         self._parts.order(order)
@@ -184,7 +184,9 @@ class Control:
         on the servers."""
         own = self._clients.own
         if own.disconnection is not None:
-            request = replace(request, inode=own.disconnection.servers.numbers.there(request.inode))
+            request = replace(
+                request, inode=own.disconnection.servers.numbers.to_remote(request.inode)
+            )
         return await own.meta.relay(request)
 
     async def _plan(self, request: GetPlan) -> Plan:

@@ -23,7 +23,7 @@ from ...fs.messages.mount import (
 )
 from ..client import Disconnection
 from ..coda.disconnected.conflicts import Action, Conflict
-from ..coda.disconnected.salvage import ASIDE
+from ..coda.disconnected.salvage import QUARANTINE
 from ..coda.resolution.inspection import Inspector, Versions, shown
 from ..coda.resolution.locator import Locator
 from .control_lists import MountPaths, first_part
@@ -90,8 +90,8 @@ class ConflictControl:
 
     async def _replace_content(self, request: ReplaceContent) -> Done:
         directory, _, name = request.source.partition("/")
-        if directory != ASIDE or "/" in name:
-            raise TideError(Code.INVALID, f"{request.source} is not a file in {ASIDE}/")
+        if directory != QUARANTINE or "/" in name:
+            raise TideError(Code.INVALID, f"{request.source} is not a file in {QUARANTINE}/")
         await self._parts().guarded.replace_content(request.file, request.source, request.mtime_ns)
         return Done()
 

@@ -27,7 +27,7 @@ async def export_metrics(
 def _samples(clients: Clients, timings: Timings) -> Iterator[Sample]:
     meta, backlog = clients.own.meta, clients.backlog
     yield Sample("mount_connected", int(meta.is_linked))
-    yield Sample("mount_dirty_bytes", clients.standing.unwritten_bytes)
+    yield Sample("mount_dirty_bytes", clients.write_back_state.unwritten_bytes)
     yield Sample("mount_offline_changes", backlog.changes)
     yield Sample("mount_conflicts", backlog.conflicts)
     yield Sample("mount_recalls_total", meta.counters.recalls)

@@ -37,7 +37,7 @@ LAUNCHER = ("/bin/sh", "-c", 'exec "$@"', "on_conflict")
 So the child loads a shell, which passes on its arguments without interpreting them."""
 
 
-class Notices:
+class ConflictNotifier:
     """The conflict notifier of one mount. At most one command runs at a time."""
 
     def __init__(self, point: str, root: int, command: Sequence[str]) -> None:
@@ -133,10 +133,10 @@ async def log_other_caches(own: str) -> None:
                 log.warning("%s", cache.notice)
 
 
-async def _run(words: Sequence[str], environment: dict[str, str]) -> str:
+async def _run(arguments: Sequence[str], environment: dict[str, str]) -> str:
     """Run a command with the mount's stdout and stderr. Returns how it failed; empty on success."""
     process = await trio.lowlevel.open_process(
-        words, stdin=subprocess.DEVNULL, cwd="/", env=environment, start_new_session=True
+        arguments, stdin=subprocess.DEVNULL, cwd="/", env=environment, start_new_session=True
     )
     try:
         with trio.move_on_after(TIMEOUT_S):

@@ -72,13 +72,13 @@ async def free_point(path: str) -> str:
         raise TideError(
             Code.NO_ENTRY, f"mount point {point!r}: it is not UTF-8 text; choose another name"
         ) from None
-    while mount is not None and mount.ours and await _is_stale(mount):
+    while mount is not None and mount.is_tidefs and await _is_stale(mount):
         log.warning("%s is the stale mount of a client that has exited: replacing it", point)
         detach(point, lazy=True)
         point, mount = mountinfo.find(path)
     if mount is not None:
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
-        remedy = f"tidefs umount {point}" if mount.ours else f"umount {point}"
+        remedy = f"tidefs umount {point}" if mount.is_tidefs else f"umount {point}"
         raise TideError(
             Code.BUSY, f"{name} ({mount.type}) is mounted on {point}; first run: {remedy}"
         )
@@ -118,7 +118,7 @@ def _is_aborted(mount: mountinfo.Mount) -> bool:
 def _is_aborted_for_owner(mount: mountinfo.Mount) -> bool:
     """Try statfs(2) as the mount's owner, since root may not access another user's mount."""
     try:
-        asked = subprocess.run(
+        result = subprocess.run(
             ["stat", "--file-system", "--", mount.point],
             user=mount.owner,
             group=mount.group,
@@ -131,4 +131,4 @@ def _is_aborted_for_owner(mount: mountinfo.Mount) -> bool:
         )
     except (OSError, subprocess.TimeoutExpired):
         return False
-    return os.strerror(errno.ENOTCONN) in asked.stderr
+    return os.strerror(errno.ENOTCONN) in result.stderr

@@ -19,21 +19,21 @@ import trio
 from ...fs.access.keyring import client_network
 from ...fs.attributes import Attributes
 from ...fs.discovery.members import Readdress
-from ...fs.discovery.remembered import MemberMemory
+from ...fs.discovery.remembered import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
-from ...fs.limits import FIRST_LINK_TIMEOUT_MS
+from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
-from ...fs.process.process import allow_many_files, use_memory_freely
+from ...fs.process.process import raise_file_limit, tune_memory
 from ..client import Client, Identity, open_client
 from ..coda.disconnected.connectivity import Order
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
-from ..fuse.choice import MountedDriver, Place, candidates, open_driver
+from ..fuse.choice import MountedDriver, MountTarget, candidates, open_driver
 from ..modes import Mode
 from ..options import DriverName, MountOptions
 from ..servers.counters import Counters
@@ -42,7 +42,7 @@ from . import sd_notify
 from .clients import Clients
 from .control import Control
 from .monitor import export_metrics
-from .notices import Notices, log_other_caches
+from .notices import ConflictNotifier, log_other_caches
 from .point import check_machine, free_point
 from .progress import Progress
 from .remembered import compare, note_end
@@ -70,7 +70,7 @@ class MountRequest(NamedTuple):
     identity: Path | None = None
     """The directory with the TLS identity for the servers. None: the user's own identity, if
     any."""
-    memory: MemberMemory | None = None
+    memory: MembersFile | None = None
     """The member addresses that this machine has stored."""
 
 
@@ -83,8 +83,8 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
     """
     check_machine()
     request = request._replace(point=await free_point(request.point))
-    use_memory_freely()
-    allow_many_files()
+    tune_memory()
+    raise_file_limit()
     failures: list[TideError] = []
     try:
         with trio.CancelScope() as abort:
@@ -110,7 +110,7 @@ async def _mount_and_serve(
     network = client_network(ports, request.identity)
     ports = ports._replace(network=network)
     nursery.start_soon(network.keep_renewed, request.addresses)
-    notices = Notices(request.point, request.root, request.options.on_conflict)
+    notifier = ConflictNotifier(request.point, request.root, request.options.on_conflict)
     with ExitStack() as directories:
 
         async def open_in(mode: Mode) -> Client:
@@ -123,7 +123,7 @@ async def _mount_and_serve(
                     await _compare(client, own_ports, request)
                 directories.push(opening.pop_all())
             if client.disconnection is not None:
-                notices.watch(client.disconnection.local)
+                notifier.watch(client.disconnection.local)
             return client
 
         own = await open_in(request.options.mode)
@@ -136,13 +136,13 @@ async def _mount_and_serve(
             )
 
         def ready() -> None:
-            nursery.start_soon(notices.run)  # the command may read the mount
+            nursery.start_soon(notifier.run)  # the command may read the mount
             on_ready()
 
         try:
             # Before mounting: the mount may cover a cache, and this process must not read its own
             # mount.
-            await log_other_caches(_lone_directory(request) if clients.disconnectable else "")
+            await log_other_caches(_offline_directory(request) if clients.disconnectable else "")
             await _Mounting(clients, request, ready, end, progress, ports).serve()
         finally:
             progress.set_ending()
@@ -153,7 +153,9 @@ async def _mount_and_serve(
 def _directory(options: MountOptions, point: str) -> AbstractContextManager[str]:
     """The directory for cached files, if the mode has one."""
     if options.mode.sessions:
-        return cache_directory(options.cache_directory, point, works_alone=options.mode.disconnects)
+        return cache_directory(
+            options.cache_directory, point, works_offline=options.mode.disconnects
+        )
     return nullcontext("/")
 
 
@@ -167,7 +169,7 @@ async def _compare(client: Client, ports: Ports, request: MountRequest) -> None:
         if cluster and is_ordered and parts.local.tree.inode(request.root) is None:
             log.warning("`tidefs disconnect` is cancelled: nothing of this volume is cached")
             parts.order(Order.NONE)
-            with trio.move_on_after(FIRST_LINK_TIMEOUT_MS / 1000):
+            with trio.move_on_after(MOUNT_CONNECT_TIMEOUT_MS / 1000):
                 await parts.servers.changed.wait()
     try:
         await compare(ports.disk, request.options, point, addresses, request.root, cluster)
@@ -186,13 +188,13 @@ async def _note_end(request: MountRequest, clients: Clients) -> None:
     """Record for the next mount how many changes exist only on this machine."""
     options, point = request.options, request.point
     if options.mode.disconnects:
-        disk = RealDisk(_lone_directory(request))
+        disk = RealDisk(_offline_directory(request))
         await note_end(disk, options, point, clients.backlog)
 
 
-def _lone_directory(request: MountRequest) -> str:
+def _offline_directory(request: MountRequest) -> str:
     """The cache directory of a client that can work offline."""
-    return directory_of(request.options.cache_directory, request.point, works_alone=True)
+    return directory_of(request.options.cache_directory, request.point, works_offline=True)
 
 
 async def _close(clients: Clients, progress: Progress) -> None:
@@ -265,13 +267,13 @@ class _Mounting:
     def _open_driver(self, name: DriverName) -> MountedDriver:
         point, options, vfs = self._request.point, self._request.options, self._clients.own.vfs
         if self._snapshot is not None:
-            place = Place(point, self._request.name, options, self._snapshot.inode)
+            target = MountTarget(point, self._request.name, options, self._snapshot.inode)
             view = SnapshotView(vfs, self._snapshot, options.snapshot)
-            return open_driver(name, view, place).driver
+            return open_driver(name, view, target).driver
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._clients.open_mode
-        place = Place(point, self._request.name, options, self._request.root, open_mode)
-        driver, vfs.kernel = open_driver(name, vfs, place)
+        target = MountTarget(point, self._request.name, options, self._request.root, open_mode)
+        driver, vfs.kernel = open_driver(name, vfs, target)
         return driver
 
     async def _serve_with(self, name: DriverName) -> None:
@@ -289,7 +291,7 @@ class _Mounting:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._unmount_on_request, driver)
                 if (status_file := self._progress.status_file) is not None:
-                    directory = _lone_directory(self._request)
+                    directory = _offline_directory(self._request)
                     control = Control(self._clients, self._request.root, directory)
                     await nursery.start(control.serve, self._ports, status_file.socket)
                 nursery.start_soon(self._announce, name, mount)

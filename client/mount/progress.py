@@ -5,7 +5,7 @@ import logging
 import trio
 
 from . import sd_notify
-from .caches import backlog_words
+from .caches import describe_backlog
 from .clients import Clients
 from .status_file import StatusFile, waiting_for
 
@@ -37,13 +37,15 @@ class Progress:
         polls = 0
         while True:
             await trio.sleep(POLL_S)
-            standing = self._clients.standing
+            write_back_state = self._clients.write_back_state
             if self.status_file is not None:
-                self.status_file.update(standing.unwritten_bytes, standing.waits_for)
+                self.status_file.update(
+                    write_back_state.unwritten_bytes, write_back_state.waits_for
+                )
             if self._ending:
                 polls += 1
                 if polls % LOG_EACH == 0:
-                    self._log(f"waiting for {waiting_for(*standing)}")
+                    self._log(f"waiting for {waiting_for(*write_back_state)}")
 
     def _log(self, text: str) -> None:
         if text != self._logged:
@@ -54,7 +56,7 @@ class Progress:
     def close(self, reason: str) -> None:
         """Report the outcome: everything was written back, or ``reason`` says why it never will
         be."""
-        unwritten_bytes = self._clients.standing.unwritten_bytes
+        unwritten_bytes = self._clients.write_back_state.unwritten_bytes
         outcome = f"some data written here is lost: {reason}" if reason else ""
         if unwritten_bytes:
             outcome = (
@@ -64,6 +66,6 @@ class Progress:
             log.error("%s", outcome)
         backlog = self._clients.backlog
         if any(backlog):
-            log.warning("left in the cache: %s", ", ".join(backlog_words(backlog)))
+            log.warning("left in the cache: %s", ", ".join(describe_backlog(backlog)))
         if self.status_file is not None:
             self.status_file.close(outcome, *backlog)

@@ -47,7 +47,7 @@ class Remembered(msgspec.Struct, frozen=True):
 
 def remembered(options: MountOptions, point: str) -> Remembered:
     """Read the record of earlier mounts on this point, without locking."""
-    return remembered_in(Path(directory_of(options.cache_directory, point, works_alone=True)))
+    return remembered_in(Path(directory_of(options.cache_directory, point, works_offline=True)))
 
 
 def remembered_in(directory: Path) -> Remembered:

@@ -83,11 +83,11 @@ async def _depth(meta: MetaServers, top: int, names: Sequence[str]) -> int:
     for index, name in enumerate(names):
         if name == entry and (index == 0) == is_in_root:
             return index + 1
-    place = f"/{entry}" if is_in_root else f"/.../{entry}"
+    prefix = f"/{entry}" if is_in_root else f"/.../{entry}"
     raise TideError(
         Code.ACCESS_DENIED,
         f"/{'/'.join(names)} is outside volume {volume.name}, the only one that this machine may"
-        f" use: PATH must start with {place}",
+        f" use: PATH must start with {prefix}",
     )
 
 

@@ -136,10 +136,10 @@ class SnapshotView:
             return _error_after(checking, error)
 
         try:
-            coming = call(*arguments)
+            pending = call(*arguments)
         except TideError as error:
             return failed(error)
-        return then(coming, answered, failed)
+        return then(pending, answered, failed)
 
     def _check(self) -> Awaitable[None] | None:
         """Return None if the snapshot is known to exist, else an awaitable that raises if it does
@@ -149,9 +149,9 @@ class SnapshotView:
             return None
         return self._check_later(now)
 
-    async def _check_later(self, coming: MaybeAwaitable[Known]) -> None:
+    async def _check_later(self, pending: MaybeAwaitable[Known]) -> None:
         try:
-            exists = self._is_same(await settled(coming))
+            exists = self._is_same(await settled(pending))
         except TideError as error:
             if error.code is not Code.STALE_HANDLE:
                 raise

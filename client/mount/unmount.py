@@ -13,7 +13,7 @@ from pathlib import Path
 from ...fs import linux
 from ...fs.errors import Code, TideError
 from ..fuse.attach import detach, process_ids
-from ..fuse.mountinfo import Mount, Place, find, places
+from ..fuse.mountinfo import Mount, MountLocation, find, locations
 from . import status_file
 
 POLL_MS = 250
@@ -32,7 +32,7 @@ def unmount(
     lazy: bool = False,
     report: Report | None = None,
     kept: Callable[[status_file.Status], None] | None = None,
-) -> list[Place]:
+) -> list[MountLocation]:
     """Unmount, and wait until the process has written everything to the servers and exited.
 
     ``report`` receives a description of any wait that takes more than a moment. ``kept`` receives
@@ -46,7 +46,7 @@ def unmount(
     point, mount = find(path)
     if mount is None:
         raise TideError(Code.INVALID, f"{point} is not mounted")
-    if not mount.ours:
+    if not mount.is_tidefs:
         raise TideError(Code.INVALID, f"{point} is a mount of {mount.type}, not of TideFS")
     watch = status_file.watch(mount)
     if watch is None:
@@ -54,7 +54,7 @@ def unmount(
         return []
     try:
         waiting = _Waiting(watch, report or (lambda text: None))
-        before = places(mount.device)
+        before = locations(mount.device)
         waiting.detach(point, lazy=lazy)
         if lazy:
             return []
@@ -63,7 +63,7 @@ def unmount(
             status = watch.read()
             if kept is not None:
                 kept(status)
-            _judge(point, status)
+            _raise_if_lost(point, status)
         return others
     finally:
         watch.close()
@@ -94,11 +94,14 @@ def _unmounters(point: str) -> list[int]:
     found = []
     for pid in process_ids():
         try:
-            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[:-1]
-            if not any(os.path.basename(word) in UNMOUNTERS for word in words):
+            arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")[:-1]
+            if not any(os.path.basename(argument) in UNMOUNTERS for argument in arguments):
                 continue
             directory = os.readlink(f"/proc/{pid}/cwd")
-            named = (os.path.normpath(os.path.join(directory, os.fsdecode(word))) for word in words)
+            named = (
+                os.path.normpath(os.path.join(directory, os.fsdecode(argument)))
+                for argument in arguments
+            )
             if point in named:
                 found.append(linux.pidfd_open(pid))
         except OSError:
@@ -141,11 +144,11 @@ class _Waiting:
         if failures:
             raise failures[0]
 
-    def until_ended(self, device: str, before: set[Place]) -> list[Place]:
+    def until_ended(self, device: str, before: set[MountLocation]) -> list[MountLocation]:
         """Wait until the process has exited, or return the locations in ``before`` where the file
         system is still mounted. (Another mount may have reused the device number.)"""
         while not _await_end(self._watch.process, POLL_MS):
-            if others := sorted(before.intersection(places(device))):
+            if others := sorted(before.intersection(locations(device))):
                 return others
             self._report_progress()
         return []
@@ -154,20 +157,20 @@ class _Waiting:
         self._polls += 1
         if self._polls % REPORT_EACH:
             return
-        text = _in_words(self._watch.read())
+        text = _describe(self._watch.read())
         if text != self._reported:
             self._reported = text
             self._report(text)
 
 
-def _in_words(status: status_file.Status) -> str:
+def _describe(status: status_file.Status) -> str:
     if status.outcome is not None:
         return f"waiting for process {status.pid} to end, with the servers that it started"
     what = status_file.waiting_for(status.unwritten_bytes, status.waits_for)
     return f"process {status.pid} is waiting for {what}"
 
 
-def _judge(point: str, status: status_file.Status) -> None:
+def _raise_if_lost(point: str, status: status_file.Status) -> None:
     """Raise DEVICE_ERROR if the final status shows that written data is lost."""
     if status.outcome is None:
         raise TideError(

@@ -49,7 +49,7 @@ from ...fs.messages.chunk import (
     Written,
 )
 from ...fs.messages.meta import Layout, ReportFailure
-from ...fs.messages.places import ChunkPlace, ServerPlace
+from ...fs.messages.places import ChunkLocation, ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.happy_eyeballs import AllFailedError, first_success
@@ -110,7 +110,7 @@ class ChunkClient:
         """How many bytes paced writes have delivered."""
         return sum(pace.delivered_bytes for pace in self._uplinks.values())
 
-    def _pace(self, links: dict[int, Pace], replicas: Sequence[ServerPlace]) -> Pace | None:
+    def _pace(self, links: dict[int, Pace], replicas: Sequence[ServerAddress]) -> Pace | None:
         """The pacer for the link to the first replica; None if that link is not paced."""
         if not self._paces or not replicas or replicas[0].host == self._host:
             return None
@@ -124,8 +124,8 @@ class ChunkClient:
         layout."""
         if len(self._capabilities) > CAPABILITIES_MAX:
             self._capabilities.clear()
-        for place, capability in zip(layout.chunks, layout.capabilities, strict=False):
-            self._capabilities[place.handle, write] = capability
+        for location, capability in zip(layout.chunks, layout.capabilities, strict=False):
+            self._capabilities[location.handle, write] = capability
 
     def _capability(self, handle: int, *, write: bool = False) -> bytes:
         found = self._capabilities
@@ -141,31 +141,31 @@ class ChunkClient:
 
     # --- reading -------------------------------------------------------------------------
 
-    async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
+    async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
         """Read exactly ``length`` bytes, with zeros past the end of the chunk."""
         assert 0 < length <= FRAME_PAYLOAD_MAX_BYTES, length
-        pace = self._pace(self._downlinks, self._in_order(place))
+        pace = self._pace(self._downlinks, self._in_order(location))
         if pace is None:
-            return await self._read(place, offset, length, READ_HEDGE_MS)
+            return await self._read(location, offset, length, READ_HEDGE_MS)
         found: dict[int, Sequence[Buffer]] = {}
 
         async def read(start: int, end: int) -> None:
             hedge_ms = READ_HEDGE_MS + 2 * pace.latency_ms
-            found[start] = await self._read(place, offset + start, end - start, hedge_ms)
+            found[start] = await self._read(location, offset + start, end - start, hedge_ms)
 
         await pace.transfer(length, read)
         return [buffer for start in sorted(found) for buffer in found[start]]
 
     async def _read(
-        self, place: ChunkPlace, offset: int, length: int, hedge_ms: int
+        self, location: ChunkLocation, offset: int, length: int, hedge_ms: int
     ) -> Sequence[Buffer]:
-        capability = self._capability(place.handle)
-        request = ReadChunk(place.handle, place.version, offset, length, capability)
+        capability = self._capability(location.handle)
+        request = ReadChunk(location.handle, location.version, offset, length, capability)
 
-        replicas = self._in_order(place)
+        replicas = self._in_order(location)
         failed: set[int] = set()
 
-        def from_(replica: ServerPlace) -> Callable[[], Awaitable[memoryview]]:
+        def from_(replica: ServerAddress) -> Callable[[], Awaitable[memoryview]]:
             async def attempt() -> memoryview:
                 try:
                     _, data = await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
@@ -180,78 +180,78 @@ class ChunkClient:
         try:
             winner, data = await first_success([from_(replica) for replica in replicas], hedge_ms)
         except AllFailedError as all_failed:
-            raise _read_failure(place, all_failed.errors) from None
+            raise _read_failure(location, all_failed.errors) from None
         for slow in replicas[:winner]:
             if slow.server not in failed:
                 self._suspect(slow)
         return _exactly(length, data)
 
     def start_read(
-        self, place: ChunkPlace, offset: int, length: int, version: int
+        self, location: ChunkLocation, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
         """Read without a task, from the local disk or the first replica. Returns None if that
         replica is not connected."""
         began_ns = self._meter.begin()
-        here = self._local.read(place.handle, version, offset, length)
-        if here is not None:
+        local_data = self._local.read(location.handle, version, offset, length)
+        if local_data is not None:
             if began_ns is not None:
-                self._meter.end(began_ns, LOCAL_READ, place.handle, len(here))
-            return resolved(lambda: _exactly(length, memoryview(here)))
-        replica = self._in_order(place)[0] if place.replicas else None
+                self._meter.end(began_ns, LOCAL_READ, location.handle, len(local_data))
+            return resolved(lambda: _exactly(length, memoryview(local_data)))
+        replica = self._in_order(location)[0] if location.replicas else None
         peer = None if replica is None else self._connections.now(replica)
         if replica is None or peer is None:
             return None
-        capability = self._capability(place.handle)
-        request = ReadChunk(place.handle, place.version, offset, length, capability)
+        capability = self._capability(location.handle)
+        request = ReadChunk(location.handle, location.version, offset, length, capability)
         result: Future[memoryview] = Future()
 
-        def landed(outcome: ChunkData | TideError, data: memoryview) -> None:
+        def completed(outcome: ChunkData | TideError, data: memoryview) -> None:
             if isinstance(outcome, TideError):
                 self._note(replica, outcome)
                 result.resolve(outcome)
             else:
-                if replica.host == self._host and self._local.is_wanted(place.handle):
-                    self._locate(peer, place, version)
+                if replica.host == self._host and self._local.is_wanted(location.handle):
+                    self._locate(peer, location, version)
                 result.resolve(data)
 
-        self._metaservers.counters.asks(request)
-        timeout_ms = CALL_TIMEOUT_MS if len(place.replicas) == 1 else READ_HEDGE_MS
-        peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), landed))
+        self._metaservers.counters.count_request(request)
+        timeout_ms = CALL_TIMEOUT_MS if len(location.replicas) == 1 else READ_HEDGE_MS
+        peer.post(request, timeout_ms=timeout_ms, done=self._meter.timed(request, (), completed))
         return result.add_step(lambda data: _exactly(length, data), None)
 
-    def _locate(self, peer: Peer, place: ChunkPlace, version: int) -> None:
+    def _locate(self, peer: Peer, location: ChunkLocation, version: int) -> None:
         """Ask a server on this machine where the file of a chunk is."""
         changes = self._local.changes
 
         def located(outcome: ChunkFile | TideError, sums: memoryview) -> None:
             if isinstance(outcome, ChunkFile) and self._local.changes == changes:
-                self._local.found(place.handle, version, outcome, sums)
+                self._local.found(location.handle, version, outcome, sums)
 
-        request = LocateChunk(place.handle, place.version, self._capability(place.handle))
-        self._metaservers.counters.asks(request)
+        request = LocateChunk(location.handle, location.version, self._capability(location.handle))
+        self._metaservers.counters.count_request(request)
         peer.post(request, timeout_ms=CALL_TIMEOUT_MS, done=located)
 
-    def _in_order(self, place: ChunkPlace) -> list[ServerPlace]:
+    def _in_order(self, location: ChunkLocation) -> list[ServerAddress]:
         """The replicas in the order to try them: local first, the others rotated by chunk, and
         suspect servers last."""
         now_ns = self._ports.clock.monotonic_ns()
-        turn = place.handle % len(place.replicas) if place.replicas else 0
-        turned = [*place.replicas[turn:], *place.replicas[:turn]]
+        shift = location.handle % len(location.replicas) if location.replicas else 0
+        rotated = [*location.replicas[shift:], *location.replicas[:shift]]
         return sorted(
-            turned,
+            rotated,
             key=lambda replica: (
                 self._suspect_until_ns.get(replica.server, now_ns) > now_ns,
                 replica.host != self._host,
             ),
         )
 
-    def _note(self, replica: ServerPlace, error: TideError) -> None:
+    def _note(self, replica: ServerAddress, error: TideError) -> None:
         if error.code in UNREACHABLE:
             self._suspect(replica)  # the connection pool has logged it
         else:
             log.info("chunkserver %s: %s", server_name(ServerId(replica.server)), error)
 
-    def _suspect(self, replica: ServerPlace) -> None:
+    def _suspect(self, replica: ServerAddress) -> None:
         now_ns = self._ports.clock.monotonic_ns()
         self._suspect_until_ns[replica.server] = now_ns + SUSPECT_NS
 
@@ -259,7 +259,7 @@ class ChunkClient:
 
     async def write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         buffers: Sequence[Buffer],
         fence: int = 0,
@@ -268,11 +268,13 @@ class ChunkClient:
         also: Sequence[tuple[int, int]] = (),
     ) -> None:
         """Write to the page caches of all replicas or, with ``sync``, to their stable storage."""
-        if not place.replicas:
-            raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
-        pace = self._pace(self._uplinks, place.replicas)
+        if not location.replicas:
+            raise TideError(
+                Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
+            )
+        pace = self._pace(self._uplinks, location.replicas)
         if pace is None:
-            await self._write_once(place, offset, buffers, fence, sync, also)
+            await self._write_once(location, offset, buffers, fence, sync, also)
             return
         length = sum(map(len, buffers))
         is_split = False
@@ -281,36 +283,36 @@ class ChunkClient:
         async def write(start: int, end: int) -> None:
             nonlocal is_split
             if end - start == length:
-                await self._write_once(place, offset, buffers, fence, sync, also)
+                await self._write_once(location, offset, buffers, fence, sync, also)
                 return
-            is_split, target = True, place
-            if start and place.fresh:  # only the first piece may create the chunk
+            is_split, target = True, location
+            if start and location.fresh:  # only the first piece may create the chunk
                 await created.wait()
-                target = replace(place, fresh=False)
-            piece = _cut(buffers, start, end)
+                target = replace(location, fresh=False)
+            piece = _slice(buffers, start, end)
             await self._write_once(target, offset + start, piece, fence, False, ())
             created.set()
 
         await pace.transfer(length, write, splits=not also)
         if sync and is_split:
-            await self.sync(place, place.version)
+            await self.sync(location, location.version)
 
     async def _write_once(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         buffers: Sequence[Buffer],
         fence: int,
         sync: bool,
         also: Sequence[tuple[int, int]],
     ) -> None:
-        self._serials.forget(place.handle)
-        request, mutation = self._begin_write(place, offset, fence, sync, also, 0)
-        await self._write(place, request, buffers, mutation, None)
+        self._serials.forget(location.handle)
+        request, mutation = self._begin_write(location, offset, fence, sync, also, 0)
+        await self._write(location, request, buffers, mutation, None)
 
     def start_write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         buffers: Sequence[Buffer],
         fence: int,
@@ -318,29 +320,29 @@ class ChunkClient:
         done: Callable[[Rest | None], None],
     ) -> bool:
         """A write with ``sync``, without a task: see ``ChunkServers``."""
-        serial = self._serials.next(place)
-        if serial and len(place.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
-            peers = self._connections.all_now(place.replicas)
+        serial = self._serials.next(location)
+        if serial and len(location.replicas) > 1 and sum(map(len, buffers)) <= DIRECT_MAX_BYTES:
+            peers = self._connections.all_now(location.replicas)
             if peers is not None:
-                request, mutation = self._begin_write(place, offset, fence, True, also, serial)
-                self._start_direct(place, peers, request, buffers, mutation, done)
+                request, mutation = self._begin_write(location, offset, fence, True, also, serial)
+                self._start_direct(location, peers, request, buffers, mutation, done)
                 return True
-        peer = self._connections.now(place.replicas[0]) if place.replicas else None
+        peer = self._connections.now(location.replicas[0]) if location.replicas else None
         if peer is None:
             return False
-        request, mutation = self._begin_write(place, offset, fence, True, also, 0)
+        request, mutation = self._begin_write(location, offset, fence, True, also, 0)
 
-        def landed(outcome: Written | TideError, _: memoryview) -> None:
+        def completed(outcome: Written | TideError, _: memoryview) -> None:
             if isinstance(outcome, TideError):
-                self._serials.forget(place.handle)
-                done(partial(self._write, place, request, buffers, mutation, outcome))
+                self._serials.forget(location.handle)
+                done(partial(self._write, location, request, buffers, mutation, outcome))
             else:
-                self._serials.written(place, outcome.serial)
-                self._local.changing(place.handle)
+                self._serials.written(location, outcome.serial)
+                self._local.changing(location.handle)
                 done(None)
 
-        self._metaservers.counters.asks(request)
-        timed = self._meter.timed(request, buffers, landed)
+        self._metaservers.counters.count_request(request)
+        timed = self._meter.timed(request, buffers, completed)
         peer.post(
             request, payload=buffers, mutation=mutation, timeout_ms=WRITE_TIMEOUT_MS, done=timed
         )
@@ -348,7 +350,7 @@ class ChunkClient:
 
     def _start_direct(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         peers: Sequence[Peer],
         request: WriteChunk,
         buffers: Sequence[Buffer],
@@ -357,18 +359,18 @@ class ChunkClient:
     ) -> None:
         """Write to all replicas directly (`direct_write.py`). This counts as one round trip."""
 
-        def landed(failures: Failures) -> None:
-            self._local.changing(place.handle)
+        def completed(failures: Failures) -> None:
+            self._local.changing(location.handle)
             if failures:
-                self._serials.forget(place.handle)
-                done(partial(self._finish_direct, place, request, buffers, mutation, failures))
+                self._serials.forget(location.handle)
+                done(partial(self._finish_direct, location, request, buffers, mutation, failures))
             else:
-                self._serials.written(place, request.serial)
+                self._serials.written(location, request.serial)
                 done(None)
 
-        self._metaservers.counters.asks(request)
-        take = Replies(len(peers), self._meter.timed(request, buffers, landed)).take
-        for replica, peer in zip(place.replicas, peers, strict=True):
+        self._metaservers.counters.count_request(request)
+        take = Replies(len(peers), self._meter.timed(request, buffers, completed)).take
+        for replica, peer in zip(location.replicas, peers, strict=True):
             peer.post(
                 request,
                 payload=buffers,
@@ -379,7 +381,7 @@ class ChunkClient:
 
     async def _finish_direct(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         request: WriteChunk,
         buffers: Sequence[Buffer],
         mutation: Mutation,
@@ -398,19 +400,19 @@ class ChunkClient:
                 except TideError as error:
                     failed[replica.server] = error
         finally:
-            self._local.changing(place.handle)
-        if len(failed) == len(place.replicas):
+            self._local.changing(location.handle)
+        if len(failed) == len(location.replicas):
             if all(error.code is Code.OUT_OF_ORDER for error in failed.values()):
                 offset, fence, also = request.offset, request.fence, request.also
-                await self.write(place, offset, buffers, fence, sync=True, also=also)
+                await self.write(location, offset, buffers, fence, sync=True, also=also)
                 return
-            self._refuse_if_final(place, failed[place.replicas[0].server])
+            self._refuse_if_final(location, failed[location.replicas[0].server])
         if failed:
-            await self._report(place, "write", failed)
+            await self._report(location, "write", failed)
 
     def _begin_write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         fence: int,
         sync: bool,
@@ -419,24 +421,24 @@ class ChunkClient:
     ) -> tuple[WriteChunk, Mutation]:
         """Build a write request. With ``serial`` 0, the write is for the primary."""
         request = WriteChunk(
-            place.handle,
-            place.version,
+            location.handle,
+            location.version,
             offset,
-            place.fresh,
+            location.fresh,
             serial,
-            [] if serial else place.replicas[1:],
+            [] if serial else location.replicas[1:],
             fence,
             sync,
             tuple(also),
-            self._capabilities.get((place.handle, True), b""),
+            self._capabilities.get((location.handle, True), b""),
         )
         self._sequence += 1
-        self._local.changing(place.handle)
+        self._local.changing(location.handle)
         return request, Mutation(self._metaservers.session, 0, self._sequence)
 
     async def _write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         request: WriteChunk,
         buffers: Sequence[Buffer],
         mutation: Mutation,
@@ -445,22 +447,22 @@ class ChunkClient:
         """Write through the primary. ``failure`` is the error of the first attempt, if any."""
         try:
             await self._exchange(
-                *(place.replicas[0], request, buffers, mutation),
+                *(location.replicas[0], request, buffers, mutation),
                 timeout_ms=WRITE_TIMEOUT_MS,
                 failure=failure,
             )
         except TideError as error:
-            failed = failed_servers(place, error)
-            self._refuse_if_final(place, error)
-            await self._report(place, "write", {server: error for server in failed})
+            failed = failed_servers(location, error)
+            self._refuse_if_final(location, error)
+            await self._report(location, "write", {server: error for server in failed})
         finally:
-            self._local.changing(place.handle)
+            self._local.changing(location.handle)
 
-    def _refuse_if_final(self, place: ChunkPlace, error: TideError) -> None:
+    def _refuse_if_final(self, location: ChunkLocation, error: TideError) -> None:
         """Raise an error that no other server would avoid."""
         if error.code is Code.NO_SPACE:
             # Other servers may have space, if the chunk can be placed elsewhere.
-            if len(place.replicas) == 1 and not place.fresh:
+            if len(location.replicas) == 1 and not location.fresh:
                 raise error
         elif error.code is Code.NO_CAPABILITY:
             raise error  # no server failed
@@ -469,52 +471,54 @@ class ChunkClient:
         ):
             raise error
 
-    async def sync(self, place: ChunkPlace, since: int) -> None:
+    async def sync(self, location: ChunkLocation, since: int) -> None:
         """Put all data written to a chunk on stable storage on every replica."""
-        request = SyncChunk(place.handle, place.version, since, self._capability(place.handle))
+        request = SyncChunk(
+            location.handle, location.version, since, self._capability(location.handle)
+        )
         failures: dict[int, TideError] = {}
 
-        async def sync_one(replica: ServerPlace) -> None:
+        async def sync_one(replica: ServerAddress) -> None:
             try:
                 await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
             except TideError as error:
                 failures[replica.server] = error
 
-        if len(place.replicas) == 1:
-            await sync_one(place.replicas[0])
+        if len(location.replicas) == 1:
+            await sync_one(location.replicas[0])
         else:
             async with trio.open_nursery() as nursery:
-                for replica in place.replicas:
+                for replica in location.replicas:
                     nursery.start_soon(sync_one, replica)
         if failures:
             for error in failures.values():
-                self._refuse_if_final(place, error)
+                self._refuse_if_final(location, error)
             lost = [error for error in failures.values() if error.code is Code.OUT_OF_ORDER]
-            if len(lost) == len(place.replicas):
+            if len(lost) == len(location.replicas):
                 raise lost[0]
-            await self._report(place, "sync", failures)
+            await self._report(location, "sync", failures)
 
-    async def clone(self, place: ChunkPlace, source: ChunkPlace, length: int) -> None:
-        """Copy a chunk to stable storage on all replicas of ``place``. Raises LAYOUT_CHANGED if the
-        source was written meanwhile. No request is resent, since a late duplicate would overwrite
-        later writes."""
+    async def clone(self, location: ChunkLocation, source: ChunkLocation, length: int) -> None:
+        """Copy a chunk to stable storage on all replicas of ``location``. Raises LAYOUT_CHANGED if
+        the source was written meanwhile. No request is resent, since a late duplicate would
+        overwrite later writes."""
         request = CloneChunk(
-            place.handle,
-            place.version,
+            location.handle,
+            location.version,
             source.handle,
             source.version,
             length,
             source.replicas,
-            self._capability(place.handle, write=True),
+            self._capability(location.handle, write=True),
             self._capability(source.handle),
         )
-        if len({done.digest for done in await self._make(place, request)}) > 1:
+        if len({done.digest for done in await self._create(location, request)}) > 1:
             raise TideError(Code.LAYOUT_CHANGED, f"chunk {source.handle:x} was being written")
 
     async def assemble(
         self,
-        place: ChunkPlace,
-        sources: Sequence[ChunkPlace],
+        location: ChunkLocation,
+        sources: Sequence[ChunkLocation],
         parts: list[ChunkPart],
         seed: int,
         digest: bytes,
@@ -524,19 +528,23 @@ class ChunkClient:
             ChunkSource(one.handle, one.version, one.replicas, self._capability(one.handle))
             for one in sources
         ]
-        capability = self._capability(place.handle, write=True)
-        request = AssembleChunk(place.handle, place.version, named, parts, seed, digest, capability)
-        await self._make(place, request)
+        capability = self._capability(location.handle, write=True)
+        request = AssembleChunk(
+            location.handle, location.version, named, parts, seed, digest, capability
+        )
+        await self._create(location, request)
 
-    async def _make(self, place: ChunkPlace, request: Request[R]) -> list[R]:
+    async def _create(self, location: ChunkLocation, request: Request[R]) -> list[R]:
         """Send a request that creates a chunk to each replica, once."""
-        if not place.replicas:
-            raise TideError(Code.UNAVAILABLE, f"chunk {place.handle:x} has no replica at present")
-        self._local.changing(place.handle)
+        if not location.replicas:
+            raise TideError(
+                Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
+            )
+        self._local.changing(location.handle)
         failures: list[TideError] = []
         replies: list[R] = []
 
-        async def make_on(replica: ServerPlace) -> None:
+        async def create_on(replica: ServerAddress) -> None:
             try:
                 done, _ = await self._exchange(
                     replica, request, timeout_ms=SYNC_TIMEOUT_MS, broken_max=0
@@ -547,54 +555,62 @@ class ChunkClient:
                 failures.append(error)
 
         async with trio.open_nursery() as nursery:
-            for replica in place.replicas:
-                nursery.start_soon(make_on, replica)
+            for replica in location.replicas:
+                nursery.start_soon(create_on, replica)
         if failures:
             raise failures[0]
         return replies
 
-    async def fingerprints(self, place: ChunkPlace, offset: int, length: int, seed: int) -> Buffer:
+    async def fingerprints(
+        self, location: ChunkLocation, offset: int, length: int, seed: int
+    ) -> Buffer:
         """See GetFingerprints."""
-        capability = self._capability(place.handle)
-        request = GetFingerprints(place.handle, place.version, offset, length, seed, capability)
-        return (await self._ask_any(place, request, CALL_TIMEOUT_MS))[1]
+        capability = self._capability(location.handle)
+        request = GetFingerprints(
+            location.handle, location.version, offset, length, seed, capability
+        )
+        return (await self._request_any(location, request, CALL_TIMEOUT_MS))[1]
 
-    async def stored_ranges(self, place: ChunkPlace) -> list[tuple[int, int]]:
+    async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
         """See GetChunkRanges."""
-        request = GetChunkRanges(place.handle, place.version, self._capability(place.handle))
-        return (await self._ask_any(place, request, READ_HEDGE_MS))[0].ranges
+        request = GetChunkRanges(
+            location.handle, location.version, self._capability(location.handle)
+        )
+        return (await self._request_any(location, request, READ_HEDGE_MS))[0].ranges
 
-    async def _ask_any(
-        self, place: ChunkPlace, request: Request[R], hedge_ms: int
+    async def _request_any(
+        self, location: ChunkLocation, request: Request[R], hedge_ms: int
     ) -> tuple[R, memoryview]:
         """The reply of the first replica that responds successfully."""
 
-        async def ask(replica: ServerPlace) -> tuple[R, memoryview]:
+        async def ask(replica: ServerAddress) -> tuple[R, memoryview]:
             return await self._exchange(replica, request, timeout_ms=SYNC_TIMEOUT_MS)
 
         try:
-            attempts = [partial(ask, replica) for replica in self._in_order(place)]
+            attempts = [partial(ask, replica) for replica in self._in_order(location)]
             return (await first_success(attempts, hedge_ms))[1]
         except AllFailedError as all_failed:
-            raise _read_failure(place, all_failed.errors) from None
+            raise _read_failure(location, all_failed.errors) from None
 
-    async def _report(self, place: ChunkPlace, what: str, failures: dict[int, TideError]) -> None:
+    async def _report(
+        self, location: ChunkLocation, what: str, failures: dict[int, TideError]
+    ) -> None:
         """Report the failures to the metaserver, then raise REPLICA_FAILED."""
         for server, error in failures.items():
-            replica = next(r for r in place.replicas if r.server == server)
+            replica = next(r for r in location.replicas if r.server == server)
             self._note(replica, error)
-        capability = self._capability(place.handle, write=True)
+        capability = self._capability(location.handle, write=True)
         await self._metaservers.call(
-            ReportFailure(place.handle, place.version, sorted(failures), capability)
+            ReportFailure(location.handle, location.version, sorted(failures), capability)
         )
         reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
-        raise TideError(Code.REPLICA_FAILED, f"{what} of chunk {place.handle:x} ({reasons})")
+        raise TideError(Code.REPLICA_FAILED, f"{what} of chunk {location.handle:x} ({reasons})")
 
     # --- one request to one server -------------------------------------------------------
 
     async def _exchange(
         self,
-        replica: ServerPlace,
+        replica: ServerAddress,
         request: Request[R],
         buffers: Sequence[Buffer] = (),
         mutation: Mutation | None = None,
@@ -612,13 +628,13 @@ class ChunkClient:
             if failure is not None:
                 broken += failure.code is Code.DISCONNECTED
                 busy += failure.code is Code.BUSY
-                is_passing = failure.code in (Code.DISCONNECTED, Code.BUSY)
-                if not is_passing or broken > broken_max or busy > BUSY_TRIES:
+                is_transient = failure.code in (Code.DISCONNECTED, Code.BUSY)
+                if not is_transient or broken > broken_max or busy > BUSY_TRIES:
                     raise failure
                 await trio.sleep(backoff.next_ms(failure.delay_ms) / 1000)
             peer = await self._connections.to(replica)
             try:
-                self._metaservers.counters.asks(request)
+                self._metaservers.counters.count_request(request)
                 began_ns = self._meter.begin()
                 answer = await peer.exchange(
                     request, payload=buffers, mutation=mutation, timeout_ms=timeout_ms
@@ -630,7 +646,7 @@ class ChunkClient:
                 failure = error
 
 
-def _cut(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:
+def _slice(buffers: Sequence[Buffer], start: int, end: int) -> list[Buffer]:
     """A range of the concatenated buffers, without a copy."""
     found: list[Buffer] = []
     for buffer in buffers:
@@ -651,19 +667,19 @@ def _exactly(length: int, data: memoryview) -> list[Buffer]:
 _HEXADECIMAL = re.compile(r"\b[0-9a-f]{1,16}\b")
 
 
-def failed_servers(place: ChunkPlace, error: TideError) -> list[int]:
+def failed_servers(location: ChunkLocation, error: TideError) -> list[int]:
     """The replicas that caused a failed write: those that the primary names, else the primary."""
     if error.code is Code.REPLICA_FAILED:
         named = {int(found, 16) for found in _HEXADECIMAL.findall(error.detail.rpartition(":")[2])}
-        replicas = [r.server for r in place.replicas if r.server in named]
+        replicas = [r.server for r in location.replicas if r.server in named]
         if replicas:
             return replicas
-    return [place.replicas[0].server]
+    return [location.replicas[0].server]
 
 
-def _read_failure(place: ChunkPlace, errors: list[TideError]) -> TideError:
+def _read_failure(location: ChunkLocation, errors: list[TideError]) -> TideError:
     """One error for all replicas: retryable if one of them may answer later."""
-    detail = f"no replica of chunk {place.handle:x} can be read: " + (
+    detail = f"no replica of chunk {location.handle:x} can be read: " + (
         "; ".join(map(str, errors)) or "none is known"
     )
     codes = [error.code for error in errors]

@@ -8,9 +8,9 @@ import trio
 from ...fs.discovery.chunkserver_link import reach_chunkserver
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.messages.hello import CLIENT
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Peer
 
@@ -36,7 +36,7 @@ class Connections:
         self._peers: dict[int, Peer] = {}
         self._attempts: dict[int, _Attempt] = {}
         self._troubles: dict[int, TideError] = {}
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     @property
     def trouble(self) -> str:
@@ -48,31 +48,31 @@ class Connections:
         """The servers with unanswered requests."""
         return [peer.name for peer in self._peers.values() if not peer.closed and peer.oldest_call]
 
-    def now(self, place: ServerPlace) -> Peer | None:
+    def now(self, address: ServerAddress) -> Peer | None:
         """The connection, if it is open."""
-        peer = self._peers.get(place.server)
+        peer = self._peers.get(address.server)
         return None if peer is None or peer.closed else peer
 
-    def all_now(self, places: Sequence[ServerPlace]) -> list[Peer] | None:
+    def all_now(self, addresses: Sequence[ServerAddress]) -> list[Peer] | None:
         """The connections, if all are open. Otherwise returns None and starts to open the first
         missing one for next time, unless that has failed before."""
         peers = []
-        for place in places:
-            peer = self.now(place)
+        for address in addresses:
+            peer = self.now(address)
             if peer is None:
-                if place.server not in self._troubles:
-                    self._attempt(place)
+                if address.server not in self._troubles:
+                    self._attempt(address)
                 return None
             peers.append(peer)
         return peers
 
-    async def to(self, place: ServerPlace) -> Peer:
+    async def to(self, address: ServerAddress) -> Peer:
         """An open connection. Raises DISCONNECTED with the failure of each of the server's
         addresses."""
-        peer = self.now(place)
+        peer = self.now(address)
         if peer is not None:
             return peer
-        attempt = self._attempt(place)
+        attempt = self._attempt(address)
         await attempt.done.wait()
         if isinstance(attempt.outcome, TideError):
             raise TideError(attempt.outcome.code, attempt.outcome.detail)
@@ -85,26 +85,26 @@ class Connections:
             peer.close("the client is shutting down")
         self._peers.clear()
 
-    def _attempt(self, place: ServerPlace) -> _Attempt:
+    def _attempt(self, address: ServerAddress) -> _Attempt:
         """The current attempt to connect, or a new one."""
-        attempt = self._attempts.get(place.server)
+        attempt = self._attempts.get(address.server)
         if attempt is None:
-            attempt = self._attempts[place.server] = _Attempt()
-            self._nursery.start_soon(self._try, place, attempt)
+            attempt = self._attempts[address.server] = _Attempt()
+            self._nursery.start_soon(self._try, address, attempt)
         return attempt
 
-    async def _try(self, place: ServerPlace, attempt: _Attempt) -> None:
+    async def _try(self, address: ServerAddress, attempt: _Attempt) -> None:
         attempt.outcome = TideError(Code.DISCONNECTED, "the client is shutting down")
-        name = f"chunkserver {server_name(ServerId(place.server))}"
+        name = f"chunkserver {server_name(ServerId(address.server))}"
         try:
-            attempt.outcome = self._peers[place.server] = await reach_chunkserver(
-                self._ports, place, self._hello, self._host, self._nursery
+            attempt.outcome = self._peers[address.server] = await reach_chunkserver(
+                self._ports, address, self._hello, self._host, self._nursery
             )
-            self._troubles.pop(place.server, None)
-            self._once.well(name, "%s can be reached again", name)
+            self._troubles.pop(address.server, None)
+            self._once.recovered(name, "%s can be reached again", name)
         except TideError as error:
-            attempt.outcome = self._troubles[place.server] = error
+            attempt.outcome = self._troubles[address.server] = error
             self._once.warn(name, "%s", error)
         finally:
-            del self._attempts[place.server]
+            del self._attempts[address.server]
             attempt.done.set()

@@ -35,7 +35,7 @@ class Counters:
         self.timings: Timings | None = None
         self.delta_saved_bytes = {"upload": 0, "fetch": 0}
 
-    def asks(self, request: Request[Any]) -> None:
+    def count_request(self, request: Request[Any]) -> None:
         """Count a request that is being sent."""
         self.round_trips[type(request).__name__] += 1
 

@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 from ...fs.errors import TideError
 from ...fs.messages.chunk import Written
-from ...fs.messages.places import ChunkPlace, ServerPlace
+from ...fs.messages.places import ChunkLocation, ServerAddress
 
 CHUNKS_MAX = 1_024
 
-Failures = list[tuple[ServerPlace, TideError]]
+Failures = list[tuple[ServerAddress, TideError]]
 
 
 class Serials:
@@ -30,17 +30,17 @@ class Serials:
         """By chunk: its version, the serial number, and whether this client also made the write
         before."""
 
-    def next(self, place: ChunkPlace) -> int:
+    def next(self, location: ChunkLocation) -> int:
         """The serial number of the next write; 0 if it is unknown or other clients seem to write
         too."""
-        version, serial, is_alone = self._last.get(place.handle, _NONE)
-        return serial + 1 if is_alone and version == place.version else 0
+        version, serial, is_sole_writer = self._last.get(location.handle, _NONE)
+        return serial + 1 if is_sole_writer and version == location.version else 0
 
-    def written(self, place: ChunkPlace, serial: int) -> None:
+    def written(self, location: ChunkLocation, serial: int) -> None:
         """Record that all replicas have accepted a write with this serial number."""
-        version, before, _ = self._last.pop(place.handle, _NONE)
-        is_alone = version == place.version and serial == before + 1
-        self._last[place.handle] = place.version, serial, is_alone
+        version, before, _ = self._last.pop(location.handle, _NONE)
+        is_sole_writer = version == location.version and serial == before + 1
+        self._last[location.handle] = location.version, serial, is_sole_writer
         if len(self._last) > CHUNKS_MAX:
             del self._last[next(iter(self._last))]
 
@@ -62,7 +62,7 @@ class Replies:
         self._done = done
         self._failures: Failures = []
 
-    def take(self, replica: ServerPlace, outcome: Written | TideError, _: memoryview) -> None:
+    def take(self, replica: ServerAddress, outcome: Written | TideError, _: memoryview) -> None:
         """Record the reply of one replica."""
         if isinstance(outcome, TideError):
             self._failures.append((replica, outcome))

@@ -140,8 +140,8 @@ async def _parked(abort: Callable[[Any], trio.lowlevel.Abort]) -> None:
 def _step(outcome: Any, change: Callable[[Any], Any], failed: Failed | None) -> Any:
     try:
         if not isinstance(outcome, Exception):
-            is_there = not hasattr(outcome, "__await__")
-            return change(outcome) if is_there else then(outcome, change, failed)
+            is_ready = not hasattr(outcome, "__await__")
+            return change(outcome) if is_ready else then(outcome, change, failed)
         if failed is not None and isinstance(outcome, TideError):
             instead = failed(outcome)
             return outcome if instead is None else instead
@@ -152,32 +152,32 @@ def _step(outcome: Any, change: Callable[[Any], Any], failed: Failed | None) -> 
 
 @overload
 def then(
-    coming: Awaitable[T], change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None = None
+    pending: Awaitable[T], change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None = None
 ) -> Awaitable[U]: ...
 @overload
 def then(
-    coming: MaybeAwaitable[T],
+    pending: MaybeAwaitable[T],
     change: Callable[[T], MaybeAwaitable[U]],
     failed: Failed | None = None,
 ) -> MaybeAwaitable[U]: ...
 def then(
-    coming: MaybeAwaitable[T],
+    pending: MaybeAwaitable[T],
     change: Callable[[T], MaybeAwaitable[U]],
     failed: Failed | None = None,
 ) -> MaybeAwaitable[U]:
     """Apply ``change`` to the result as soon as it is available; pass a TideError to ``failed``."""
-    if type(coming) is Future:
-        return coming.add_step(change, failed)
-    if hasattr(coming, "__await__"):
-        return _later(cast("Awaitable[T]", coming), change, failed)
-    return change(coming)
+    if type(pending) is Future:
+        return pending.add_step(change, failed)
+    if hasattr(pending, "__await__"):
+        return _later(cast("Awaitable[T]", pending), change, failed)
+    return change(pending)
 
 
 async def _later(
-    coming: Awaitable[T], change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None
+    pending: Awaitable[T], change: Callable[[T], MaybeAwaitable[U]], failed: Failed | None
 ) -> U:
     try:
-        answer = await coming
+        answer = await pending
     except TideError as error:
         instead = None if failed is None else failed(error)
         if instead is None:
@@ -186,17 +186,17 @@ async def _later(
     return await settled(change(answer))
 
 
-def finally_(coming: Awaitable[T], call: Callable[[], None]) -> Awaitable[T]:
+def finally_(pending: Awaitable[T], call: Callable[[], None]) -> Awaitable[T]:
     """Run ``call`` when the result is available or the wait is cancelled."""
-    if isinstance(coming, Future):
-        coming.add_finally(call)
-        return coming
-    return _finally(coming, call)
+    if isinstance(pending, Future):
+        pending.add_finally(call)
+        return pending
+    return _finally(pending, call)
 
 
-async def _finally(coming: Awaitable[T], call: Callable[[], None]) -> T:
+async def _finally(pending: Awaitable[T], call: Callable[[], None]) -> T:
     try:
-        return await coming
+        return await pending
     finally:
         call()
 

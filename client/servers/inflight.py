@@ -16,7 +16,7 @@ from ...fs.messages.base import Message, Request
 from .counters import Counters
 from .future import Future
 from .leader_link import Link, LinkKeeper
-from .retryable_errors import MAYBE_DONE, REPEATED, is_change, opened_inode, opens, without_lease
+from .retryable_errors import IN_DOUBT, REPEATED, is_change, opened_inode, opens, without_lease
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable
 
@@ -124,7 +124,7 @@ class InflightRequests:
         flight = _Flight(
             request, payload, link, change, since, select, result, self._repeater.recalls
         )
-        self._repeater.counters.asks(request)
+        self._repeater.counters.count_request(request)
         link.peer.post(
             request,
             payload=payload,
@@ -155,24 +155,24 @@ class InflightRequests:
         if since is not None:
             self._opens.end_opening()
         if flight.change is not None:
-            self._slots.give_back(flight.change)
+            self._slots.release(flight.change)
         flight.result.resolve(result)
 
     # --- as a task
 
-    def _continue(self, flight: _Flight, coming: Awaitable[Any]) -> None:
+    def _continue(self, flight: _Flight, pending: Awaitable[Any]) -> None:
         flight.scope = trio.CancelScope()
         if flight.cancelled and flight.change is None:
             flight.scope.cancel()
         assert self.nursery is not None, "links end before it"
-        self.nursery.start_soon(self._wait, flight, coming)
+        self.nursery.start_soon(self._wait, flight, pending)
 
-    async def _wait(self, flight: _Flight, coming: Awaitable[Any]) -> None:
+    async def _wait(self, flight: _Flight, pending: Awaitable[Any]) -> None:
         outcome: Any = TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
         assert flight.scope is not None
         try:
             with flight.scope:
-                outcome = await coming
+                outcome = await pending
         except Exception as error:  # even a bug goes to the caller: it must not end the client
             outcome = error
         finally:
@@ -183,7 +183,7 @@ class InflightRequests:
     async def _repeat(self, flight: _Flight, error: TideError) -> Any:
         request, change = flight.request, flight.change
         if change is not None:
-            change.maybe_done = error.code in MAYBE_DONE
+            change.in_doubt = error.code in IN_DOUBT
         reply, payload = await self._repeater.repeat(
             request, flight.payload, change, Failure(flight.link, error)
         )
@@ -195,7 +195,7 @@ class InflightRequests:
         self, flight: _Flight, since: int, inode: int, reply: Message, payload: memoryview
     ) -> Any:
         if flight.change is not None:
-            self._slots.give_back(flight.change)
+            self._slots.release(flight.change)
         await self._keep_open(flight, since, inode)
         return self._late_result(flight, reply, payload)
 

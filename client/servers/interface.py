@@ -13,7 +13,7 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import ChunkPart
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
 from ...fs.messages.meta import Layout
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from .counters import Counters
 from .future import Future
 
@@ -35,7 +35,7 @@ class SessionEvents(Protocol):
         """Called when locks that were waited for are granted."""
         ...
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         """Return the inodes whose write leases the session must reclaim on the new connection.
         Called before ``linked``."""
         ...
@@ -115,7 +115,7 @@ class MetaServers(Protocol):
         """Whether the leader is connected, so that it can recall leases immediately."""
         ...
 
-    def go_first(self, unsent: UnsentChanges) -> None:
+    def send_first(self, unsent: UnsentChanges) -> None:
         """Register changes that must be sent before each request that they precede."""
         ...
 
@@ -185,7 +185,7 @@ class ChunkServers(Protocol):
     UNAVAILABLE) the caller fetches a new layout and retries. Other errors are final.
     """
 
-    async def read(self, place: ChunkPlace, offset: int, length: int) -> Sequence[Buffer]:
+    async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
         """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
         replica."""
         ...
@@ -195,7 +195,7 @@ class ChunkServers(Protocol):
         ...
 
     def start_read(
-        self, place: ChunkPlace, offset: int, length: int, version: int
+        self, location: ChunkLocation, offset: int, length: int, version: int
     ) -> Future[Sequence[Buffer]] | None:
         """Like ``read``, but sends the request before returning, without a task. Returns None if it
         would have to wait.
@@ -208,7 +208,7 @@ class ChunkServers(Protocol):
 
     async def write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         buffers: Sequence[Buffer],
         fence: int = 0,
@@ -216,7 +216,7 @@ class ChunkServers(Protocol):
         sync: bool = False,
         also: Sequence[tuple[int, int]] = (),
     ) -> None:
-        """Write to all replicas. If ``place`` is ``fresh``, the write creates the chunk. See
+        """Write to all replicas. If ``location`` is ``fresh``, the write creates the chunk. See
         WriteChunk for ``fence``, ``sync`` and ``also``.
 
         Raises FENCED, or REPLICA_FAILED after reporting the failure to the metaserver. The buffers
@@ -226,7 +226,7 @@ class ChunkServers(Protocol):
 
     def start_write(
         self,
-        place: ChunkPlace,
+        location: ChunkLocation,
         offset: int,
         buffers: Sequence[Buffer],
         fence: int,
@@ -241,8 +241,8 @@ class ChunkServers(Protocol):
         """
         ...
 
-    async def sync(self, place: ChunkPlace, since: int) -> None:
-        """Put all data written to the chunk on stable storage on every replica of ``place``.
+    async def sync(self, location: ChunkLocation, since: int) -> None:
+        """Put all data written to the chunk on stable storage on every replica of ``location``.
 
         ``since`` is the version of this client's oldest unsynced write, or 0 if it wrote nothing.
         Raises OUT_OF_ORDER if every replica has crashed since then and may have lost data. Other
@@ -250,16 +250,16 @@ class ChunkServers(Protocol):
         """
         ...
 
-    async def clone(self, place: ChunkPlace, source: ChunkPlace, length: int) -> None:
-        """Copy the first ``length`` bytes of a chunk to the fresh chunk ``place``, whose replicas
-        then all have the same data on stable storage. After a failure, some replicas may have the
-        data or receive it later."""
+    async def clone(self, location: ChunkLocation, source: ChunkLocation, length: int) -> None:
+        """Copy the first ``length`` bytes of a chunk to the fresh chunk ``location``, whose
+        replicas then all have the same data on stable storage. After a failure, some replicas may
+        have the data or receive it later."""
         ...
 
     async def assemble(
         self,
-        place: ChunkPlace,
-        sources: Sequence[ChunkPlace],
+        location: ChunkLocation,
+        sources: Sequence[ChunkLocation],
         parts: list[ChunkPart],
         seed: int,
         digest: bytes,
@@ -267,10 +267,12 @@ class ChunkServers(Protocol):
         """Like ``clone``, but from parts of several chunks: see AssembleChunk."""
         ...
 
-    async def fingerprints(self, place: ChunkPlace, offset: int, length: int, seed: int) -> Buffer:
+    async def fingerprints(
+        self, location: ChunkLocation, offset: int, length: int, seed: int
+    ) -> Buffer:
         """The packed segments of a range, from any replica: see GetFingerprints."""
         ...
 
-    async def stored_ranges(self, place: ChunkPlace) -> list[tuple[int, int]]:
+    async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:
         """The ranges of a chunk that are not holes, from any replica."""
         ...

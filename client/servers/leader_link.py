@@ -15,7 +15,7 @@ from ...fs.codec import pack
 from ...fs.discovery.leader_search import LeaderSearch
 from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
-from ...fs.discovery.remembered import MemberMemory
+from ...fs.discovery.remembered import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
@@ -42,7 +42,7 @@ FINAL_ERRORS = frozenset(
 )
 """If every address answers with one of these at the first attempt, no retry will help."""
 
-SHUT_OUT_AFTER_NS = 5 * 10**9
+REVOKED_AFTER_NS = 5 * 10**9
 """If most servers refuse this machine for this long, its access was revoked. A mode that can work
 offline goes offline sooner."""
 
@@ -94,7 +94,7 @@ class LinkEvents(Protocol):
         """Called when a session has expired, with everything that it held."""
         ...
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         """End all leases except the write leases of inodes that are being written. Returns those
         inodes, which the session reclaims on the next link."""
         ...
@@ -125,7 +125,7 @@ class LinkKeeper:
         opens: OpenInodes,
         events: LinkEvents,
         readdress: Readdress | None = None,
-        memory: MemberMemory | None = None,
+        memory: MembersFile | None = None,
     ) -> None:
         self.session: Session | None = None
         """The current session, unless it is known to have expired."""
@@ -144,7 +144,7 @@ class LinkKeeper:
         self._nonce = b""
         self._keepalive_ms = SESSION_KEEPALIVE_MS
         self._closed = False
-        self._cut_off = False
+        self._offline = False
         self._ever_linked = False
         self._final_error: TideError | None = None
         self._refused_since_ns = 0
@@ -167,8 +167,8 @@ class LinkKeeper:
         while True:
             if self._closed:
                 raise TideError(Code.DEVICE_ERROR, "the file system is being unmounted")
-            if self._cut_off and not always:
-                raise TideError(Code.NOT_CACHED, self.describe_trouble())
+            if self._offline and not always:
+                raise TideError(Code.NOT_CACHED, self.describe_failure())
             if self._final_error is not None:
                 raise self._final_error
             link = self.now
@@ -176,13 +176,13 @@ class LinkKeeper:
                 return link
             await self._waiters.park()
 
-    def set_cut_off(self, cut_off: bool) -> None:
+    def set_offline(self, offline: bool) -> None:
         """Take this client offline or online. Going offline abandons the requests in flight: the
         client applies them locally, so the servers must not apply them later."""
-        self._cut_off = cut_off
-        if cut_off and self.session is not None and self.session.is_busy:
+        self._offline = offline
+        if offline and self.session is not None and self.session.is_busy:
             self.session.is_over = True
-        if cut_off and self._link is not None:
+        if offline and self._link is not None:
             self._link.end("this client is offline")
         self._waiters.unpark_all()
 
@@ -218,7 +218,7 @@ class LinkKeeper:
             self._members,
             self._handle,
             nursery,
-            self._give_up_if_final,
+            self._fail_if_final,
             self._readdress,
         )
         if self._memory is not None:
@@ -299,11 +299,11 @@ class LinkKeeper:
                 self._nonce = self._nonce or self._ports.randomness.bytes(16)
                 owner = self._owner
                 request = OpenSession(self._nonce, owner.host, owner.pid, owner.leases)
-                asked_ns = self._now_ns()
+                sent_ns = self._now_ns()
                 opened = await peer.call(request)
                 self._nonce = b""
                 self.session = Session(opened.session, opened.slots)
-                self._lease_until_ns = asked_ns + opened.lease_ms * NS_PER_MS
+                self._lease_until_ns = sent_ns + opened.lease_ms * NS_PER_MS
                 self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
                 self._opens.forget_closed()
                 if not self._opens.all():
@@ -314,7 +314,9 @@ class LinkKeeper:
                 self.expire(session)
                 continue
             try:
-                for piece in resumption(session, self._opens.all(), self._events.claims()):
+                for piece in resumption(
+                    session, self._opens.all(), self._events.leases_to_reclaim()
+                ):
                     await self._alive(session, peer.call(piece))
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
@@ -344,10 +346,10 @@ class LinkKeeper:
 
     async def _alive(self, session: Session, answer: Awaitable[Alive]) -> None:
         """Await the reply to a request that is being sent, and record the session lease in it."""
-        asked_ns = self._now_ns()
+        sent_ns = self._now_ns()
         lease_ms = (await answer).lease_ms
         if self.session is session:
-            self._lease_until_ns = max(self._lease_until_ns, asked_ns + lease_ms * NS_PER_MS)
+            self._lease_until_ns = max(self._lease_until_ns, sent_ns + lease_ms * NS_PER_MS)
 
     async def _keep_alive(self, link: Link) -> None:
         """Renew the session lease periodically until the link ends."""
@@ -379,15 +381,15 @@ class LinkKeeper:
                 if self._link is not None:
                     self._link.end("this machine was suspended")
                 # end the leases now: the servers may be unreachable for a while
-                self._events.claims()
+                self._events.leases_to_reclaim()
 
     # --- errors -------------------------------------------------------------------------
 
-    def _give_up_if_final(self) -> None:
+    def _fail_if_final(self) -> None:
         assert self._search is not None
-        trouble, addresses = self._search.trouble, self._members.configured
+        trouble, addresses = self._search.errors, self._members.configured
         if self._ever_linked:
-            is_final = self._is_shut_out(trouble)
+            is_final = self._is_revoked(trouble)
         else:
             is_final = all(
                 address in trouble and trouble[address].code in FINAL_ERRORS
@@ -404,7 +406,7 @@ class LinkKeeper:
             if self.session is not None:  # this machine has lost its right to the cached data
                 self.expire(self.session)
 
-    def _is_shut_out(self, trouble: dict[str, TideError]) -> bool:
+    def _is_revoked(self, trouble: dict[str, TideError]) -> bool:
         """Whether most servers have refused this machine for some time. A brief refusal or a
         minority does not count, since a clock may be wrong."""
         refusing = sum(error.code is Code.ACCESS_DENIED for error in trouble.values())
@@ -413,15 +415,15 @@ class LinkKeeper:
             self._refused_since_ns = 0
             return False
         self._refused_since_ns = self._refused_since_ns or now_ns
-        return now_ns - self._refused_since_ns >= SHUT_OUT_AFTER_NS
+        return now_ns - self._refused_since_ns >= REVOKED_AFTER_NS
 
-    def describe_trouble(self) -> str:
+    def describe_failure(self) -> str:
         """A description, by address, of why there is no link."""
-        if self._search is None or not self._search.trouble:
+        if self._search is None or not self._search.errors:
             return "the metaserver takes too long"
         return "no metaserver accepts the session: " + "; ".join(
             str(error) if address in error.detail else f"{address}: {error}"
-            for address, error in self._search.trouble.items()
+            for address, error in self._search.errors.items()
         )
 
 

@@ -102,16 +102,16 @@ class LocalChunks:
             self._reads.popitem(last=False)
         return count >= READS_MIN and count & (count - 1) == 0 and handle not in self._chunks
 
-    def found(self, handle: int, version: int, told: ChunkFile, sums: Buffer) -> None:
+    def found(self, handle: int, version: int, located: ChunkFile, sums: Buffer) -> None:
         """Open the chunk file that the server has located."""
-        directory, _, name = told.path.rpartition("/")
+        directory, _, name = located.path.rpartition("/")
         if (
             not directory.startswith("/")
             or ".." in directory.split("/")
             or name != f"{handle:016x}"
         ):
             return  # the server was started with a relative path, or this is not a chunk
-        path = told.path.lstrip("/")
+        path = located.path.lstrip("/")
         try:
             file = self._disk.open(path)
         except TideError:
@@ -120,7 +120,7 @@ class LocalChunks:
         table.frombytes(sums)
         self.forget(handle)
         self._chunks[handle] = _LocalChunk(
-            version, path, self._checks + CHECKS_MAX, file, told.start, told.length, table
+            version, path, self._checks + CHECKS_MAX, file, located.start, located.length, table
         )
         self._opened.set()
         if len(self._chunks) > FILES_MAX:

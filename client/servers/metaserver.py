@@ -22,9 +22,9 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
-from ...fs.discovery.remembered import MemberMemory
+from ...fs.discovery.remembered import MembersFile
 from ...fs.errors import Code, TideError
-from ...fs.limits import FIRST_LINK_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
+from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request
 from ...fs.messages.leases import Recall
 from ...fs.messages.locks import LocksGranted
@@ -37,7 +37,14 @@ from .inflight import Failure, InflightRequests
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
-from .retryable_errors import MAYBE_DONE, PATIENT, is_change, opened_inode, opens, without_lease
+from .retryable_errors import (
+    IN_DOUBT,
+    WITHOUT_TIMEOUT,
+    is_change,
+    opened_inode,
+    opens,
+    without_lease,
+)
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable, session_expired
 from .transfer_meter import TransferMeter
@@ -60,7 +67,7 @@ class MetaClient:
         owner: SessionOwner,
         readdress: Readdress | None = None,
         counters: Counters | None = None,
-        memory: MemberMemory | None = None,
+        memory: MembersFile | None = None,
     ) -> None:
         self._ports = ports
         self._timeout_ms = owner.timeout_ms
@@ -92,7 +99,7 @@ class MetaClient:
         """A description of why requests are not being answered; empty if they are."""
         link = self._links.current
         if link is None or link.ended.is_set():
-            return self._links.describe_trouble()
+            return self._links.describe_failure()
         return "; ".join(dict.fromkeys(map(str, self._refusals.values())))
 
     # --- life cycle ----------------------------------------------------------------------
@@ -109,7 +116,7 @@ class MetaClient:
         finally:
             self._nursery = self._inflight.nursery = None
 
-    async def wait_linked(self, timeout_ms: int = FIRST_LINK_TIMEOUT_MS) -> None:
+    async def wait_linked(self, timeout_ms: int = MOUNT_CONNECT_TIMEOUT_MS) -> None:
         """Wait until a leader has accepted the session.
 
         Raises TideError if that is impossible (wrong cluster, bad address), or DISCONNECTED after
@@ -118,7 +125,7 @@ class MetaClient:
         with trio.move_on_after(timeout_ms / 1000):
             await self._links.wait()
             return
-        raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
+        raise TideError(Code.DISCONNECTED, self._links.describe_failure())
 
     async def close(self) -> None:
         """Close the session, if a server is quickly reachable, and stop all tasks of this
@@ -152,7 +159,7 @@ class MetaClient:
         """Whether a leader is connected."""
         return self._links.now is not None
 
-    def go_first(self, unsent: UnsentChanges) -> None:
+    def send_first(self, unsent: UnsentChanges) -> None:
         """Register changes that must be sent before each request that they precede."""
         self._unsent = unsent
 
@@ -185,7 +192,7 @@ class MetaClient:
         """Check that the leader responds within the timeout. Raises TideError if it does not."""
         link = self._links.now
         if link is None:
-            raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
+            raise TideError(Code.DISCONNECTED, self._links.describe_failure())
         await self._links.renew(link, timeout_ms)
 
     async def relay(self, request: Request[R]) -> R:
@@ -193,13 +200,13 @@ class MetaClient:
         are sent first, and the request is not a mutation of this session."""
         link = self._links.now
         if link is None:
-            raise TideError(Code.DISCONNECTED, self._links.describe_trouble())
+            raise TideError(Code.DISCONNECTED, self._links.describe_failure())
         return await link.peer.call(request)
 
-    def set_cut_off(self, cut_off: bool) -> None:
+    def set_offline(self, offline: bool) -> None:
         """Take this client offline or online. While it is offline, no request waits for the
         servers."""
-        self._links.set_cut_off(cut_off)
+        self._links.set_offline(offline)
         self._slots.session_changed()
 
     async def call(
@@ -215,7 +222,7 @@ class MetaClient:
         """Send a request and return its reply and payload, or raise a final TideError."""
         if self._unsent is not None and self._unsent.precedes(request):
             await self._unsent.flush()
-        if self._timeout_ms is None or isinstance(request, PATIENT):
+        if self._timeout_ms is None or isinstance(request, WITHOUT_TIMEOUT):
             return await self._answered(request, payload, session)
         with time_limit(self._timeout_ms, lambda: self._unanswered(type(request).__name__)):
             return await self._answered(request, payload, session)
@@ -245,7 +252,7 @@ class MetaClient:
         return (reply if self.recalls == recalls else without_lease(reply)), content
 
     def _unanswered(self, what: str) -> str:
-        return f"{what}; {self._links.describe_trouble()}"
+        return f"{what}; {self._links.describe_failure()}"
 
     def opened(self, inode: int, *, known: bool = True) -> None:
         """Count one open of an inode. ``known``: the server knows of it."""
@@ -282,10 +289,10 @@ class MetaClient:
         if self._events is not None:
             self._events.expired(session)
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""
         self.recalls += 1
-        return [] if self._events is None else self._events.claims()
+        return [] if self._events is None else self._events.leases_to_reclaim()
 
     def downgraded(self) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are
@@ -316,13 +323,13 @@ class MetaClient:
     async def _answered(
         self, request: Request[R], payload: Sequence[Buffer], session: int | None
     ) -> tuple[R, memoryview]:
-        carry = self._change if is_change(request) else self._repeat
+        send = self._change if is_change(request) else self._repeat
         if not opens(request):
-            return await carry(request, payload, session)
+            return await send(request, payload, session)
         assert session is None, "an open is not tied to a session: its holder reopens it"
         since = self._opens.begin_opening()
         try:
-            answer = await carry(request, payload, None)
+            answer = await send(request, payload, None)
             await self.keep_open(since, opened_inode(request, answer[0]))
         finally:
             self._opens.end_opening()
@@ -368,7 +375,7 @@ class MetaClient:
                     raise session_expired(session)
                 sent = True
                 try:
-                    self.counters.asks(request)
+                    self.counters.count_request(request)
                     return await link.peer.exchange(request, payload=payload)
                 except TideError as error:
                     if isinstance(request, CloseSession) and error.code is Code.SESSION_EXPIRED:
@@ -398,7 +405,7 @@ class MetaClient:
         exists, is_unnamed = True, isinstance(request, CreateUnnamed)
         try:
             answer = await self._send_change(change, request, payload, session, failure)
-            if change.maybe_done and opens(request):
+            if change.in_doubt and opens(request):
                 # The reply was stored in the operation log, but only the leader that sent it knew
                 # that the file is open.
                 exists = await self._reopen(opened_inode(request, answer[0]))
@@ -409,9 +416,9 @@ class MetaClient:
             if isinstance(error, TideError) and error.code is Code.NOT_CACHED:
                 self._abandon(change, request, payload, session)
             else:
-                self._slots.give_back(change)
+                self._slots.release(change)
             raise
-        self._slots.give_back(change)
+        self._slots.release(change)
         if is_unnamed and not exists:
             # The file has no name, and the new leader did not know that it was open, so it was
             # deleted. No application has seen it.
@@ -429,11 +436,11 @@ class MetaClient:
         background, and only then is its slot reused."""
         if change.sent and self._nursery is not None and not self._closed:
             copied = [bytes(buffer) for buffer in payload]
-            change.maybe_done = True
+            change.in_doubt = True
             self._slots.abandon(change)
             self._nursery.start_soon(self._complete_abandoned, change, request, copied, session)
         else:
-            self._slots.give_back(change)
+            self._slots.release(change)
 
     async def _send_change(
         self,
@@ -451,21 +458,21 @@ class MetaClient:
         while True:
             link = await self._links.wait(always=always)
             if link.session is not change.session:
-                if change.maybe_done:
+                if change.in_doubt:
                     raise TideError(
                         Code.SESSION_EXPIRED,
                         f"{type(request).__name__}: the session ended before it was answered;"
                         " it may or may not have been executed",
                     )
-                anew = await self._slots.take(session)
-                change.session, change.mutation = anew.session, anew.mutation
+                fresh = await self._slots.take(session)
+                change.session, change.mutation = fresh.session, fresh.mutation
                 continue
             change.sent = True
             try:
-                self.counters.asks(request)
+                self.counters.count_request(request)
                 return await link.peer.exchange(request, payload=payload, mutation=change.mutation)
             except TideError as error:
-                change.maybe_done |= error.code in MAYBE_DONE
+                change.in_doubt |= error.code in IN_DOUBT
                 await self._recover(link, error, backoff)
 
     async def _complete_abandoned(
@@ -482,7 +489,7 @@ class MetaClient:
         except TideError as error:
             log.info("%s, whose caller was cancelled: %s", type(request).__name__, error)
         finally:
-            self._slots.give_back(change)
+            self._slots.release(change)
 
     async def _recover(self, link: Link, error: TideError, backoff: Backoff) -> None:
         """Wait until the request may be resent, or raise the error if it is final."""

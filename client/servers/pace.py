@@ -43,39 +43,39 @@ class Pace:
         """How long the last piece took."""
         self._clock = clock
         self._window_bytes = WINDOW_FIRST_BYTES
-        self._flying_bytes = 0
+        self._in_flight_bytes = 0
         self._shortest_ns = 0
         self._active_ns = 0
-        self._turn = trio.StrictFIFOLock()
-        self._landed = trio.lowlevel.ParkingLot()
+        self._order = trio.StrictFIFOLock()
+        self._completed = trio.lowlevel.ParkingLot()
 
     async def transfer(self, length: int, move: Move, *, splits: bool = True) -> None:
         """Transfer ``length`` bytes, in pieces if ``splits``. The first error cancels the rest."""
-        if not self._flying_bytes and self._since_ns(self._active_ns) > IDLE_MS * NS_PER_MS:
+        if not self._in_flight_bytes and self._since_ns(self._active_ns) > IDLE_MS * NS_PER_MS:
             self._restart()
         if (length <= self._piece_bytes or not splits) and self._may_pass(length):
-            self._flying_bytes += length
-            await self._fly(move, 0, length)
+            self._in_flight_bytes += length
+            await self._transfer_piece(move, 0, length)
             return
         failures: list[TideError] = []
 
         async def piece(start: int, end: int) -> None:
             try:
-                await self._fly(move, start, end)
+                await self._transfer_piece(move, start, end)
             except TideError as error:
                 failures.append(error)
                 nursery.cancel_scope.cancel()
 
-        async with trio.open_nursery() as nursery, self._turn:
+        async with trio.open_nursery() as nursery, self._order:
             start = 0
             while start < length:
                 end = min(length, start + self._piece_bytes) if splits else length
                 if self._has_space(end - start):
-                    self._flying_bytes += end - start
+                    self._in_flight_bytes += end - start
                     nursery.start_soon(piece, start, end)
                     start = end
                 else:
-                    await self._landed.park()
+                    await self._completed.park()
         if failures:
             raise failures[0]
 
@@ -87,12 +87,12 @@ class Pace:
         return max(PIECE_MIN_BYTES, 1 << share.bit_length() >> 1)
 
     def _may_pass(self, length: int) -> bool:
-        return not self._turn.locked() and self._has_space(length)
+        return not self._order.locked() and self._has_space(length)
 
     def _has_space(self, length: int) -> bool:
-        return not self._flying_bytes or self._flying_bytes + length <= self._window_bytes
+        return not self._in_flight_bytes or self._in_flight_bytes + length <= self._window_bytes
 
-    async def _fly(self, move: Move, start: int, end: int) -> None:
+    async def _transfer_piece(self, move: Move, start: int, end: int) -> None:
         """Transfer one piece, which is already counted as in flight."""
         began_ns, before_bytes = self._clock.monotonic_ns(), self.delivered_bytes
         self._active_ns = began_ns
@@ -105,8 +105,8 @@ class Pace:
             self.delivered_bytes += end - start
             self._measured(end - start, self.delivered_bytes - before_bytes, began_ns)
         finally:
-            self._flying_bytes -= end - start
-            self._landed.unpark_all()
+            self._in_flight_bytes -= end - start
+            self._completed.unpark_all()
 
     def _measured(self, length: int, delivered_bytes: int, began_ns: int) -> None:
         """Adjust the window after a piece has arrived. ``delivered_bytes``, including the piece,

@@ -62,7 +62,7 @@ class Retry:
         self._full_attempts = 0
         self._full_since_ns = 0
 
-    def judge(self, error: TideError) -> TideError:
+    def classify(self, error: TideError) -> TideError:
         """Return the error of a write attempt, or NO_SPACE if full replicas have failed it
         repeatedly."""
         if not _is_of_full_replica(error):
@@ -89,7 +89,7 @@ class Retry:
         await trio.sleep(max(self._delays.next_ms(), error.delay_ms) / 1000)
 
 
-async def ask_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
+async def request_until(is_leased: Callable[[], bool], ask: Callable[[], Awaitable[None]]) -> None:
     """Request a lease until one is granted. No other task runs between the grant and the return.
 
     The servers grant none while a session changes the inode or has yet to answer its recall. That

@@ -27,10 +27,10 @@ REPEATED = frozenset(
 )
 """After these errors a request is sent again. All others are final."""
 
-MAYBE_DONE = frozenset({Code.TIMED_OUT, Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
+IN_DOUBT = frozenset({Code.TIMED_OUT, Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE})
 """After these errors a change is in doubt: it may have been executed, or may yet be."""
 
-PATIENT = (SetLock, Unlock, Withdraw)
+WITHOUT_TIMEOUT = (SetLock, Unlock, Withdraw)
 """Requests without a timeout, because their outcome must be known. The caller of a lock has its own
 timeout."""
 

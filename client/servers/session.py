@@ -6,7 +6,7 @@ answered, since the next change would make the server discard the previous reply
 
 from collections.abc import Iterable, Iterator
 
-from ...fs.limits import RESUME_PIECES_MAX
+from ...fs.limits import RESUME_ITEMS_MAX
 from ...fs.messages.meta import ResumeSession
 from ...fs.rpc.connection import Mutation
 
@@ -39,7 +39,7 @@ class Session:
         self._sequences[slot] += 1
         return Mutation(self.id, slot, self._sequences[slot])
 
-    def give_back(self, mutation: Mutation) -> None:
+    def release(self, mutation: Mutation) -> None:
         """Free the slot of a change that was answered or never sent."""
         assert mutation.session == self.id, mutation
         assert mutation.sequence == self._sequences[mutation.slot], mutation
@@ -52,7 +52,7 @@ def resumption(
 ) -> Iterator[ResumeSession]:
     """The messages that resume a session on a leader, in order. Each fits in a frame."""
     reserved = sorted(session.reserved)
-    size, most = RESUME_PIECES_MAX, max(len(open_inodes), len(reserved), len(claims), 1)
+    size, most = RESUME_ITEMS_MAX, max(len(open_inodes), len(reserved), len(claims), 1)
     for start in range(0, most, size):
         end = start + size
         yield ResumeSession(

@@ -19,7 +19,7 @@ class PendingChange:
         self.session = session
         self.mutation = mutation
         self.sent = False
-        self.maybe_done = False
+        self.in_doubt = False
         self.answered = False
 
 
@@ -54,10 +54,10 @@ class SlotTable:
         mutation = None if self._waiting else session.take()
         return None if mutation is None else PendingChange(session, mutation)
 
-    def give_back(self, change: PendingChange) -> None:
+    def release(self, change: PendingChange) -> None:
         """Free the slot of a change that was answered or never sent."""
         change.answered = True
-        change.session.give_back(change.mutation)
+        change.session.release(change.mutation)
         if self._waiting:
             self._waiters.unpark()
         if change in self._abandoned:

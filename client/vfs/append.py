@@ -3,8 +3,8 @@
 A client appends under the append lock (LockKind.APPEND), whose grant carries the file's size.
 Appended data is committed before the lock is released. Each acquisition costs two entries of the
 operation log, so a client that got the lock without waiting retains it briefly
-(``APPEND_TURN_MS``); others wait that long at most. A client that had to wait releases the lock as
-soon as it has no more appends queued.
+(``APPEND_LOCK_HOLD_MS``); others wait that long at most. A client that had to wait releases the
+lock as soon as it has no more appends queued.
 
 The lock is also needed to truncate a file without a write lease, or to replace its contents.
 Otherwise the next append would go to the old end and leave zeros before it. In modes with leases,
@@ -25,7 +25,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import APPEND_TURN_MS, FILE_MAX_BYTES, LOCK_END
+from ...fs.limits import APPEND_LOCK_HOLD_MS, FILE_MAX_BYTES, LOCK_END
 from ...fs.messages.locks import LockAnswer, LockKind
 from ...fs.messages.meta import GetAttributes, Node, SetAttributes
 from ..cache.attributes import AttributesCache
@@ -42,7 +42,7 @@ from ..servers.retry import NS_PER_MS
 log = logging.getLogger(__name__)
 
 
-class _Turn:
+class _AppendLock:
     """One tenure of the append lock. Data from ``start`` on was appended during it. ``waited``:
     other clients append too. ``fresh``: the file still has the size from the grant."""
 
@@ -82,12 +82,12 @@ class Appender:
         deferred_writes: DeferredWrites,
         attributes: AttributesCache,
         locks: LockManager,
-        claim: Callable[[File], Awaitable[None]],
+        acquire_write_lease: Callable[[File], Awaitable[None]],
         lock_granted: Callable[[File, LockAnswer], Awaitable[None]],
     ) -> None:
-        """``claim`` returns when a file may be written, and no other task runs before its caller
-        continues. ``lock_granted`` applies the changes of the previous holder of the append
-        lock."""
+        """``acquire_write_lease`` returns when a file may be written, and no other task runs before
+        its caller continues. ``lock_granted`` applies the changes of the previous holder of the
+        append lock."""
         self._backend = backend
         self._files = files
         self._mode = mode
@@ -95,33 +95,33 @@ class Appender:
         self._deferred_writes = deferred_writes
         self._attributes = attributes
         self._locks = locks
-        self._claim = claim
+        self._acquire_write_lease = acquire_write_lease
         self._lock_granted = lock_granted
-        self._turns: dict[int, _Turn] = {}
+        self._held: dict[int, _AppendLock] = {}
 
     def append_now(self, file: File, data: Buffer) -> int | None:
         """Append to the cached data and return the offset. Returns None if that would have to
         wait."""
-        turn = self._turns.get(file.inode)
+        lock = self._held.get(file.inode)
         if (
-            turn is None
-            or turn.waited
+            lock is None
+            or lock.waited
             or file.appending.locked()
             or file.failure is not None
             or file.lost is not None
-            or self._backend.clock.monotonic_ns() >= turn.until_ns
+            or self._backend.clock.monotonic_ns() >= lock.until_ns
             or not self._writer.has_space(len(data))
         ):
             return None
         if self._mode.write_through or self._mode.leases:
-            return self._write_here(file, data)
+            return self._write_deferred(file, data)
         return self._write(file, data)
 
     async def append(self, file: File, data: Buffer) -> int:
         """Append, and return the offset of the data. The data is committed if the mode requires
         it."""
         append = _Append(file, data)
-        self._backend.nursery.start_soon(self._carry, append)
+        self._backend.nursery.start_soon(self._run, append)
         try:
             await append.done.wait()
         finally:
@@ -134,7 +134,7 @@ class Appender:
         """Release the append lock now, because the file was unlinked or its changes will be
         dropped. Otherwise the lock is retained briefly after the last close, for the next open."""
         async with file.appending:
-            await self._give_back(file)
+            await self._commit_and_release(file)
 
     def set_attributes(self, file: File, request: SetAttributes) -> Awaitable[Node]:
         """Change a file's size or times, in order with all writes.
@@ -144,7 +144,7 @@ class Appender:
         in a mode without leases.
         """
         shrinks = request.size is not None and (request.size < file.size or not request.size)
-        if shrinks and not self._attributes.claimed(file.inode):
+        if shrinks and not self._attributes.has_write_lease(file.inode):
             return self._truncate(file, request)
         return self._writer.set_attributes(file, request)
 
@@ -157,7 +157,7 @@ class Appender:
         """Exclude all appends within this context. Later appends start at the new end of the
         file."""
         async with file.appending:
-            await self._give_back(file)
+            await self._commit_and_release(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
             # retry if the session expires, unless an application's lock was lost with it
             session = 0
@@ -165,7 +165,7 @@ class Appender:
                 session = self._backend.meta.session
                 try:
                     await self._locks.acquire(
-                        _turn_request(file), partial(self._lock_granted, file)
+                        _lock_request(file), partial(self._lock_granted, file)
                     )
                 except TideError:
                     if is_locked or session == self._backend.meta.session:
@@ -177,7 +177,7 @@ class Appender:
             finally:
                 await self._release(file)
 
-    async def _carry(self, append: _Append) -> None:
+    async def _run(self, append: _Append) -> None:
         file = append.file
         try:
             async with file.appending:
@@ -187,7 +187,7 @@ class Appender:
                     if not append.begun.cancel_called:
                         append.offset = await self._append(file, append.data)
                 finally:
-                    await self._give_back_if_wanted(file)
+                    await self._release_if_contended(file)
         except TideError as error:
             append.error, append.offset = error, None
         finally:
@@ -200,42 +200,42 @@ class Appender:
         if file.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         while True:
-            await self._take_turn(file)
+            await self._ensure_lock(file)
             if not self._writer.has_space(length):
                 await self._writer.wait_space(length)
-            await self._claim(file)
-            if self.has_turn(file):
+            await self._acquire_write_lease(file)
+            if self.has_append_lock(file):
                 return
 
     async def _append(self, file: File, data: Buffer) -> int:
-        offset = self._write_here(file, data)
+        offset = self._write_deferred(file, data)
         if offset is None:
             offset = self._write(file, data)
             if self._mode.write_through:
                 await self._write_out(file, offset)
         return offset
 
-    def _write_here(self, file: File, data: Buffer) -> int | None:
+    def _write_deferred(self, file: File, data: Buffer) -> int | None:
         """Append as a deferred write and return the offset. Returns None if that is not
         possible."""
         offset = file.size
-        if not self._deferred_writes.write(file, offset, data, in_turn=True):
+        if not self._deferred_writes.write(file, offset, data, holds_append_lock=True):
             return None
-        self._turns[file.inode].fresh = False
+        self._held[file.inode].fresh = False
         return offset
 
-    def has_turn(self, file: File) -> bool:
-        return file.inode in self._turns
+    def has_append_lock(self, file: File) -> bool:
+        return file.inode in self._held
 
     def lose(self, inode: int, error: TideError) -> None:
         """Drop the append lock and its uncommitted data, after the session has expired."""
-        turn = self._turns.pop(inode, None)
-        if turn is not None:
-            start = min(turn.start, turn.file.server_size)
-            self._writer.lose(turn.file, error, start)
+        lock = self._held.pop(inode, None)
+        if lock is not None:
+            start = min(lock.start, lock.file.server_size)
+            self._writer.lose(lock.file, error, start)
 
     def _write(self, file: File, data: Buffer) -> int:
-        self._turns[file.inode].fresh = False
+        self._held[file.inode].fresh = False
         offset = file.size
         if offset + len(data) > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"{len(data)} bytes appended at {offset}")
@@ -248,7 +248,7 @@ class Appender:
         try:
             await self._writer.flush(file)
         except TideError:
-            await self._writer.give_up(file, offset)
+            await self._writer.discard(file, offset)
             raise
         finally:
             if not self._mode.cache_data:
@@ -256,24 +256,24 @@ class Appender:
 
     # --- the append lock. The caller holds ``file.appending``
 
-    async def _take_turn(self, file: File) -> None:
+    async def _ensure_lock(self, file: File) -> None:
         """Acquire the append lock, and with it the current size of the file."""
-        while not await self._has_turn_still(file):
-            await self._obtain_turn(file)
+        while not await self._still_has_lock(file):
+            await self._acquire_lock(file)
 
-    async def _has_turn_still(self, file: File) -> bool:
-        turn = self._turns.get(file.inode)
-        if turn is None:
+    async def _still_has_lock(self, file: File) -> bool:
+        lock = self._held.get(file.inode)
+        if lock is None:
             return False
-        if self._backend.clock.monotonic_ns() >= turn.until_ns:
-            await self._give_back(file)
+        if self._backend.clock.monotonic_ns() >= lock.until_ns:
+            await self._commit_and_release(file)
             return False
-        if not turn.fresh and not self._mode.cache_data:  # a file can be truncated without the lock
+        if not lock.fresh and not self._mode.cache_data:  # a file can be truncated without the lock
             reply = await self._backend.meta.call(GetAttributes(file.inode))
             self._backend.absorb(reply.attributes)
-        return self._turns.get(file.inode) is turn
+        return self._held.get(file.inode) is lock
 
-    async def _obtain_turn(self, file: File) -> None:
+    async def _acquire_lock(self, file: File) -> None:
         if file.lost is not None:
             await file.lost.over.wait()
         sizes: list[int] = []
@@ -282,41 +282,41 @@ class Appender:
             await self._lock_granted(file, answer)
             sizes.append(file.size)
 
-        waited = await self._locks.acquire(_turn_request(file), learn_and_note_size)
+        waited = await self._locks.acquire(_lock_request(file), learn_and_note_size)
         if not self._locks.held.holds(_holder(file)):
             return  # it was lost again
-        until_ns = self._backend.clock.monotonic_ns() + APPEND_TURN_MS * NS_PER_MS
-        turn = self._turns[file.inode] = _Turn(file, sizes[0], until_ns, waited)
-        self._backend.nursery.start_soon(self._end_in_time, turn)
+        until_ns = self._backend.clock.monotonic_ns() + APPEND_LOCK_HOLD_MS * NS_PER_MS
+        lock = self._held[file.inode] = _AppendLock(file, sizes[0], until_ns, waited)
+        self._backend.nursery.start_soon(self._end_in_time, lock)
 
-    async def _end_in_time(self, turn: _Turn) -> None:
-        await trio.sleep(APPEND_TURN_MS / 1000)
-        async with turn.file.appending:
-            if self._turns.get(turn.file.inode) is turn:
-                await self._give_back(turn.file)
+    async def _end_in_time(self, lock: _AppendLock) -> None:
+        await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
+        async with lock.file.appending:
+            if self._held.get(lock.file.inode) is lock:
+                await self._commit_and_release(lock.file)
 
-    async def _give_back_if_wanted(self, file: File) -> None:
-        turn = self._turns.get(file.inode)
-        if turn is not None and turn.waited and not file.appending.waiting:
-            await self._give_back(file)
+    async def _release_if_contended(self, file: File) -> None:
+        lock = self._held.get(file.inode)
+        if lock is not None and lock.waited and not file.appending.waiting:
+            await self._commit_and_release(file)
 
-    async def _give_back(self, file: File) -> None:
+    async def _commit_and_release(self, file: File) -> None:
         """Commit the appended data and release the lock. Data that cannot be committed is dropped,
         since other clients will append at that offset."""
-        turn = self._turns.get(file.inode)
-        if turn is None:
+        lock = self._held.get(file.inode)
+        if lock is None:
             return
         try:
             if file.modified:
                 await self._writer.write_back(file)
         except TideError as error:
             if file.lost is None:
-                was_told = file.error_reported
-                await self._writer.give_up(file, min(turn.start, file.server_size))
-                if not was_told:
+                was_reported = file.error_reported
+                await self._writer.discard(file, min(lock.start, file.server_size))
+                if not was_reported:
                     file.report_loss(error)
-        if self._turns.get(file.inode) is turn:
-            del self._turns[file.inode]
+        if self._held.get(file.inode) is lock:
+            del self._held[file.inode]
             await self._release(file)
 
     async def _release(self, file: File) -> None:
@@ -332,5 +332,5 @@ def _holder(file: File) -> Holder:
     return Holder(file.inode, LockKind.APPEND, 0)
 
 
-def _turn_request(file: File) -> LockRequest:
+def _lock_request(file: File) -> LockRequest:
     return LockRequest(_holder(file), exclusive=True, start=0, end=LOCK_END, wait=True, pid=0)

@@ -51,12 +51,12 @@ class InodeAttributes:
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
         """The cached attributes if they are valid, else attributes fetched from the servers."""
-        cached = self._attributes.trusted(inode)
+        cached = self._attributes.get_valid(inode)
         if cached is not None:
             return self._metadata.known_of(cached)
-        asked = self._metadata.fetch(inode)
+        pending = self._metadata.fetch(inode)
         before = self._directory_before(inode)
-        return asked if before is None else then(asked, _same, partial(_gone, before))
+        return pending if before is None else then(pending, _same, partial(_gone, before))
 
     def _directory_before(self, inode: int) -> Attributes | None:
         """The last known attributes of a directory that the caller reached by a valid name: the
@@ -74,7 +74,7 @@ class InodeAttributes:
         if new.size is not None and self._has_size(inode, new.size):
             new = new._replace(size=None, mtime_now=new.mtime_ns is None)
         if new.atime_ns is not None or new.atime_now:
-            self._metadata.readings.drop(inode)
+            self._metadata.atime_updates.drop(inode)
         new = new._replace(atime_ns=_in_range(new.atime_ns), mtime_ns=_in_range(new.mtime_ns))
         # chown(2) without a new owner arrives as an empty change, and also clears privileges.
         kills = new.kill_privileges or new == NOTHING
@@ -99,7 +99,7 @@ class InodeAttributes:
     def _has_size(self, inode: int, size: int) -> bool:
         """Whether a file certainly has this size already. If so, ftruncate(2), which some programs
         call after writing each file, changes only the times and need not flush earlier writes."""
-        if not self._attributes.claimed(inode):
+        if not self._attributes.has_write_lease(inode):
             return False
         file, known = self._files.peek(inode), self._attributes.peek(inode)
         if file is not None:

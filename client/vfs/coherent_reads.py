@@ -13,7 +13,7 @@ from itertools import islice
 from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
-from ...fs.limits import CONTENTS_MAX, INLINE_MAX_BYTES
+from ...fs.limits import GET_CONTENTS_FILES_MAX, INLINE_MAX_BYTES
 from ...fs.messages.leases import Contents, GetContents
 from ..file_io.file import File
 from ..file_io.readahead import DirectoryReadAhead
@@ -52,16 +52,18 @@ class CoherentReads:
             return found
         if self._is_settled(file):
             unit_bytes = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
-            asked = self._reader.ask(file, offset, length, unit_bytes, keep=not opened.paged)
-            if asked is not None:
-                return self._read_if_leased(opened, offset, length, asked)
+            pending = self._reader.start_read(
+                file, offset, length, unit_bytes, keep=not opened.paged
+            )
+            if pending is not None:
+                return self._read_if_leased(opened, offset, length, pending)
             if file.inline is not False and self._is_small_and_missing(file.inode):
                 return self._read_small(opened, offset, length)
         return self._read_when_leased(opened, offset, length)
 
     def _is_settled(self, file: File) -> bool:
         """Whether the file is leased, and has no changes that could still be discarded."""
-        if self._attributes.trusted(file.inode) is None:
+        if self._attributes.get_valid(file.inode) is None:
             return False
         return not (file.is_in_doubt(self._meta.session) if file.has_deferred else file.changes)
 
@@ -79,7 +81,7 @@ class CoherentReads:
         return file.get(offset, end)
 
     def _read_if_leased(
-        self, opened: OpenFile, offset: int, length: int, asked: Awaitable[Buffer]
+        self, opened: OpenFile, offset: int, length: int, pending: Awaitable[Buffer]
     ) -> Awaitable[Buffer]:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
@@ -92,7 +94,7 @@ class CoherentReads:
                 return found
             return self._read_when_leased(opened, offset, length)
 
-        return finally_(then(asked, check), file.read_ended)
+        return finally_(then(pending, check), file.read_ended)
 
     def _has_lasted(self, file: File, connection: int) -> bool:
         """Whether the leases of this connection are still valid, with no half-written changes."""
@@ -105,8 +107,8 @@ class CoherentReads:
         file = opened.file
         known = self._attributes.peek(file.inode)
         following = self._siblings.next_in(known.parent) if known and known.parent else iter(())
-        wanted = list(islice(filter(self._is_small_and_missing, following), CONTENTS_MAX))
-        wanted = [inode for inode in wanted if inode != file.inode][: CONTENTS_MAX - 1]
+        wanted = list(islice(filter(self._is_small_and_missing, following), GET_CONTENTS_FILES_MAX))
+        wanted = [inode for inode in wanted if inode != file.inode][: GET_CONTENTS_FILES_MAX - 1]
         self._siblings.fetched(wanted)
 
         def learned(answer: tuple[Contents, Buffer]) -> MaybeAwaitable[Buffer]:

@@ -10,7 +10,7 @@ import trio
 
 from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
-from ..cache.atimes import Readings
+from ..cache.atimes import AtimeUpdates
 from ..coda.disconnected.overview import Overview
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -19,7 +19,7 @@ from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Mode
-from ..modlog.log import ModificationLog
+from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
 from ..options import AccessTimes
@@ -32,7 +32,7 @@ from .kernel import Kernel, KernelPages
 from .leases import Leases
 from .local_changes import LocalChanges
 from .local_servers import LocalServers
-from .metadata import LocalCopies, Metadata
+from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
@@ -73,9 +73,9 @@ class Environment(NamedTuple):
 
 
 class Core:
-    """The components of a vfs. ``copies`` is the file cache, in a mode that has one."""
+    """The components of a vfs. ``file_cache`` is the file cache, in a mode that has one."""
 
-    def __init__(self, environment: Environment, copies: LocalCopies | None = None) -> None:
+    def __init__(self, environment: Environment, file_cache: FileCache | None = None) -> None:
         mode, meta = environment.mode, environment.meta
         clock, nursery = environment.clock, environment.nursery
         self.mode = mode
@@ -85,7 +85,7 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        changes = ModificationLog()
+        changes = WriteBackLog()
         handles = HandleTables()
         self.kernel = Kernel(leases=mode.leases)
         self.kernel_pages = KernelPages(self.kernel)
@@ -97,11 +97,11 @@ class Core:
             meta,
             clock,
             mode,
-            Readings(environment.access_times, directories=environment.directory_access_times),
+            AtimeUpdates(environment.access_times, directories=environment.directory_access_times),
             self.free_space,
             self.files,
             self.kernel,
-            copies,
+            file_cache,
         )
         self.open_files = OpenFiles(meta, self.files, self.metadata, handles, leases=mode.leases)
         exclusive = ExclusiveView(
@@ -113,7 +113,7 @@ class Core:
             nursery,
             exclusive,
             changes,
-            self.metadata.not_as_believed,
+            self.metadata.mispredicted,
             self.open_files.renumber,
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
@@ -129,9 +129,9 @@ class Core:
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
         )
-        self.leases = Leases(meta, self.metadata, self.reintegrator, copies, exist=mode.leases)
+        self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
-        self.writer = Writer(self.backend, self.files, self.leases.claim_again)
+        self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         self.deferred_writes = DeferredWrites(self.backend, self.writer)
         self.reintegrator.stage = self.deferred_writes.stage
         self.local_changes = LocalChanges(
@@ -157,7 +157,7 @@ class Core:
             self.leases,
             self.writer,
             self.deferred_writes,
-            copies,
+            file_cache,
         )
         self.attributes = InodeAttributes(
             self.files,
@@ -176,7 +176,7 @@ class Core:
             self.open_files,
             self.locks.manager.held,
             environment.overview,
-            copies,
+            file_cache,
         )
         sizes = TreeSizeXattrs(
             meta,

@@ -14,9 +14,9 @@ from ...fs.messages.meta import DirectoryEntry, GetAttributes, Listing, Node, Re
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import is_in_trash
 from ..cache.attributes import NS_PER_MS
-from ..cache.listings import NAMES_OF_ONE_LOOKUP, Lookups, Page
+from ..cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups, Page
 from ..file_io.writeback_errors import WritebackErrors
-from ..modes import Ground, Mode
+from ..modes import Mode, ValidityBasis
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
@@ -74,7 +74,7 @@ class Directories:
         if (
             known is not None
             and self._kernel.leased is not None
-            and self._attributes.trusted(inode)
+            and self._attributes.get_valid(inode)
         ):
             if keep:
                 self._metadata.was_read(inode)
@@ -95,8 +95,8 @@ class Directories:
         """
         self._metadata.absorb(reply.attributes, leased=reply.leased)
         directory = OpenDirectory(reply.attributes)
-        version = directory.asked = reply.attributes.data_version
-        keep = self._kernel_has(inode, version) and self._attributes.trusts_all(
+        version = directory.fetched_version = reply.attributes.data_version
+        keep = self._kernel_has(inode, version) and self._attributes.all_valid(
             self._listings.inodes(inode)
         )
         if keep:
@@ -114,7 +114,9 @@ class Directories:
 
     def _open_directory(self, directory: OpenDirectory, *, keep: bool) -> OpenedDirectory:
         handle = self._open.add(directory)
-        kernel_keeps = self._mode.entries.ground is Ground.UNTIL or self._kernel.leased is not None
+        kernel_keeps = (
+            self._mode.entries.basis is ValidityBasis.UNTIL or self._kernel.leased is not None
+        )
         if not (self._mode.cache_data and kernel_keeps):
             return OpenedDirectory(handle, keep_listing=False, cache_listing=False)
         if not keep and self._kernel_listings.is_read(directory.inode):
@@ -131,19 +133,19 @@ class Directories:
         # rewinddir(3) must show new entries.
         entries = directory.stream.behind(cookie) if cookie else None
         if entries is not None:
-            return self._told(directory, entries)
+            return self._reply(directory, entries)
         if not cookie:
             directory.ahead = self._walks.coming.get(directory.inode)
-        version = directory.stream.listed if cookie else self._version_at_hand(directory)
+        version = directory.stream.listed if cookie else self._cached_version(directory)
         if version is not None and directory.ahead is None:
             with self._coming(directory):
                 page = self._page_again(directory, cookie, version)
             if page is not None:
-                self._turn(directory, cookie, page)
-                return self._told(directory, directory.stream.behind(cookie) or [])
+                self._advance(directory, cookie, page)
+                return self._reply(directory, directory.stream.behind(cookie) or [])
         return self._readdir(directory, cookie, version)
 
-    def _told(
+    def _reply(
         self, directory: OpenDirectory, entries: list[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
         """The reply to a readdir. An empty list marks the end."""
@@ -151,7 +153,7 @@ class Directories:
         if directory.cached:
             self._kernel_listings.added(inode, version, self._names_until_ns(inode))
             if self._kernel.leased is not None:
-                self._kernel.leased.keeps_bytes(inode, version)
+                self._kernel.leased.note_pages(inode, version)
         is_right = version == self._names.version(inode)
         return self._metadata.known_all(inode if is_right else None, entries)
 
@@ -161,20 +163,20 @@ class Directories:
         if cached is None:
             return 0
         if not self._mode.leases:
-            return cached.trusted_until_ns
+            return cached.valid_until_ns
         now_ns = self._clock.monotonic_ns()
-        if not self._metadata.name_trust_ms(directory, now_ns, listed=True):
+        if not self._metadata.name_ttl_ms(directory, now_ns, listed=True):
             return 0
         return now_ns + self._metadata.kernel_timeout_ms(now_ns)(cached) * NS_PER_MS
 
-    def _turn(self, directory: OpenDirectory, cookie: int, page: Page) -> Page:
+    def _advance(self, directory: OpenDirectory, cookie: int, page: Page) -> Page:
         """Advance to another page. Returns the part of it that is shown."""
         if cookie == 0:
             self._metadata.was_read(directory.inode)
-            self._walk_on(directory.inode, page)
-        return directory.stream.turn(cookie, page)
+            self._prefetch_walk(directory.inode, page)
+        return directory.stream.advance(cookie, page)
 
-    def _walk_on(self, inode: int, page: Page) -> None:
+    def _prefetch_walk(self, inode: int, page: Page) -> None:
         """Prefetch the directories that a tree walk may list after this one. The requests are sent
         immediately, together."""
         if not (self._mode.leases and self._meta.is_linked):
@@ -182,9 +184,9 @@ class Directories:
         for following in self._walks.listed(inode, page):
             self._nursery.start_soon(self._fetch_next, following, self._fetch_whole(following))
 
-    async def _fetch_next(self, inode: int, asked: Awaitable[NewPage]) -> None:
+    async def _fetch_next(self, inode: int, pending: Awaitable[NewPage]) -> None:
         try:
-            await self._fetch_ahead(asked, self._walks.coming[inode])
+            await self._fetch_ahead(pending, self._walks.coming[inode])
         finally:
             del self._walks.coming[inode]
 
@@ -197,23 +199,23 @@ class Directories:
                 new = await self._fetched_ahead(directory, cookie)
                 page = None
                 if new is None:
-                    version = await self._ask_version(inode) if version is None else version
+                    version = await self._fetch_version(inode) if version is None else version
                     page = self._page_again(directory, cookie, version)
                 if page is None:
                     new = new or await self._fetch(inode, cookie)
-                    page = self._go_on(inode, stream, cookie, new)
+                    page = self._note_page(inode, stream, cookie, new)
         except TideError as error:
             self._metadata.failed(inode, error)
             if error.code is Code.STALE_HANDLE:
                 return []  # it was removed, so it was empty
             raise
-        page = self._turn(directory, cookie, page)
+        page = self._advance(directory, cookie, page)
         if new and not page.end and self._mode.leases:
             # Send the request now: tasks run only when the kernel has no more requests.
-            asked = self._fetch(inode, page.last)
+            pending = self._fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
-            self._nursery.start_soon(self._fetch_ahead, asked, directory.ahead)
-        return self._told(directory, stream.behind(cookie) or [])
+            self._nursery.start_soon(self._fetch_ahead, pending, directory.ahead)
+        return self._reply(directory, stream.behind(cookie) or [])
 
     def _coming(self, directory: OpenDirectory) -> AbstractContextManager[None]:
         if not directory.cached:
@@ -229,37 +231,37 @@ class Directories:
         if version != self._names.version(inode):
             return None
         page = self._listings.get(inode, version, cookie)
-        if page is None or not self._attributes.trusts_all(page.inodes):
+        if page is None or not self._attributes.all_valid(page.inodes):
             return None
         stream.listed = version
         stream.version = 0  # the names of earlier pages may have been evicted
         return page
 
-    def _version_at_hand(self, directory: OpenDirectory) -> int | None:
+    def _cached_version(self, directory: OpenDirectory) -> int | None:
         """The version of a directory that is listed from its start. 0: no cached page can be
         current. None: the servers must be queried."""
-        asked, directory.asked = directory.asked, 0
-        is_trusted = self._attributes.trusted(directory.inode) is not None
-        if asked and is_trusted:
-            return asked  # opendir has just fetched it
+        pending, directory.fetched_version = directory.fetched_version, 0
+        is_trusted = self._attributes.get_valid(directory.inode) is not None
+        if pending and is_trusted:
+            return pending  # opendir has just fetched it
         known = self._listings.version(directory.inode)
         if known is None:
             return 0
         return known if self._mode.leases and is_trusted else None
 
-    def _ask_version(self, inode: int) -> Awaitable[int]:
+    def _fetch_version(self, inode: int) -> Awaitable[int]:
         def learn(reply: Node) -> int:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
             return reply.attributes.data_version
 
         return then(self._meta.start(GetAttributes(inode)), learn)
 
-    async def _fetch_ahead(self, asked: Awaitable[NewPage], ahead: PageAhead) -> None:
+    async def _fetch_ahead(self, pending: Awaitable[NewPage], ahead: PageAhead) -> None:
         """Await a prefetched page, which the metaserver collects while the previous page is
         read."""
         try:
             with suppress(TideError):  # a reader of this page fetches it again, and gets the error
-                ahead.page = await asked
+                ahead.page = await pending
         finally:
             ahead.arrived.set()
 
@@ -272,12 +274,12 @@ class Directories:
         new = ahead.page
         if new is None or new.version != self._names.version(directory.inode):
             return None
-        return new if self._attributes.trusts_all(new.page.inodes) else None
+        return new if self._attributes.all_valid(new.page.inodes) else None
 
     def _fetch(self, inode: int, cookie: int) -> Awaitable[NewPage]:
         """Fetch a page, and update all caches from it."""
-        asked = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
-        return then(asked, lambda reply: self._fetched(cookie, reply))
+        pending = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
+        return then(pending, lambda reply: self._fetched(cookie, reply))
 
     def _fetched(self, cookie: int, reply: Listing) -> NewPage:
         inode, version = reply.directory.inode, reply.directory.data_version
@@ -295,11 +297,11 @@ class Directories:
             self._listings.put(inode, version, page)
         return NewPage(version, collection, page)
 
-    def _go_on(self, inode: int, stream: DirectoryStream, cookie: int, new: NewPage) -> Page:
+    def _note_page(self, inode: int, stream: DirectoryStream, cookie: int, new: NewPage) -> Page:
         """Update a stream's version for a newly fetched page, and note a complete listing."""
         version, collection, page = new
         is_same = (stream.version, stream.collection) == (version, collection)
-        if cookie == 0 or (is_same and stream.goes_on(cookie)):
+        if cookie == 0 or (is_same and stream.ends_at(cookie)):
             stream.version, stream.collection = version, collection
             if page.end:
                 self._names.is_complete(inode, version, collection)
@@ -312,12 +314,12 @@ class Directories:
         """Whether to list a directory before looking up a name in it: it has few entries, and none
         is cached. A program that looks up one entry usually continues with the others. (Not while
         offline: an emulated listing may lack names that the servers have.)"""
-        is_asked = self._mode.leases and self._meta.is_linked
-        directory = self._attributes.trusted(inode) if is_asked else None
+        is_online = self._mode.leases and self._meta.is_linked
+        directory = self._attributes.get_valid(inode) if is_online else None
         return (
             directory is not None
-            and 0 < directory.attributes.size <= NAMES_OF_ONE_LOOKUP
-            and self._names.knows_none(inode)
+            and 0 < directory.attributes.size <= SMALL_DIRECTORY_ENTRIES
+            and self._names.has_no_entries(inode)
         )
 
     def list_unhindered(self, inode: int) -> Awaitable[None]:
@@ -325,12 +327,12 @@ class Directories:
         coming = self._walks.coming.get(inode)
         if coming is not None:
             return coming.arrived.wait()
-        return then(self._fetch_whole(inode), lambda new: self._walk_on(inode, new.page))
+        return then(self._fetch_whole(inode), lambda new: self._prefetch_walk(inode, new.page))
 
     def _fetch_whole(self, inode: int) -> Awaitable[NewPage]:
         def learn(reply: Listing) -> NewPage:
             new = self._fetched(0, reply)
-            self._go_on(inode, DirectoryStream(), 0, new)
+            self._note_page(inode, DirectoryStream(), 0, new)
             return new
 
         request = ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
@@ -338,10 +340,10 @@ class Directories:
 
     def looked_up(self, inode: int) -> None:
         """Record that a name in a directory had to be looked up on the servers."""
-        directory = self._attributes.trusted(inode) if self._mode.leases else None
+        directory = self._attributes.get_valid(inode) if self._mode.leases else None
         if directory is None or inode in self._learning:
             return
-        if self._lookups.go_on(inode, directory.attributes.size):
+        if self._lookups.should_list(inode, directory.attributes.size):
             self._learning.add(inode)
             self._nursery.start_soon(self._learn_names, inode)
 
@@ -357,7 +359,7 @@ class Directories:
         stream, cookie = DirectoryStream(), 0
         while True:
             new = await self._fetch(inode, cookie)
-            page = stream.turn(cookie, self._go_on(inode, stream, cookie, new))
+            page = stream.advance(cookie, self._note_page(inode, stream, cookie, new))
             if page.end:
                 return
             cookie = page.last

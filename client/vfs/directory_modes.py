@@ -12,7 +12,7 @@ import trio
 
 from ...fs.attributes import MODE_XATTR
 from ...fs.errors import Code, TideError
-from ...fs.limits import NAMES_LOOKED_AT_MAX
+from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup, Node, RemoveXattr, SetXattr
 from ...fs.messages.names import FindNames, FoundName, GetNames
 from ..modes import mode_named
@@ -25,7 +25,7 @@ from .metadata import Metadata
 
 log = logging.getLogger(__name__)
 
-LOOK_AGAIN_S = 1.0
+EXPIRE_TIMEOUT_S = 1.0
 """How long setting a mode waits for the kernel, which waits for callers that hold the parent
 directory."""
 
@@ -72,8 +72,8 @@ class DirectoryModes:
             except TideError as error:
                 log.info("the new mode of directory %d takes effect only later: %s", inode, error)
             else:
-                with trio.move_on_after(LOOK_AGAIN_S):
-                    await caches.look_again(name.directory, name.name)
+                with trio.move_on_after(EXPIRE_TIMEOUT_S):
+                    await caches.expire_entry(name.directory, name.name)
 
     async def _name_of(self, directory: int) -> FoundName:
         """The name of a directory in its parent; NO_ENTRY if it has none."""
@@ -86,9 +86,7 @@ class DirectoryModes:
         parent = (await self._meta.call(Lookup(directory, b".."))).attributes.inode
         behind = b""
         while True:
-            names = await self._meta.call(
-                FindNames([directory], parent, behind, NAMES_LOOKED_AT_MAX)
-            )
+            names = await self._meta.call(FindNames([directory], parent, behind, NAMES_SCANNED_MAX))
             for found in names.found:
                 if found.directory == parent:
                     return found

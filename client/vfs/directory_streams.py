@@ -61,17 +61,17 @@ class DirectoryStream:
             return None
         return page.behind(cookie)[:LISTED_AT_ONCE_MAX]
 
-    def goes_on(self, cookie: int) -> bool:
+    def ends_at(self, cookie: int) -> bool:
         """Whether ``cookie`` is where the page ends."""
         return self._page is not None and self._page.last == cookie
 
-    def turn(self, cookie: int, page: Page) -> Page:
+    def advance(self, cookie: int, page: Page) -> Page:
         """Advance to a page that covers ``cookie``. Returns the part of the page that is shown."""
-        coming = len(page.behind(cookie))
-        left = self._left if cookie and self.goes_on(cookie) else page.names
-        if coming >= left:
-            shown = len(page.entries) - coming + left
+        pending = len(page.behind(cookie))
+        left = self._left if cookie and self.ends_at(cookie) else page.names
+        if pending >= left:
+            shown = len(page.entries) - pending + left
             page = page._replace(entries=page.entries[:shown], end=True)
-        self._left = left - coming
+        self._left = left - pending
         self._page = page
         return page

@@ -41,15 +41,15 @@ class FileLocks:
         await self._closing.wait_none(opened.file.inode)
         await self._manager.report_released(opened.file.inode)
         what = (opened.file.inode, LockKind.RANGE, owner, lock.exclusive, lock.start, lock.end)
-        found = await self._ask(what)
+        found = await self._query(what)
         if not found.locks:
             return None
         first = found.locks[0]
-        is_here = first.host == self._host or first.session == self._meta.session
-        pid = first.pid if is_here else 0  # another machine has other pids
+        is_local = first.host == self._host or first.session == self._meta.session
+        pid = first.pid if is_local else 0  # another machine has other pids
         return LockRange(first.exclusive, first.start, first.end, pid)
 
-    async def _ask(self, what: tuple[int, LockKind, int, bool, int, int]) -> LockList:
+    async def _query(self, what: tuple[int, LockKind, int, bool, int, int]) -> LockList:
         while True:
             session = self._meta.session
             try:
@@ -82,16 +82,16 @@ class FileLocks:
         if (
             self._is_sent(file)
             and self._closing.is_none(file.inode)
-            and self._manager.lock_here(wanted)
+            and self._manager.lock_locally(wanted)
         ):
             return None
-        return self._set_there(opened, wanted)
+        return self._set_remotely(opened, wanted)
 
-    async def _set_there(self, opened: OpenFile, wanted: LockRequest) -> None:
+    async def _set_remotely(self, opened: OpenFile, wanted: LockRequest) -> None:
         file, holder = opened.file, wanted.holder
         await self._closing.wait_none(file.inode)
-        gives_up = holder.kind is LockKind.WHOLE or not wanted.exclusive
-        if gives_up and self._manager.held.holds_exclusively(holder):
+        downgrades = holder.kind is LockKind.WHOLE or not wanted.exclusive
+        if downgrades and self._manager.held.holds_exclusively(holder):
             await self._contents.before_unlock(file)
         await self._manager.acquire(
             wanted, lambda answer: self._contents.lock_granted(opened, answer)
@@ -108,7 +108,7 @@ class FileLocks:
             return None
         if flock:
             start, end = 0, LOCK_END
-        if self._is_sent(opened.file) and self._manager.unlock_here(holder, start, end):
+        if self._is_sent(opened.file) and self._manager.unlock_locally(holder, start, end):
             return None
         return self._unlock_for(opened, holder, start, end)
 
@@ -125,8 +125,8 @@ class FileLocks:
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a
         lock expects."""
-        has_news = file.modified or file.failure is not None
-        return not (has_news or self._reintegrator.touches(file.inode))
+        has_unsent = file.modified or file.failure is not None
+        return not (has_unsent or self._reintegrator.touches(file.inode))
 
     # --- locks that a close releases
 

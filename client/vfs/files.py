@@ -81,8 +81,8 @@ class FileOperations:
 
             return use() if file.lost is None else self._when_settled(file, use)
 
-        asked = self._meta.start_exchange(Open(inode, held))
-        return then(asked, learn, lambda error: self._metadata.failed(inode, error))
+        pending = self._meta.start_exchange(Open(inode, held))
+        return then(pending, learn, lambda error: self._metadata.failed(inode, error))
 
     async def _when_settled(self, file: File, use: Callable[[], MaybeAwaitable[Opened]]) -> Opened:
         """Finish an open once the file's lost changes are dropped. They were lost before this open,
@@ -114,10 +114,10 @@ class FileOperations:
 
         def learn(reply: Entry) -> MaybeAwaitable[tuple[Known, Opened]]:
             attributes = reply.attributes
-            is_here = self._reintegrator.touches(attributes.inode)
-            self._names.made(parent, name, reply)
-            file = self._open_files.open_made(attributes, here=is_here)
-            opening = self._contents.open(file, _for_made(attributes, flags))
+            is_local = self._reintegrator.touches(attributes.inode)
+            self._names.created(parent, name, reply)
+            file = self._open_files.open_created(attributes, is_local=is_local)
+            opening = self._contents.open(file, _flags_for_created(attributes, flags))
             return then(opening, lambda opened: (self._metadata.known(attributes, parent), opened))
 
         return self._local_changes.change(parent, request, learn)
@@ -138,8 +138,8 @@ class FileOperations:
 
         def learn(reply: Node) -> MaybeAwaitable[tuple[Known, Opened]]:
             self._metadata.absorb(reply.attributes, own=True)
-            file = self._open_files.open_made(reply.attributes)
-            opening = self._contents.open(file, _for_made(reply.attributes, flags))
+            file = self._open_files.open_created(reply.attributes)
+            opening = self._contents.open(file, _flags_for_created(reply.attributes, flags))
             return then(opening, lambda opened: (self._metadata.known(reply.attributes), opened))
 
         return self._local_changes.change(parent, request, learn)
@@ -150,10 +150,10 @@ class FileOperations:
         opened = self._open_files.usable(handle)
         file = opened.file
         if self._session_locks.in_doubt(file):
-            return self._when_proved(lambda: self.read(handle, offset, length))
-        if opened.read_at_change != file.seen_change or self._metadata.readings.always:
+            return self._when_session_confirmed(lambda: self.read(handle, offset, length))
+        if opened.read_at_change != file.seen_change or self._metadata.atime_updates.always:
             opened.read_at_change = file.seen_change
-            if not opened.unseen:
+            if not opened.no_atime:
                 self._metadata.was_read(file.inode)
         return self._contents.read(opened, offset, length)
 
@@ -179,7 +179,7 @@ class FileOperations:
         if not len(data):
             return 0
         if self._session_locks.in_doubt(file):
-            return self._when_proved(
+            return self._when_session_confirmed(
                 lambda: self.write(
                     handle, offset, data, kill_privileges=kill_privileges, append=append
                 )
@@ -198,7 +198,7 @@ class FileOperations:
         written = self.write(handle, offset, data, append=append)
         return written if isinstance(written, int) else await written
 
-    async def _when_proved(self, again: Callable[[], MaybeAwaitable[T]]) -> T:
+    async def _when_session_confirmed(self, again: Callable[[], MaybeAwaitable[T]]) -> T:
         """Call ``again`` once it is known whether the session, with its locks on the file, still
         exists."""
         await self._session_locks.manager.confirm_session()
@@ -253,8 +253,14 @@ class FileOperations:
             self._errors.closed(file.inode, opened)
         self._kernel_pages.closed(file)
         holders = self._file_locks.at_release(handle, file)
-        unlinked_turn = self._appender.has_turn(file) and self._metadata.is_unlinked(file.inode)
-        if holders or unlinked_turn or ((file.modified or file.reserved) and not file.has_deferred):
+        holds_unlinked = self._appender.has_append_lock(file) and self._metadata.is_unlinked(
+            file.inode
+        )
+        if (
+            holders
+            or holds_unlinked
+            or ((file.modified or file.reserved) and not file.has_deferred)
+        ):
             self._open_files.closing.begins(file.inode)
             return self._release_slowly(file, holders)
         self._open_files.released(file)
@@ -283,11 +289,11 @@ class FileOperations:
                 file.report_loss(error)
         finally:
             if file.openings == 1 and (file.modified or file.reserved):
-                await self._writer.give_up_last(file)
+                await self._writer.discard_at_last_close(file)
             self._open_files.released(file)
 
 
-def _for_made(attributes: Attributes, flags: int) -> int:
+def _flags_for_created(attributes: Attributes, flags: int) -> int:
     """The flags for opening a file that was just created. It is empty, and needs no O_TRUNC, unless
     another client created it."""
     return flags if attributes.size else flags & ~os.O_TRUNC

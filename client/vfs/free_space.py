@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ...fs.limits import SPACE_TRUST_MS, SPACES_KNOWN_MAX
+from ...fs.limits import STATFS_CACHED_MAX, STATFS_TTL_MS
 from ...fs.messages.meta import GetSpace, Space
 from ...fs.ports.clock import Clock
 from ..cache.attributes import NS_PER_MS
@@ -45,9 +45,9 @@ class FreeSpace:
         def learn(space: Space) -> Space:
             settled_ns = self._settled_ns
             if self._leases and settled_ns is not None and now_ns >= settled_ns:
-                if len(self._known) >= SPACES_KNOWN_MAX:
+                if len(self._known) >= STATFS_CACHED_MAX:
                     self._known.clear()
-                self._known[inode] = space, now_ns + SPACE_TRUST_MS * NS_PER_MS
+                self._known[inode] = space, now_ns + STATFS_TTL_MS * NS_PER_MS
             return space
 
         return then(self._meta.start(GetSpace(inode)), learn)

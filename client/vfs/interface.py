@@ -37,16 +37,16 @@ class Known(NamedTuple):
     """Attributes, with the kernel's time to live for them and for the name that led to them."""
 
     attributes: Attributes
-    attributes_trust_ms: int
-    entry_trust_ms: int
+    attributes_ttl_ms: int
+    entry_ttl_ms: int
     node: int = 0
     """Set by a driver: the node id by which the kernel knows the inode, if it differs."""
 
 
-class FileShown(Protocol):
+class BackingFile(Protocol):
     """A file on the local disk."""
 
-    when_gone: "Callable[[FileShown], None] | None"
+    on_deleted: "Callable[[BackingFile], None] | None"
     """Called when the file is deleted, which happens only after all its users have closed it."""
 
 
@@ -54,11 +54,11 @@ class LocalFile(Protocol):
     """A file that is open for reading and, while it is open, has the same data as a file on the
     local disk."""
 
-    is_lent: bool
+    is_passthrough: bool
     """Set by the driver: the kernel reads the local file directly."""
 
     @property
-    def file_shown(self) -> FileShown:
+    def backing_file(self) -> BackingFile:
         """The file on the local disk. All open files share one object."""
         ...
 
@@ -68,14 +68,15 @@ class LocalFile(Protocol):
 
 
 class Opened(NamedTuple):
-    """An open file. ``keep_cache``: its pages in the kernel's page cache are valid. ``lent`` is set
-    by a driver: the id under which ``local`` is registered as a passthrough backing file, or 0."""
+    """An open file. ``keep_cache``: its pages in the kernel's page cache are valid. ``backing_id``
+    is set by a driver: the id under which ``local`` is registered as a passthrough backing file, or
+    0."""
 
     handle: int
     keep_cache: bool
     direct_io: bool
     local: LocalFile | None = None
-    lent: int = 0
+    backing_id: int = 0
 
 
 class OpenedDirectory(NamedTuple):
@@ -273,12 +274,12 @@ class KernelCaches(Protocol):
 
     def invalidate_entry(self, parent: int, name: bytes) -> None: ...
 
-    async def look_again(self, parent: int, name: bytes) -> None:
+    async def expire_entry(self, parent: int, name: bytes) -> None:
         """Expire a name, so that the kernel looks it up before its next use. (Where that is not
         possible, the kernel uses the name until its time to live ends.)"""
         ...
 
-    async def forget_inode(self, inode: int) -> None:
+    async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait for completion: a process that was granted a
         lock must not read earlier cached data. If this is cancelled, the outcome is unknown."""
         ...
@@ -291,29 +292,29 @@ MIXED = -1
 class LeasedCaches(Protocol):
     """The kernel's caches in a mode with leases, which are invalidated before a lease ends."""
 
-    def may_believe_attributes(self, inode: int, version: int) -> bool:
+    def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may now cache the attributes of an inode at this data version."""
         ...
 
-    def bytes_version(self, inode: int) -> int | None:
+    def pages_version(self, inode: int) -> int | None:
         """The data version of the pages that the kernel may have of a file: MIXED, or None if
         none."""
         ...
 
-    def keeps_bytes(self, inode: int, version: int) -> None:
+    def note_pages(self, inode: int, version: int) -> None:
         """Record that the kernel receives, and may cache, file data or a listing of this data
         version (or MIXED)."""
         ...
 
-    def forget_bytes(self, inode: int) -> None:
+    def invalidate_pages(self, inode: int) -> None:
         """Start to invalidate all pages of a file."""
         ...
 
-    async def bytes_forgotten(self, inode: int) -> None:
+    async def wait_pages_invalidated(self, inode: int) -> None:
         """Wait until the pages of a file are invalidated."""
         ...
 
-    def may_believe_names(self, directory: int, *, listed: bool = False) -> bool:
+    def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:
         """Whether the kernel may now cache names in a directory. ``listed``: they are the names of
         a listing, which the kernel would look up next."""
         ...
@@ -328,7 +329,7 @@ class LeasedCaches(Protocol):
         kernel."""
         ...
 
-    def doubt(self, names: Iterable[tuple[int, bytes]]) -> None:
+    def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these (directory, name) pairs, whose inodes have become unknown."""
         ...
 

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Iterable
 
 import trio
 
-from ...fs.limits import KERNEL_BYTES_TIMEOUT_MS
+from ...fs.limits import KERNEL_PAGE_INVALIDATION_TIMEOUT_MS
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .interface import MIXED, KernelCaches, LeasedCaches, Opened
@@ -36,18 +36,18 @@ class Kernel:
     async def invalidate_inode(self, inode: int) -> None:
         """Invalidate the attributes and pages of an inode, and wait for completion."""
         if self.caches is not None:
-            await self.caches.forget_inode(inode)
+            await self.caches.invalidate_inode_and_wait(inode)
 
     def appended(
-        self, file: File, believed_end: int, offset: int, length: int
+        self, file: File, assumed_end: int, offset: int, length: int
     ) -> MaybeAwaitable[int]:
         """The reply to a write(2) that has appended ``length`` bytes at ``offset``.
 
-        The kernel assumes that the data is at ``believed_end``, and requests the file's size at the
+        The kernel assumes that the data is at ``assumed_end``, and requests the file's size at the
         next read. It ignores the reply if an invalidation comes between that request and its reply.
         So the invalidation is completed before the write is answered.
         """
-        if offset == believed_end or self.caches is None:
+        if offset == assumed_end or self.caches is None:
             return length
         return self._appended_elsewhere(file, length)
 
@@ -68,7 +68,7 @@ class Kernel:
         if leased is not None:
             leased.forget_all()
             for file in paged:
-                leased.forget_bytes(file.inode)
+                leased.invalidate_pages(file.inode)
 
 
 class KernelPages:
@@ -88,7 +88,7 @@ class KernelPages:
         assert leased is not None
         if not file.paged:
             self.closed(file)
-        return leased.bytes_version(file.inode) == file.version
+        return leased.pages_version(file.inode) == file.version
 
     def filled(self, file: File) -> None:
         """Record that the kernel receives data of the file's current version."""
@@ -96,7 +96,7 @@ class KernelPages:
         if leased is None:
             return
         if file.paged:
-            leased.keeps_bytes(file.inode, file.version)
+            leased.note_pages(file.inode, file.version)
         else:
             self._read_unpaged.add(file.inode)
 
@@ -107,29 +107,29 @@ class KernelPages:
             self._read_unpaged.remove(file.inode)
             leased = self._kernel.leased
             if leased is not None:
-                leased.keeps_bytes(file.inode, MIXED)
+                leased.note_pages(file.inode, MIXED)
 
     def invalidate_old(self, file: File) -> bool:
         """Invalidate pages of another version. Returns whether there are any."""
         leased = self._kernel.leased
-        if leased is None or leased.bytes_version(file.inode) in (None, file.version):
+        if leased is None or leased.pages_version(file.inode) in (None, file.version):
             return False
-        leased.forget_bytes(file.inode)
+        leased.invalidate_pages(file.inode)
         return True
 
     def invalidate(self, file: File) -> None:
         """Invalidate all pages, after a local change that the data version does not show yet."""
         leased = self._kernel.leased
-        if leased is not None and leased.bytes_version(file.inode) is not None:
-            leased.forget_bytes(file.inode)
+        if leased is not None and leased.pages_version(file.inode) is not None:
+            leased.invalidate_pages(file.inode)
 
     async def wait_invalidated(self, file: File) -> None:
         """Wait, with a timeout, until the pages are invalidated. Pages that wait for other clients
         can be left: only mappings and splice(2) use them, not read(2)."""
         leased = self._kernel.leased
         if leased is not None:
-            with trio.move_on_after(KERNEL_BYTES_TIMEOUT_MS / 1000):
-                await leased.bytes_forgotten(file.inode)
+            with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / 1000):
+                await leased.wait_pages_invalidated(file.inode)
 
     def without_old(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
         """The reply to an open(2), once the kernel has no pages of another version for splice(2) to
@@ -141,5 +141,5 @@ class KernelPages:
     async def _when_invalidated(self, file: File, opened: Opened) -> Opened:
         leased = self._kernel.leased
         if leased is not None:
-            await leased.bytes_forgotten(file.inode)
+            await leased.wait_pages_invalidated(file.inode)
         return opened

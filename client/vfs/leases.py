@@ -14,17 +14,17 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import CONFIRMED_MAX
+from ...fs.limits import LEASE_BATCH_MAX
 from ...fs.messages.leases import Claim, Claimed, Confirm, Nodes
 from ...fs.messages.meta import Content, GetAttributes, GetContent, Node
 from ..file_io.file import File
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
-from ..servers.retry import ask_until
-from .metadata import LocalCopies, Metadata
+from ..servers.retry import request_until
+from .metadata import FileCache, Metadata
 
-CONFIRMED_AT_ONCE_MAX = 16 * CONFIRMED_MAX
+CONFIRMED_AT_ONCE_MAX = 16 * LEASE_BATCH_MAX
 """At most this many inodes are revalidated: the most recently used."""
 
 
@@ -36,7 +36,7 @@ class Leases:
         meta: MetaServers,
         metadata: Metadata,
         reintegrator: Reintegrator,
-        copies: LocalCopies | None,
+        file_cache: FileCache | None,
         *,
         exist: bool,
     ) -> None:
@@ -48,7 +48,7 @@ class Leases:
         self._metadata = metadata
         self._attributes = metadata.attributes
         self._reintegrator = reintegrator
-        self._copies = copies
+        self._file_cache = file_cache
         self._exist = exist
         self._tried_scoped_on = 0
         """The last connection on which a request for a write lease was repeated to get its
@@ -59,51 +59,52 @@ class Leases:
 
         async def ask() -> None:
             if file.inline is False:
-                await self._ask_attributes(file.inode)
+                await self._request_attributes(file.inode)
             else:
-                await self._ask_content(file)
+                await self._request_content(file)
 
-        await ask_until(lambda: self._attributes.trusted(file.inode) is not None, ask)
+        await request_until(lambda: self._attributes.get_valid(file.inode) is not None, ask)
 
-    async def claim(self, file: File) -> None:
+    async def acquire_write_lease(self, file: File) -> None:
         """Acquire a write lease on the file, so that no other client may read or change it. Does
         nothing in modes without leases. No other task runs between the grant and the return."""
         if not self._exist:
             return
-        await ask_until(
-            lambda: self._attributes.claimed(file.inode),
-            lambda: self.ask_claim(file.inode),
+        await request_until(
+            lambda: self._attributes.has_write_lease(file.inode),
+            lambda: self.request_write_lease(file.inode),
         )
 
     async def ready_to_write(self, file: File) -> None:
-        """Send the file's deferred writes, then ``claim`` it. The caller holds
+        """Send the file's deferred writes, then ``acquire_write_lease`` it. The caller holds
         ``file.appending``."""
         if file.has_deferred:
             await self._reintegrator.flush()
-        await self.claim(file)
+        await self.acquire_write_lease(file)
 
-    async def claim_again(self, file: File) -> None:
-        """Like ``claim``, for data that was written under a write lease. That lease lasts until its
-        recall is answered, and a new one would queue behind the clients that wait for the answer.
+    async def reacquire_write_lease(self, file: File) -> None:
+        """Like ``acquire_write_lease``, for data that was written under a write lease. That lease
+        lasts until its recall is answered, and a new one would queue behind the clients that wait
+        for the answer.
 
         The caller holds the file's lock. With deferred writes it therefore cannot get a new lease,
         which is granted only after they are sent, and this raises SESSION_EXPIRED.
         """
         if file.inode in self.unanswered:
             return
-        if file.has_deferred and not self._attributes.claimed(file.inode):
+        if file.has_deferred and not self._attributes.has_write_lease(file.inode):
             raise TideError(Code.SESSION_EXPIRED, f"no write lease on inode {file.inode}")
-        await self.claim(file)
+        await self.acquire_write_lease(file)
 
-    async def _ask_attributes(self, inode: int) -> None:
+    async def _request_attributes(self, inode: int) -> None:
         """Request a lease once. None is granted while another client changes the inode."""
 
         def learn(reply: Node) -> None:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
 
-        await self._metadata.ask(inode, GetAttributes(inode), learn)
+        await self._metadata.send(inode, GetAttributes(inode), learn)
 
-    async def ask_claim(self, inode: int) -> None:
+    async def request_write_lease(self, inode: int) -> None:
         """Request a write lease once.
 
         Release 0.1 refuses a request with fields that it does not know. So requests are ``scoped``
@@ -116,40 +117,40 @@ class Leases:
             if reply.scope is not None:
                 reintegrator.scopes_named()
             if reply.leased:
-                self._attributes.claim(inode, reply.scope, limited=reply.limited)
+                self._attributes.grant_write_lease(inode, reply.scope, limited=reply.limited)
                 reintegrator.wanted()
             return reply.leased and reply.limited
 
-        is_limited = await self._metadata.ask(inode, Claim(inode, reintegrator.is_scoped), learn)
+        is_limited = await self._metadata.send(inode, Claim(inode, reintegrator.is_scoped), learn)
         connection = self._attributes.connection
         is_untried = not reintegrator.is_scoped and self._tried_scoped_on != connection
         if is_limited and is_untried and reintegrator.enabled:
             self._tried_scoped_on = connection
             with suppress(TideError):
-                await self._metadata.ask(inode, Claim(inode, scoped=True), learn)
+                await self._metadata.send(inode, Claim(inode, scoped=True), learn)
 
     def confirm_in(self, nursery: trio.Nursery) -> None:
         """In modes with a file cache, renew the leases of known inodes in batches, so that files
         whose cached copies are current are opened without a request."""
-        if self._copies is not None:
-            nursery.start_soon(self._confirm, self._copies)
+        if self._file_cache is not None:
+            nursery.start_soon(self._confirm, self._file_cache)
 
-    async def _confirm(self, copies: LocalCopies) -> None:
+    async def _confirm(self, file_cache: FileCache) -> None:
         connection = self._attributes.connection
         known = self._attributes.recent(CONFIRMED_AT_ONCE_MAX)
-        known = list(dict.fromkeys(known + copies.inodes()))[:CONFIRMED_AT_ONCE_MAX]
+        known = list(dict.fromkeys(known + file_cache.inodes()))[:CONFIRMED_AT_ONCE_MAX]
 
         def learn(reply: Nodes) -> None:
             for attributes in reply.attributes:
                 self._metadata.absorb(attributes, leased=reply.leased)
 
-        for start in range(0, len(known), CONFIRMED_MAX):
+        for start in range(0, len(known), LEASE_BATCH_MAX):
             if connection != self._attributes.connection:
                 return  # there is a newer connection
             with suppress(TideError):  # each lease is then requested on first use
-                await then(self._meta.start(Confirm(known[start : start + CONFIRMED_MAX])), learn)
+                await then(self._meta.start(Confirm(known[start : start + LEASE_BATCH_MAX])), learn)
 
-    async def _ask_content(self, file: File) -> None:
+    async def _request_content(self, file: File) -> None:
         """Request a lease together with the data, if the data is inline."""
         held = self._metadata.version_held(file.inode)
 
@@ -158,5 +159,5 @@ class Leases:
             self._metadata.absorb(reply.attributes, leased=reply.leased)
             self._metadata.learn_content(file, reply, content, held)
 
-        asked = self._meta.start_exchange(GetContent(file.inode, held))
-        await then(asked, learn, lambda error: self._metadata.failed(file.inode, error))
+        pending = self._meta.start_exchange(GetContent(file.inode, held))
+        await then(pending, learn, lambda error: self._metadata.failed(file.inode, error))

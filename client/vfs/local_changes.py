@@ -16,11 +16,11 @@ from typing import Any, TypeVar
 import trio
 
 from ...fs.errors import TideError
-from ...fs.limits import CLAIM_AGAIN_MS, CONFIRMED_MAX
+from ...fs.limits import LEASE_BATCH_MAX, WRITE_LEASE_BACKOFF_MS
 from ...fs.messages.base import Message
 from ...fs.messages.leases import ClaimFree, Nodes
 from ...fs.messages.meta import Change, Entry
-from ...fs.messages.modlog import MAKING
+from ...fs.messages.modlog import CREATING_CHANGES
 from ...fs.ports.clock import Clock
 from ..cache.dentries import Absence
 from ..modlog.reintegrate import Reintegrator
@@ -32,11 +32,11 @@ from .metadata import Metadata
 T = TypeVar("T")
 R = TypeVar("R", bound=Message)
 
-CLAIM_AGAIN_NS = CLAIM_AGAIN_MS * 10**6
+REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024
-ALONE_NS = 10**9
+UNCONTENDED_NS = 10**9
 """If a directory was uncontended this recently, the next one probably is too."""
-CLAIMED_FIRST_MAX = 64
+ACQUIRED_FIRST_MAX = 64
 """The most write leases that are acquired while a change waits."""
 
 
@@ -65,14 +65,14 @@ class LocalChanges:
         self._contents_wanted: dict[int, int] = {}
         """For directories under a write lease, the earliest time to request leases on their
         contents."""
-        self._alone_until_ns = 0
+        self._uncontended_until_ns = 0
         """Until this time, the next inodes to be changed are assumed to be uncontended."""
 
     def recalled(self, inode: int) -> None:
         """Delay the next request for a write lease on an inode that another client uses."""
         if inode in self._wanted:
-            self._wanted[inode] = self._clock.monotonic_ns() + CLAIM_AGAIN_NS
-            self._alone_until_ns = 0
+            self._wanted[inode] = self._clock.monotonic_ns() + REACQUIRE_NS
+            self._uncontended_until_ns = 0
 
     def change(
         self,
@@ -86,33 +86,33 @@ class LocalChanges:
         otherwise on the servers."""
 
         def ask(_: object = None) -> Awaitable[Any]:
-            return self._metadata.ask(inode, request, learn, also, payload)
+            return self._metadata.send(inode, request, learn, also, payload)
 
         def change(_: object = None) -> T | Awaitable[Any]:
-            reply = self.change_here(request, payload)
+            reply = self.change_locally(request, payload)
             return ask() if reply is None else learn(reply)
 
-        free = self._probably_free(request)
-        return then(self._claim_free(free), change, ask) if free else change()
+        free = self._probably_uncontended(request)
+        return then(self._acquire_uncontended(free), change, ask) if free else change()
 
-    def change_here(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
+    def change_locally(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
         """Apply a change locally first and return its reply; None if that is not possible."""
         reply = self._reintegrator.do(request, payload)
         if reply is None:
             self._want(getattr(request, "parent", 0))
-        elif isinstance(request, MAKING):
+        elif isinstance(request, CREATING_CHANGES):
             assert isinstance(reply, Entry)
             directory = self._attributes.get(reply.parent.inode)
             assert directory is not None, "it is under a write lease"
             self._metadata.absorb(reply.attributes, leased=True)
-            self._attributes.claim(reply.attributes.inode, directory.scope)
+            self._attributes.grant_write_lease(reply.attributes.inode, directory.scope)
         return reply
 
-    def _probably_free(self, request: Change[Any]) -> list[int]:
+    def _probably_uncontended(self, request: Change[Any]) -> list[int]:
         """The inodes whose write leases would let a namespace change be applied locally: the
         directory and some of its entries. Empty if none is needed, or if other clients may use
         them."""
-        if self._clock.monotonic_ns() >= self._alone_until_ns or not self._meta.is_linked:
+        if self._clock.monotonic_ns() >= self._uncontended_until_ns or not self._meta.is_linked:
             return []
         directory = getattr(request, "parent", 0)
         found = self._metadata.names.get(directory, getattr(request, "name", b""))
@@ -120,7 +120,7 @@ class LocalChanges:
         if found is None or all(map(self._attributes.owned, needed)):
             return []
         return list(
-            islice(dict.fromkeys([*needed, *self._shared_in(directory)]), CLAIMED_FIRST_MAX)
+            islice(dict.fromkeys([*needed, *self._shared_in(directory)]), ACQUIRED_FIRST_MAX)
         )
 
     def _want(self, directory: int) -> None:
@@ -129,12 +129,12 @@ class LocalChanges:
         if not (directory and self._reintegrator.enabled and self._meta.is_linked):
             return
         now_ns = self._clock.monotonic_ns()
-        if self._attributes.claimed(directory):
+        if self._attributes.has_write_lease(directory):
             if self._contents_wanted.get(directory, 0) <= now_ns:
                 if len(self._contents_wanted) >= WANTED_MAX:
                     self._contents_wanted.clear()
-                self._contents_wanted[directory] = now_ns + CLAIM_AGAIN_NS
-                self._nursery.start_soon(self._claim_all_in, directory)
+                self._contents_wanted[directory] = now_ns + REACQUIRE_NS
+                self._nursery.start_soon(self._acquire_all_in, directory)
             return
         since_ns = self._wanted.get(directory)
         if since_ns is None:
@@ -142,23 +142,23 @@ class LocalChanges:
                 self._wanted.clear()
             self._wanted[directory] = now_ns
         elif since_ns <= now_ns:
-            self._wanted[directory] = now_ns + CLAIM_AGAIN_NS
-            self._nursery.start_soon(self._claim_directory, directory)
+            self._wanted[directory] = now_ns + REACQUIRE_NS
+            self._nursery.start_soon(self._acquire_directory, directory)
 
-    async def _claim_directory(self, inode: int) -> None:
+    async def _acquire_directory(self, inode: int) -> None:
         with suppress(TideError):
-            await self._leases.ask_claim(inode)
-        if self._attributes.claimed(inode):
-            self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS
+            await self._leases.request_write_lease(inode)
+        if self._attributes.has_write_lease(inode):
+            self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
         else:  # another client is changing it
             self._wanted[inode] = self._clock.monotonic_ns()
 
-    async def _claim_all_in(self, directory: int) -> None:
+    async def _acquire_all_in(self, directory: int) -> None:
         """Acquire write leases on the known inodes in a directory that no other client uses."""
-        wanted = list(islice(self._shared_in(directory), CONFIRMED_MAX))
+        wanted = list(islice(self._shared_in(directory), LEASE_BATCH_MAX))
         if wanted:
             with suppress(TideError):
-                if await self._claim_free(wanted):
+                if await self._acquire_uncontended(wanted):
                     self._contents_wanted.pop(directory, None)  # there may be more
 
     def _shared_in(self, directory: int) -> Iterator[int]:
@@ -172,7 +172,7 @@ class LocalChanges:
             and not self._attributes.owned(inode)
         )
 
-    def _claim_free(self, inodes: list[int]) -> Awaitable[bool]:
+    def _acquire_uncontended(self, inodes: list[int]) -> Awaitable[bool]:
         """Acquire write leases on the inodes that no other client uses. Returns whether there are
         any."""
 
@@ -180,9 +180,11 @@ class LocalChanges:
             claimed = reply.attributes if reply.leased else []
             for at, attributes in enumerate(claimed):
                 self._metadata.absorb(attributes, leased=True)
-                self._attributes.claim(attributes.inode, reply.scopes[at] if reply.scopes else None)
+                self._attributes.grant_write_lease(
+                    attributes.inode, reply.scopes[at] if reply.scopes else None
+                )
             if claimed:
-                self._alone_until_ns = self._clock.monotonic_ns() + ALONE_NS
+                self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS
             return bool(claimed)
 
         return then(self._meta.start(ClaimFree(inodes, self._reintegrator.is_scoped)), learn)

@@ -15,7 +15,7 @@ import msgspec
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import INLINE_MAX_BYTES, KERNEL_NAMES_MS, READINGS_MAX
+from ...fs.limits import ATIME_UPDATES_MAX, INLINE_MAX_BYTES, KERNEL_ENTRY_TTL_MS
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Contents
 from ...fs.messages.meta import (
@@ -34,14 +34,14 @@ from ...fs.messages.meta import (
 )
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, is_in_trash
-from ..cache.atimes import Readings
+from ..cache.atimes import AtimeUpdates
 from ..cache.attributes import AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
 from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
-from ..modes import Ground, Mode
+from ..modes import Mode, ValidityBasis
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -58,7 +58,7 @@ _IN_DIRECTORY = (Create, CreateUnnamed, MakeDirectory, MakeSymlink, RemoveDirect
 """Requests that fail with STALE_HANDLE when their directory was removed."""
 
 
-class LocalCopies(Protocol):
+class FileCache(Protocol):
     """The file cache on the local disk, in a mode that has one (`client/wholefile/store.py`). No
     method waits."""
 
@@ -111,11 +111,11 @@ class Metadata:
         meta: MetaServers,
         clock: Clock,
         mode: Mode,
-        readings: Readings,
+        atime_updates: AtimeUpdates,
         free_space: FreeSpace,
         files: FileTable,
         kernel: Kernel,
-        copies: LocalCopies | None,
+        file_cache: FileCache | None,
     ) -> None:
         self.attributes = AttributesCache(clock, mode.attributes, lambda: meta.lease_until_ns)
         self.names = DentryCache()
@@ -125,7 +125,7 @@ class Metadata:
         evicted.)"""
         self.listings = Listings()
         self.kernel_listings = KernelListings()
-        self.readings = readings
+        self.atime_updates = atime_updates
         self.changed_elsewhere_ns = 0
         """When a namespace change by another mount was last noticed."""
         self._meta = meta
@@ -134,7 +134,7 @@ class Metadata:
         self._free_space = free_space
         self._files = files
         self._kernel = kernel
-        self._copies = copies
+        self._file_cache = file_cache
 
     # --- replies
 
@@ -149,7 +149,7 @@ class Metadata:
         inode, is_directory = attributes.inode, attributes.kind is Kind.DIRECTORY
         # If the kernel's attributes have expired, this may be the reply to its own request, which
         # it would ignore if a notification came first.
-        believed = is_directory and self.attributes.trust_ms(inode) > 0
+        is_cached = is_directory and self.attributes.trust_ms(inode) > 0
         if own:
             self._free_space.changed()
         before = self.attributes.peek(inode)
@@ -161,10 +161,10 @@ class Metadata:
             return
         if is_directory:
             if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
-                self.attributes.distrust(inode)
+                self.attributes.invalidate(inode)
             if self.names.see(inode, attributes.data_version, own=own):
                 self.changed_elsewhere_ns = cached.seen_ns
-                if believed:  # the kernel compares the mtime with that of its listing
+                if is_cached:  # the kernel compares the mtime with that of its listing
                     self._kernel.invalidate_attributes(inode)
             elif attributes.change > change + own:
                 # Another client may have moved it, which does not change its data version.
@@ -173,7 +173,7 @@ class Metadata:
         elif attributes.kind is Kind.FILE:
             file = self._files.peek(inode)
             if file is not None and attributes.links:
-                file.is_removed_here = False
+                file.is_removed_locally = False
             if file is not None and not file.has_deferred:
                 file.see(attributes)
 
@@ -199,8 +199,8 @@ class Metadata:
 
     def version_held(self, inode: int) -> int:
         """The data version at which the whole file is cached; 0 if it is not."""
-        if self._copies is not None:
-            return self._copies.version_held(inode)
+        if self._file_cache is not None:
+            return self._file_cache.version_held(inode)
         file = self._files.peek(inode)
         if file is None or not self._mode.cache_data:
             return 0
@@ -211,7 +211,7 @@ class Metadata:
         with unsent changes, the servers' contents are outdated.)"""
         if reply.attributes.data_version != file.version:
             return
-        if self._copies is None and file.has_deferred:
+        if self._file_cache is None and file.has_deferred:
             return
         file.inline = reply.inline
         if self._mode.disconnects and reply.attributes.stored_bytes <= INLINE_MAX_BYTES:
@@ -219,8 +219,8 @@ class Metadata:
             file.inline = reply.inline or None
         if not reply.inline or held == file.version:
             return
-        if self._copies is not None:
-            self._copies.learn(file.inode, file.version, file.server_size, content)
+        if self._file_cache is not None:
+            self._file_cache.learn(file.inode, file.version, file.server_size, content)
         elif self._mode.cache_data:
             file.store_content(content)
 
@@ -244,14 +244,14 @@ class Metadata:
         if cached is not None:
             return self.known_of(cached, parent)
         now_ns = self._clock.monotonic_ns()
-        return Known(self._shown(attributes), 0, self.name_trust_ms(parent, now_ns))
+        return Known(self._shown(attributes), 0, self.name_ttl_ms(parent, now_ns))
 
     def known_of(self, cached: Cached, parent: int | None = None) -> Known:
         """The reply for the kernel, from an entry of the attribute cache."""
         now_ns = self._clock.monotonic_ns()
-        name_trust_ms = 0 if parent is None else self.name_trust_ms(parent, now_ns)
+        name_ttl_ms = 0 if parent is None else self.name_ttl_ms(parent, now_ns)
         return Known(
-            self._shown(cached.attributes), self.kernel_timeout_ms(now_ns)(cached), name_trust_ms
+            self._shown(cached.attributes), self.kernel_timeout_ms(now_ns)(cached), name_ttl_ms
         )
 
     def known_all(
@@ -259,7 +259,7 @@ class Metadata:
     ) -> list[tuple[DirectoryEntry, Known]]:
         """``known`` for each entry of a directory."""
         now_ns = self._clock.monotonic_ns()
-        name_trust_ms = self.name_trust_ms(parent, now_ns, listed=True)
+        name_ttl_ms = self.name_ttl_ms(parent, now_ns, listed=True)
         find, shown, kernel_timeout_ms = (
             self.attributes.peek,
             self._shown,
@@ -269,16 +269,16 @@ class Metadata:
         for entry in entries:
             cached = find(entry.attributes.inode)
             if cached is None:
-                known = Known(shown(entry.attributes), 0, name_trust_ms)
+                known = Known(shown(entry.attributes), 0, name_ttl_ms)
             else:
-                known = Known(shown(cached.attributes), kernel_timeout_ms(cached), name_trust_ms)
+                known = Known(shown(cached.attributes), kernel_timeout_ms(cached), name_ttl_ms)
             found.append((entry, known))
         return found
 
     @property
     def unwritten_bytes(self) -> int:
         """The number of bytes written on this mount that no server has."""
-        copied = 0 if self._copies is None else self._copies.unwritten_bytes
+        copied = 0 if self._file_cache is None else self._file_cache.unwritten_bytes
         return self._files.account.bytes + copied
 
     def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
@@ -288,19 +288,19 @@ class Metadata:
         kernel_timeout_ms = self.attributes.kernel_timeout_ms(now_ns)
         if not self._mode.leases:
             return kernel_timeout_ms
-        leased, copies = self._kernel.leased, self._copies
+        leased, file_cache = self._kernel.leased, self._file_cache
         if leased is None:
             return lambda cached: 0
-        may_believe = leased.may_believe_attributes
+        may_cache = leased.may_cache_attributes
 
-        def believed_ms(cached: Cached) -> int:
+        def ttl_ms(cached: Cached) -> int:
             attributes = cached.attributes
             inode, version = attributes.inode, attributes.data_version
-            if copies is not None and copies.is_old_open(inode, version):
+            if file_cache is not None and file_cache.is_old_open(inode, version):
                 return 0
-            return kernel_timeout_ms(cached) if may_believe(inode, version) else 0
+            return kernel_timeout_ms(cached) if may_cache(inode, version) else 0
 
-        return believed_ms
+        return ttl_ms
 
     def _shown(self, attributes: Attributes) -> Attributes:
         """The attributes, including this mount's changes and atime updates that no server knows
@@ -312,26 +312,26 @@ class Metadata:
             file = self._files.peek(inode)
             if file is not None and not file.has_deferred:
                 attributes = file.merged(attributes)
-        read_ns = self.readings.atime_ns(inode)
+        read_ns = self.atime_updates.atime_ns(inode)
         if read_ns is not None:
             attributes = msgspec.structs.replace(attributes, atime_ns=read_ns)
-        return attributes if self._copies is None else self._copies.merged(attributes)
+        return attributes if self._file_cache is None else self._file_cache.merged(attributes)
 
-    def name_trust_ms(self, parent: int | None, now_ns: int, *, listed: bool = False) -> int:
+    def name_ttl_ms(self, parent: int | None, now_ns: int, *, listed: bool = False) -> int:
         """How long the kernel may cache a name in ``parent`` that it receives now. ``listed``: the
         name is part of a listing, whose names it would look up next."""
-        if parent is None or self._mode.entries.ground is Ground.NEVER:
+        if parent is None or self._mode.entries.basis is ValidityBasis.NEVER:
             return 0
         if self._mode.leases:
             leased = self._kernel.leased
-            is_told = leased is not None and leased.may_believe_names(parent, listed=listed)
-            return KERNEL_NAMES_MS if is_told and self.attributes.is_leased(parent) else 0
+            may_cache = leased is not None and leased.may_cache_names(parent, listed=listed)
+            return KERNEL_ENTRY_TTL_MS if may_cache and self.attributes.is_leased(parent) else 0
         cached = self.attributes.peek(parent)
         return 0 if cached is None else cached.trust_ms(now_ns)
 
     # --- requests
 
-    def ask(
+    def send(
         self,
         inode: int,
         request: Request[R],
@@ -359,7 +359,7 @@ class Metadata:
             self.absorb(reply.attributes, leased=reply.leased)
             return self.known(reply.attributes)
 
-        return self.ask(inode, GetAttributes(inode), learn)
+        return self.send(inode, GetAttributes(inode), learn)
 
     def begin_change(self, inodes: Sequence[int]) -> Callable[[], None]:
         """Suspend the cached state of inodes whose change is about to be sent, until the returned
@@ -369,13 +369,13 @@ class Metadata:
             leased.changing(inodes)
         return self.attributes.begin_change(inodes)
 
-    def not_as_believed(self, inodes: Sequence[int], lost: TideError | None) -> None:
+    def mispredicted(self, inodes: Sequence[int], lost: TideError | None) -> None:
         """Drop inodes whose local changes the servers did not apply as predicted. ``lost`` is the
         error, if a change was refused."""
         self.forget(inodes)
-        if self._copies is not None:
+        if self._file_cache is not None:
             for inode in inodes:
-                self._copies.outdate(inode)
+                self._file_cache.outdate(inode)
         if lost is not None:
             self._files.errors.add(inodes, lost)
 
@@ -403,7 +403,7 @@ class Metadata:
         as empty, as on a local disk. (If names have a time to live, it may have been removed before
         the caller looked it up. STALE_HANDLE then makes the kernel look it up again, once.)"""
         self.failed(directory, error)
-        if error.code is Code.STALE_HANDLE and self._mode.entries.ground is not Ground.UNTIL:
+        if error.code is Code.STALE_HANDLE and self._mode.entries.basis is not ValidityBasis.UNTIL:
             raise TideError(Code.NO_ENTRY, f"directory {directory} is gone")
 
     def failed(self, inode: int, error: TideError) -> None:
@@ -417,7 +417,7 @@ class Metadata:
             # The cached directory is out of date.
             if self.attributes.trust_ms(inode):
                 self._kernel.invalidate_attributes(inode)
-            self.attributes.distrust(inode)
+            self.attributes.invalidate(inode)
             self.names.forget(inode)
 
     def forget_names(self, directory: int) -> None:
@@ -434,22 +434,22 @@ class Metadata:
         self.absorb(attributes, own=True)
         if attributes.links == 0:
             if (file := self._files.peek(attributes.inode)) is not None:
-                file.is_removed_here = True
+                file.is_removed_locally = True
             self._gone(attributes.inode)
 
     def _gone(self, inode: int, *, keeps_basis: bool = False) -> None:
         self.forget_names(inode)
         self._files.forget(inode)
-        if self._copies is not None:
-            self._copies.forget(inode, keeps_basis=keeps_basis)
+        if self._file_cache is not None:
+            self._file_cache.forget(inode, keeps_basis=keeps_basis)
 
     def closed(self, file: File) -> None:
         """Drop a closed file from the caches if it cannot be opened again."""
         inode = file.inode
         if self.is_unlinked(inode):
             self._files.forget(inode)
-            if self._copies is not None and self._files.peek(inode) is None:
-                self._copies.forget(inode, keeps_basis=True)
+            if self._file_cache is not None and self._files.peek(inode) is None:
+                self._file_cache.forget(inode, keeps_basis=True)
 
     def is_unlinked(self, inode: int) -> bool:
         """Whether the inode is known to have no name."""
@@ -473,18 +473,20 @@ class Metadata:
         cached = self.attributes.get(inode)
         if cached is None or is_in_snapshot(inode):
             return
-        if not self.readings.note(self.known(cached.attributes).attributes, self._clock.wall_ns()):
+        if not self.atime_updates.note(
+            self.known(cached.attributes).attributes, self._clock.wall_ns()
+        ):
             return
         leased = self._kernel.leased
         if leased is not None:
-            if leased.bytes_version(inode) is not None:
+            if leased.pages_version(inode) is not None:
                 leased.changing((inode,))
         elif cached.trust_ms(self._clock.monotonic_ns()):
             self._kernel.invalidate_attributes(inode)
 
-    async def send_readings(self) -> None:
+    async def send_atime_updates(self) -> None:
         """Send the atime updates to the metaservers. Updates that cannot be sent are dropped."""
-        while batch := self.readings.take(READINGS_MAX, self._attributes_of):
+        while batch := self.atime_updates.take(ATIME_UPDATES_MAX, self._attributes_of):
             try:
                 await self._meta.call(NoteReadings(batch))
             except TideError as error:

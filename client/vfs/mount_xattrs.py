@@ -23,10 +23,10 @@ from ..cache.attributes import NS_PER_MS, Cached
 from ..coda.disconnected.overview import Overview
 from ..file_io.file_table import FileTable
 from ..locks.table import LockTable
-from ..modes import Ground, Mode
+from ..modes import Mode, ValidityBasis
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .metadata import LocalCopies, Metadata
+from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
 
 FENCE_XATTR = b"user.tidefs.fence"
@@ -51,7 +51,7 @@ class MountXattrs:
         open_files: OpenFiles,
         held: LockTable,
         overview: Overview | None = None,
-        copies: LocalCopies | None = None,
+        file_cache: FileCache | None = None,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -62,7 +62,7 @@ class MountXattrs:
         self._open_files = open_files
         self._held = held
         self._overview = overview
-        self._copies = copies
+        self._file_cache = file_cache
         self.values: dict[bytes, Callable[[int], MaybeAwaitable[bytes]]] = {
             FENCE_XATTR: self._fence,
             MODE_XATTR: lambda inode: mode.name.encode(),
@@ -98,35 +98,35 @@ class MountXattrs:
             "inode": inode,
             "mode": self._mode.name,
             "mode_set": cached.attributes.caching,
-            "attributes": self._belief(inode, cached),
-            "bytes": self._bytes_here(inode),
+            "attributes": self._validity(inode, cached),
+            "bytes": self._cached_bytes(inode),
             "locked": self._held.token(inode, *APPLICATIONS) != 0,
-            **self._without_servers(inode),
+            **self._offline_usability(inode),
         }
 
-    def _without_servers(self, inode: int) -> dict[str, Any]:
+    def _offline_usability(self, inode: int) -> dict[str, Any]:
         """Whether the inode is usable offline, in a mode that can work offline."""
-        if self._overview is None or self._copies is None:
+        if self._overview is None or self._file_cache is None:
             return {}
-        missing = self._overview.missing(inode, self._copies.version_held(inode))
+        missing = self._overview.missing(inode, self._file_cache.version_held(inode))
         return {"without_servers": {"usable": not missing, "missing": missing}}
 
-    def _belief(self, inode: int, cached: Cached) -> dict[str, Any]:
+    def _validity(self, inode: int, cached: Cached) -> dict[str, Any]:
         now_ns = self._clock.monotonic_ns()
-        is_trusted = self._attributes.trusted(inode) is not None
-        by_lease = self._mode.attributes.ground is Ground.LEASED
+        is_trusted = self._attributes.get_valid(inode) is not None
+        by_lease = self._mode.attributes.basis is ValidityBasis.LEASED
         lease_ms = max(0, self._meta.lease_until_ns - now_ns) // NS_PER_MS
         return {
-            "ground": self._mode.attributes.ground.value,
+            "ground": self._mode.attributes.basis.value,
             "trusted": is_trusted,
             "for_ms": (lease_ms if by_lease else cached.trust_ms(now_ns)) if is_trusted else 0,
-            "exclusive": self._attributes.claimed(inode),
+            "exclusive": self._attributes.has_write_lease(inode),
             "seen_ms_ago": (now_ns - cached.seen_ns) // NS_PER_MS,
             "change": cached.attributes.change,
             "data_version": cached.attributes.data_version,
         }
 
-    def _bytes_here(self, inode: int) -> dict[str, Any]:
+    def _cached_bytes(self, inode: int) -> dict[str, Any]:
         file = self._files.peek(inode)
         if file is None:
             return {"cached": 0, "dirty": 0, "version": 0, "openings": 0}
@@ -138,5 +138,5 @@ class MountXattrs:
         }
 
 
-def _json(told: dict[str, Any]) -> bytes:
-    return json.dumps(told).encode()
+def _json(report: dict[str, Any]) -> bytes:
+    return json.dumps(report).encode()

@@ -34,7 +34,7 @@ from ...fs.messages.trash import process_payload
 from ...fs.snapshot_inodes import HIDDEN, is_in_trash
 from ..cache.attributes import Cached
 from ..cache.dentries import ABSENT
-from ..modes import Ground, Mode
+from ..modes import Mode, ValidityBasis
 from ..modlog.predict import ExclusiveView
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
@@ -78,22 +78,22 @@ class Names:
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
-        known = self._remembered(parent, name)
+        known = self._lookup_cached(parent, name)
         if known is not None:
             return known
         if name in DOTS or not self._directories.is_listed_first(parent):
             return self._lookup(parent, name)
         return then(
             self._directories.list_unhindered(parent),
-            lambda _: self._remembered(parent, name) or self._lookup(parent, name),
+            lambda _: self._lookup_cached(parent, name) or self._lookup(parent, name),
             lambda _: self._lookup(parent, name),
         )
 
-    def _remembered(self, parent: int, name: bytes) -> MaybeAwaitable[Known] | None:
+    def _lookup_cached(self, parent: int, name: bytes) -> MaybeAwaitable[Known] | None:
         """Look up a name in the caches. Raises NO_ENTRY for a negative entry; returns None on a
         miss."""
-        directory = self._attributes.trusted(parent)
-        if directory is not None and self._mode.entries.ground is not Ground.NEVER:
+        directory = self._attributes.get_valid(parent)
+        if directory is not None and self._mode.entries.basis is not ValidityBasis.NEVER:
             found = self._names.get(parent, name)
             if found is ABSENT and name in HIDDEN:
                 return None  # hidden names appear in no listing
@@ -105,12 +105,14 @@ class Names:
                     return self._lookup_absent(parent, name)
                 raise _absent(parent, name)
             if isinstance(found, int):
-                cached = self._attributes.trusted(found)
-                if cached is not None and (not cached.attributes.caching or self._hears_of(cached)):
+                cached = self._attributes.get_valid(found)
+                if cached is not None and (
+                    not cached.attributes.caching or self._is_coherent(cached)
+                ):
                     return self._metadata.known_of(cached, parent)
         return None
 
-    def _hears_of(self, directory: Cached) -> bool:
+    def _is_coherent(self, directory: Cached) -> bool:
         """Whether the cached attributes of a directory can be used. If it has another mode, this
         mount may have changed it in that mode, which only a lease would reveal."""
         return self._mode.leases or directory.attributes.caching == self._mode.name
@@ -126,7 +128,7 @@ class Names:
                 raise _absent(parent, name)
             return self._lookup(parent, name)
 
-        return self._metadata.ask(parent, GetAttributes(parent), learn)
+        return self._metadata.send(parent, GetAttributes(parent), learn)
 
     def _lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         version = self._names.version(parent)
@@ -156,7 +158,7 @@ class Names:
             self._names.may_exist(parent, name)
         return self._metadata.known(reply.attributes, parent if is_right else None)
 
-    def made(self, parent: int, name: bytes, reply: Entry) -> Known:
+    def created(self, parent: int, name: bytes, reply: Entry) -> Known:
         """Update the caches from the reply to an operation that created this name."""
         self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
         return self._learned(parent, name, reply)
@@ -183,16 +185,16 @@ class Names:
             umask=caller.umask,
         )
         return self._local_changes.change(
-            parent, request, lambda reply: self.made(parent, name, reply)
+            parent, request, lambda reply: self.created(parent, name, reply)
         )
 
     def mkdir(self, parent: int, name: bytes, mode: int, caller: Caller) -> MaybeAwaitable[Known]:
         _check_name(name)
 
         def learn(reply: Entry) -> Known:
-            known = self.made(parent, name, reply)
-            made = reply.attributes
-            self._names.is_complete(made.inode, made.data_version)
+            known = self.created(parent, name, reply)
+            directory = reply.attributes
+            self._names.is_complete(directory.inode, directory.data_version)
             return known
 
         request = MakeDirectory(parent, name, mode, caller.uid, caller.gid, caller.umask)
@@ -206,7 +208,7 @@ class Names:
             raise TideError(Code.NAME_TOO_LONG, f"the target has {len(target)} bytes")
 
         def learn(reply: Entry) -> Known:
-            known = self.made(parent, name, reply)
+            known = self.created(parent, name, reply)
             self._keep_target(reply.attributes.inode, target)
             return known
 
@@ -215,7 +217,7 @@ class Names:
         )
 
     def readlink(self, inode: int) -> MaybeAwaitable[bytes]:
-        cached = self._attributes.trusted(inode)
+        cached = self._attributes.get_valid(inode)
         if cached is not None and cached.target is not None:
             self._metadata.was_read(inode)
             return cached.target
@@ -239,7 +241,7 @@ class Names:
 
         def learn(reply: Entry) -> Known:
             self._metadata.absorb(reply.attributes, own=True, leased=reply.leased)
-            return self.made(parent, name, reply)
+            return self.created(parent, name, reply)
 
         return self._local_changes.change(parent, Link(inode, parent, name), learn, also=(inode,))
 
@@ -275,8 +277,8 @@ class Names:
         write leases. (Programs that remove a tree try to remove each directory first.)"""
         view = self._exclusive
         found = None if view.attributes(parent) is None else view.lookup(parent, name)
-        there = view.attributes(found) if isinstance(found, int) else None
-        return there is not None and there.kind is Kind.DIRECTORY and there.size > 0
+        attributes = view.attributes(found) if isinstance(found, int) else None
+        return attributes is not None and attributes.kind is Kind.DIRECTORY and attributes.size > 0
 
     def _removed(self, parent: int, name: bytes, directory: Attributes, gone: Attributes) -> None:
         self._metadata.absorb(directory, own=True)
@@ -299,7 +301,7 @@ class Names:
 
         if is_in_trash(request.parent):
             return self._restoring.rename(request)
-        reply = self._local_changes.change_here(request)
+        reply = self._local_changes.change_locally(request)
         if reply is not None:
             self._renamed(request, reply)
             return None
@@ -336,7 +338,7 @@ class Names:
         leased = self._kernel.leased
         if leased is not None:
             ends = ((parent, name), (new_parent, new_name))
-            leased.doubt(end for end in ends if not self._attributes.is_leased(end[0]))
+            leased.expire_names(end for end in ends if not self._attributes.is_leased(end[0]))
         for attributes in (reply.attributes, stays):
             if attributes is not None:
                 self._metadata.absorb(attributes, own=True)

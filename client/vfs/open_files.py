@@ -36,7 +36,7 @@ class OpenFile:
 
     __slots__ = (
         *("append", "file", "lost", "mappable", "paged"),
-        *("read_ahead", "read_at_change", "unseen"),
+        *("read_ahead", "read_at_change", "no_atime"),
     )
 
     def __init__(
@@ -45,7 +45,7 @@ class OpenFile:
         *,
         append: bool,
         mappable: bool = False,
-        unseen: bool = False,
+        no_atime: bool = False,
         paged: bool = False,
     ) -> None:
         self.file = file
@@ -55,7 +55,7 @@ class OpenFile:
         file.mappable += mappable
         self.paged = paged
         file.paged += paged
-        self.unseen = unseen  # reads do not update the atime (O_NOATIME)
+        self.no_atime = no_atime  # reads do not update the atime (O_NOATIME)
         self.read_at_change = -1  # the file's ``change`` at the last read through this handle
         self.read_ahead = ReadAhead()
 
@@ -80,19 +80,21 @@ class OpenFile:
 class OpenDirectory:
     """One opendir(3), and its ``stream``.
 
-    ``asked``: the version that opendir fetched from the servers, until the first page is read; else
+    ``pending``: the version that opendir fetched from the servers, until the first page is read;
+    else
     0. ``cached``: the kernel adds the entries read through this handle to its listing. ``read``:
-    the kernel has read some. ``attributes``: as of the open. ``ahead``: the prefetched next page.
+       the kernel has read some. ``attributes``: as of the open. ``ahead``: the prefetched next
+       page.
     """
 
-    __slots__ = ("ahead", "asked", "attributes", "cached", "inode", "read", "stream")
+    __slots__ = ("ahead", "attributes", "cached", "fetched_version", "inode", "read", "stream")
 
     def __init__(self, attributes: Attributes) -> None:
         self.inode = attributes.inode
         self.attributes = attributes
         self.stream = DirectoryStream()
         self.ahead: PageAhead | None = None
-        self.asked = 0
+        self.fetched_version = 0
         self.cached = False
         self.read = False
 
@@ -182,7 +184,7 @@ class OpenFiles:
         """Open a file under its lease. Returns None if there is no lease."""
         if not self._leases:
             return None
-        cached = self._metadata.attributes.trusted(inode)
+        cached = self._metadata.attributes.get_valid(inode)
         if cached is None or not cached.attributes.links:
             return None
         file = self._files.get(cached.attributes)
@@ -209,10 +211,10 @@ class OpenFiles:
             raise gone
         return self._opened(attributes)
 
-    def open_made(self, attributes: Attributes, *, here: bool = False) -> File:
-        """Open a file that the same call has created. ``here``: no server knows it yet."""
+    def open_created(self, attributes: Attributes, *, is_local: bool = False) -> File:
+        """Open a file that the same call has created. ``is_local``: no server knows it yet."""
         self._meta.opened(attributes.inode)
-        if here:
+        if is_local:
             self.unannounced.add(attributes.inode)
         else:
             self.unannounced.discard(attributes.inode)

@@ -91,7 +91,7 @@ class PagedFiles:
         mode = self._mode
         keep_cache = mode.keep_kernel_cache and file.kernel_version == file.version
         file.kernel_version = file.version
-        append, unseen = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
+        append, no_atime = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
         past_pages = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT
         paged = self._kernel.leased is not None and not flags & past_pages
         if paged:
@@ -99,7 +99,7 @@ class PagedFiles:
         # Other clients may append as well, so the kernel does not know the size.
         direct = (mode.direct_io and not paged) or append
         mappable = flags & os.O_ACCMODE == os.O_RDWR and not direct
-        opened = OpenFile(file, append=append, mappable=mappable, unseen=unseen, paged=paged)
+        opened = OpenFile(file, append=append, mappable=mappable, no_atime=no_atime, paged=paged)
         return Opened(self._open_files.handles.add(opened), keep_cache, direct)
 
     # --- read and write
@@ -152,7 +152,7 @@ class PagedFiles:
         await self._writer.wait_space(len(data))
         async with file.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
-            if self._deferred_writes.write(file, offset, data, in_turn=True):
+            if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
                     self._kernel_pages.invalidate(file)
                 return len(data)
@@ -162,20 +162,20 @@ class PagedFiles:
             await self._kernel_pages.wait_invalidated(file)
         return len(data)
 
-    def _append(self, file: File, believed_end: int, data: Buffer) -> MaybeAwaitable[int]:
-        """Append to a file. See ``Kernel.appended`` for ``believed_end``."""
+    def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:
+        """Append to a file. See ``Kernel.appended`` for ``assumed_end``."""
         end = file.size
         if self._reintegrator.is_new(file.inode) and self._deferred_writes.write(file, end, data):
             # No other client can append.
-            return self._kernel.appended(file, believed_end, end, len(data))
+            return self._kernel.appended(file, assumed_end, end, len(data))
         offset = self._appender.append_now(file, data)
         if offset is None:
-            return self._append_later(file, believed_end, data)
-        return self._kernel.appended(file, believed_end, offset, len(data))
+            return self._append_later(file, assumed_end, data)
+        return self._kernel.appended(file, assumed_end, offset, len(data))
 
-    async def _append_later(self, file: File, believed_end: int, data: Buffer) -> int:
+    async def _append_later(self, file: File, assumed_end: int, data: Buffer) -> int:
         offset = await self._appender.append(file, data)
-        return await settled(self._kernel.appended(file, believed_end, offset, len(data)))
+        return await settled(self._kernel.appended(file, assumed_end, offset, len(data)))
 
     # --- flush and fsync
 
@@ -255,7 +255,7 @@ class PagedFiles:
         try:
             await self._writer.flush(file)
         except TideError:
-            await self._writer.give_up(file)
+            await self._writer.discard(file)
             raise
         finally:
             if not self._mode.cache_data:
@@ -268,7 +268,7 @@ class PagedFiles:
             await self._writer.write_back(file)
         except TideError as error:
             if file.lost is None:
-                await self._writer.give_up(file)
+                await self._writer.discard(file)
                 file.report_loss(error)
             raise
 
@@ -290,7 +290,7 @@ class PagedFiles:
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file
-        await self._leases.claim(file)
+        await self._leases.acquire_write_lease(file)
         try:
             await self._holes.zero(file, start, end, size)
         except TideError as error:
@@ -312,7 +312,7 @@ class PagedFiles:
         return await self._holes.seek(file, offset, whence)
 
     def _has_no_hole(self, file: File) -> bool:
-        known = self._attributes.trusted(file.inode)
+        known = self._attributes.get_valid(file.inode)
         if known is None or file.modified:
             return False
         return known.attributes.stored_bytes >= file.size
@@ -337,7 +337,7 @@ class PagedFiles:
     async def _clone(
         self, source: File, source_offset: int, target: File, target_offset: int, length: int
     ) -> int:
-        await self._leases.claim(target)
+        await self._leases.acquire_write_lease(target)
         return await self._cloner.clone(source, source_offset, target, target_offset, length)
 
     # --- locks

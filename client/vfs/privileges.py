@@ -39,7 +39,7 @@ class Privileges:
         if acl.without_privileges(mode) == mode and not await self._has_xattr(inode, CAPABILITY):
             return
         request = SetAttributes(inode, kill_privileges=True)
-        reply = await self._metadata.ask(inode, request, lambda reply: reply)
+        reply = await self._metadata.send(inode, request, lambda reply: reply)
         self._metadata.absorb(reply.attributes, own=True)
         self._xattrs.keep(inode, reply.attributes.change, CAPABILITY, None)
         self._kernel.invalidate_attributes(inode)

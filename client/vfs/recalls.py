@@ -58,11 +58,11 @@ class Recalls:
         """End the leases of these inodes. The returned awaitable completes when everything that
         began under them has finished; None means that it already has."""
         busy = []
-        known_here_only = BUDGETS in inodes and self._reintegrator.give_up_budgets()
-        known_here_only = known_here_only or self._may_lead_to_deletions(inodes)
+        has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
+        has_unsent = has_unsent or self._may_lead_to_deletions(inodes)
         for inode in inodes:
             self._local_changes.recalled(inode)
-            known_here_only = known_here_only or self._reintegrator.touches(inode)
+            has_unsent = has_unsent or self._reintegrator.touches(inode)
             file = self._files.peek(inode)
             if file is not None and file.modified and self._attributes.owned(inode):
                 self._leases.unanswered.add(inode)
@@ -76,8 +76,8 @@ class Recalls:
             elif file is not None:
                 file.stop_fetching()
         forgotten = self._kernel.invalidate(inodes)
-        if busy or known_here_only:
-            return self._give_back_leases(busy, inodes, forgotten)
+        if busy or has_unsent:
+            return self._return_leases(busy, inodes, forgotten)
         return forgotten
 
     def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
@@ -89,7 +89,7 @@ class Recalls:
             for known in map(self._attributes.peek, inodes)
         )
 
-    async def _give_back_leases(
+    async def _return_leases(
         self, files: list[File], inodes: list[int], forgotten: Awaitable[None] | None
     ) -> None:
         await self._send_changes()
@@ -112,13 +112,13 @@ class Recalls:
     async def _send_changes(self) -> None:
         """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
         is full, the recall is not answered: other clients would otherwise miss the changes."""
-        connection, said = self._attributes.connection, ""
+        connection, logged = self._attributes.connection, ""
         while connection == self._attributes.connection:
             try:
                 await self._reintegrator.flush()
             except TideError as error:
-                if said != str(error):
-                    said = str(error)
+                if logged != str(error):
+                    logged = str(error)
                     log.warning("a recall waits for changes that cannot be sent yet: %s", error)
                 await trio.sleep(WRITE_BACK_MS / 1000)
             else:
@@ -154,7 +154,7 @@ class Recalls:
         was ``resumed``. (The metaservers know which files are open, except for files opened
         meanwhile.)"""
         if not resumed:
-            self._reintegrator.not_alone()
+            self._reintegrator.end_exclusivity()
         self._keep_only(self._kept if resumed else ())
         self._kept = []
         if not resumed:

@@ -38,7 +38,7 @@ class Restoring:
             # The kernel moves its dentry, which leads into the trash. After an error it caches the
             # new name as absent.
             if (leased := self._kernel.leased) is not None:
-                leased.doubt([(request.new_parent, request.new_name)])
+                leased.expire_names([(request.new_parent, request.new_name)])
 
     async def _restore(self, request: Rename) -> Restored:
         metadata, parent, name = self._metadata, request.new_parent, request.new_name
@@ -53,7 +53,7 @@ class Restoring:
 
         restore = Restore(request.parent, request.name, parent, name, request.flags)
         try:
-            return await metadata.ask(parent, restore, learn, [metadata.names.get(parent, name)])
+            return await metadata.send(parent, restore, learn, [metadata.names.get(parent, name)])
         except TideError as error:
             if error.code in _COPY_INSTEAD:
                 raise TideError(Code.CROSS_DEVICE, error.detail) from None
@@ -66,7 +66,7 @@ class Restoring:
         for _, _, source in directories:  # the list grows
             cookie, is_complete = 0, False
             while not is_complete:
-                reply = await self._metadata.ask(
+                reply = await self._metadata.send(
                     source, RestoreEntries(source, cookie), self._learn
                 )
                 directories += [(source, *below) for below in reply.subdirectories]

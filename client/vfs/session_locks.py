@@ -22,7 +22,7 @@ from ..locks.manager import LockManager
 from ..modes import Mode
 from .append import Appender
 from .leases import Leases
-from .metadata import LocalCopies, Metadata
+from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
 
 log = logging.getLogger(__name__)
@@ -42,7 +42,7 @@ class SessionLocks:
         leases: Leases,
         writer: Writer,
         deferred_writes: DeferredWrites,
-        copies: LocalCopies | None,
+        file_cache: FileCache | None,
     ) -> None:
         self._clock = backend.clock
         self._nursery = backend.nursery
@@ -53,11 +53,11 @@ class SessionLocks:
         self._attributes = metadata.attributes
         self._open_files = open_files
         self._writer = writer
-        self._copies = copies
+        self._file_cache = file_cache
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
-            self._claim_number,
+            self._write_lease_number,
             self._changed,
             self._lost,
             backend.timeout_ms,
@@ -70,22 +70,22 @@ class SessionLocks:
             deferred_writes,
             metadata.attributes,
             self.manager,
-            leases.claim,
+            leases.acquire_write_lease,
             self.lock_granted,
         )
 
-    def _claim_number(self, inode: int) -> int:
+    def _write_lease_number(self, inode: int) -> int:
         """The number of the write lease under which locks can be cached (`client/locks/cached.py`);
         0 if none. With a file cache, releasing a lock publishes the writes, so it cannot be
         deferred."""
-        return 0 if self._mode.sessions else self._attributes.claim_number(inode)
+        return 0 if self._mode.sessions else self._attributes.write_lease_number(inode)
 
     async def lock_granted(self, file: File, answer: LockAnswer) -> None:
         """Update a file after a lock was granted, since its previous holder may have changed it."""
         self._metadata.absorb(answer.attributes)
         if answer.after_loss:
             # The previous holder may still be alive: fence it off from these chunks.
-            await self._writer.pusher.grant_anew(file)
+            await self._writer.pusher.renew_grants(file)
 
     def _changed(self, inode: int) -> None:
         file = self._files.peek(inode)
@@ -119,14 +119,14 @@ class SessionLocks:
             detail = f"inode {file.inode}: session {session} ended while it was being written"
             self._writer.lose(file, TideError(Code.DEVICE_ERROR, detail))
 
-    def _lost(self, locked: set[int], turns: set[int]) -> None:
+    def _lost(self, locked: set[int], append_locked: set[int]) -> None:
         """Drop the writes that were made under lost locks."""
-        if self._copies is not None:
+        if self._file_cache is not None:
             for inode in locked:
-                self._copies.lose_changes(inode)
+                self._file_cache.lose_changes(inode)
         for opened in self._open_files.handles.all():
             opened.lost = opened.lost or opened.file.inode in locked
-        for inode in locked | turns:
+        for inode in locked | append_locked:
             error = TideError(
                 Code.DEVICE_ERROR, f"inode {inode}: this mount's session expired with its locks"
             )
@@ -148,19 +148,19 @@ class SessionLocks:
         for request, answer in answers:
             file = self._files.peek(request.inode)
             if answer is not None and answer.after_loss and file is not None:
-                self._nursery.start_soon(self._grant_anew, file)
+                self._nursery.start_soon(self._renew_grants, file)
 
-    async def _grant_anew(self, file: File) -> None:
+    async def _renew_grants(self, file: File) -> None:
         """Get new write grants after a session that held the lock has expired, probably an earlier
         session of this mount."""
         try:
-            await self._writer.pusher.grant_anew(file)
+            await self._writer.pusher.renew_grants(file)
         except TideError as error:
             log.warning("inode %d, which is locked here: %s", file.inode, error)
 
     # --- locks that are released locally, but not yet on the servers (`client/locks/cached.py`)
 
-    def kept_claims(self) -> list[int]:
+    def retained_write_leases(self) -> list[int]:
         """The files with unreported lock releases and a write lease, which must be retained."""
         return [inode for inode in self.manager.released if self._attributes.owned(inode)]
 
@@ -168,9 +168,9 @@ class SessionLocks:
         """Before a recall is answered, report released locks of these inodes, so that other clients
         see only locks that are held. None: there are none."""
         kept = [inode for inode in inodes if self.manager.cached.has_unreported(inode)]
-        return self._tell(kept) if kept else None
+        return self._report_released(kept) if kept else None
 
-    async def _tell(self, inodes: Iterable[int]) -> None:
+    async def _report_released(self, inodes: Iterable[int]) -> None:
         for inode in inodes:
             try:
                 await self.manager.report_released(inode)

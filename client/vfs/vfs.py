@@ -28,7 +28,7 @@ from collections.abc import Awaitable, Sequence
 
 import trio
 
-from ...fs.limits import READINGS_AT_END_MS, READINGS_BATCH_MS
+from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
 from .core import Core
 from .file_contents import FileContents
@@ -100,8 +100,8 @@ class Vfs:
             self.contents.start(nursery)
             nursery.start_soon(self.core.reintegrator.run)
             while True:
-                await trio.sleep(READINGS_BATCH_MS / 1000)
-                await self.core.metadata.send_readings()
+                await trio.sleep(ATIME_BATCH_MS / 1000)
+                await self.core.metadata.send_atime_updates()
 
     async def close(self) -> None:
         """Write everything back, before the mount ends.
@@ -111,8 +111,8 @@ class Vfs:
         """
         failures = await self.contents.close()
         failures = self.core.files.errors.take_unreported() + failures
-        with trio.move_on_after(READINGS_AT_END_MS / 1000):
-            await self.core.metadata.send_readings()
+        with trio.move_on_after(ATIME_UNMOUNT_TIMEOUT_MS / 1000):
+            await self.core.metadata.send_atime_updates()
         for failure in failures:
             log.warning("some writes to this mount could not be stored: %s", failure)
         if failures:
@@ -120,10 +120,10 @@ class Vfs:
 
     # --- the session
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         """Before the session is resumed on a new connection, return the write leases to reclaim:
         those of inodes with changes that must not be seen in part."""
-        return self.core.recalls.keep(self.core.locks.kept_claims())
+        return self.core.recalls.keep(self.core.locks.retained_write_leases())
 
     def linked(self) -> None:
         """Handle a new connection: end the leases of the old one, then query for missed lock
@@ -144,15 +144,15 @@ class Vfs:
     def downgraded(self) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are in use
         and are retained."""
-        return self.core.recalls.downgrade(self.core.locks.kept_claims())
+        return self.core.recalls.downgrade(self.core.locks.retained_write_leases())
 
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
         """End the leases of these inodes. Before the recall is answered, the servers receive, in
         this order, the lock releases, the changes made under the leases, and the open files."""
-        letting_go = self.core.recalls.recalled(inodes)
+        returning = self.core.recalls.recalled(inodes)
         unlocking = self.core.locks.recalled(inodes)
         announcing = self.core.open_files.announced(inodes)
-        steps = [step for step in (unlocking, letting_go, announcing) if step is not None]
+        steps = [step for step in (unlocking, returning, announcing) if step is not None]
         if len(steps) <= 1:
             return steps[0] if steps else None
         return _one_by_one(steps)

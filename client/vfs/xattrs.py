@@ -43,7 +43,7 @@ class ExtendedAttributes:
             return self._mount_xattrs.values[name](inode)
         if self._snapshots.has(name):
             return self._snapshots.get(inode, name)
-        cached = self._attributes.trusted(inode)
+        cached = self._attributes.get_valid(inode)
         if cached is not None:
             value = cached.xattrs.get(name)
             if value is not None:
@@ -65,7 +65,7 @@ class ExtendedAttributes:
         return reply.value
 
     def listxattr(self, inode: int) -> MaybeAwaitable[list[bytes]]:
-        cached = self._attributes.trusted(inode)
+        cached = self._attributes.get_valid(inode)
         if cached is not None and cached.xattrs_complete:
             return _names(cached)
         return self._listxattr(inode)

@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 NAME_BYTES = 200
 ROLE = "mount"
-ALONE = "+alone"
+OFFLINE_SUFFIX = "+alone"
 """The name suffix for mode ``coda``. A plus sign in the name of a mount point is quoted."""
 ELSEWHERE = "+elsewhere"
 """A subdirectory of the default directory, with a symbolic link to each ``-o cache_dir=`` path."""
@@ -27,24 +27,26 @@ def default_directory() -> str:
     return str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tidefs")
 
 
-def directory_of(directory: str | None, point: str, *, works_alone: bool = False) -> str:
+def directory_of(directory: str | None, point: str, *, works_offline: bool = False) -> str:
     """The cache directory of the mount on ``point``, below ``directory`` (None: the user's
     default).
 
-    ``works_alone``: for a mode that works offline. Such a mode has a separate directory, because
+    ``works_offline``: for a mode that works offline. Such a mode has a separate directory, because
     that may hold the only copy of a file.
     """
     parent = os.path.realpath(directory or default_directory())
-    return os.path.join(parent, quote(point, safe="")[-NAME_BYTES:] + ALONE * works_alone)
+    return os.path.join(
+        parent, quote(point, safe="")[-NAME_BYTES:] + OFFLINE_SUFFIX * works_offline
+    )
 
 
 @contextmanager
 def cache_directory(
-    directory: str | None, point: str, *, works_alone: bool = False
+    directory: str | None, point: str, *, works_offline: bool = False
 ) -> Iterator[str]:
     """Lock and yield the cache directory of a mount (see ``directory_of``). The next mount on the
     same point finds its files again. BUSY if another mount uses it."""
-    own = directory_of(directory, point, works_alone=works_alone)
+    own = directory_of(directory, point, works_offline=works_offline)
     parent = os.path.dirname(own)
     if Path(parent).is_relative_to(point):
         raise TideError(

@@ -29,10 +29,10 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CONTAINER_PIECE_BYTES, MIB
 from ...fs.ports.disk import File
-from ..cache.intervals import FOREVER, IntervalSet, Range
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileShown
+from ..vfs.interface import BackingFile
 
 CHECKSUM_END = 1 << 64
 SPARSE = CHECKSUM_END
@@ -46,11 +46,11 @@ class Space(Protocol):
 
     def open(self, path: str) -> File: ...
 
-    def takes(self, new_bytes: int) -> None:
+    def account(self, new_bytes: int) -> None:
         """Account for ``new_bytes`` more in use; fewer, if negative."""
         ...
 
-    def is_full(self, new_bytes: int) -> None:
+    def on_disk_full(self, new_bytes: int) -> None:
         """Evict expendable files, because the disk lacks space for ``new_bytes``."""
         ...
 
@@ -58,7 +58,7 @@ class Space(Protocol):
         """Prepare for a change by an application, or raise NO_SPACE."""
         ...
 
-    def differs(self, container: "Container") -> None:
+    def mark_dirty(self, container: "Container") -> None:
         """Record that the container has become dirty."""
         ...
 
@@ -68,7 +68,16 @@ class Container:
 
     __slots__ = (
         *("_space", "changed", "checksum", "data", "file", "inode", "kept", "mtime_ns"),
-        *("openings", "path", "size", "still", "verified", "version", "version_size", "when_gone"),
+        *(
+            "openings",
+            "path",
+            "size",
+            "write_lock",
+            "verified",
+            "version",
+            "version_size",
+            "on_deleted",
+        ),
         "_watchers",
     )
 
@@ -92,8 +101,8 @@ class Container:
         self.kept = False
         """The container has a name under which it survives a restart, with its changes."""
         self.verified = True
-        self.when_gone: Callable[[FileShown], None] | None = None
-        self.still = trio.Lock()
+        self.on_deleted: Callable[[BackingFile], None] | None = None
+        self.write_lock = trio.Lock()
         """Held by a task that needs the data to stay unchanged."""
         self._watchers: tuple[Callable[[int, int], None], ...] = ()
 
@@ -142,9 +151,9 @@ class Container:
         except TideError as error:
             if error.code is not Code.NO_SPACE:
                 raise
-            self._space.is_full(end - offset)
+            self._space.on_disk_full(end - offset)
             file.write(offset, buffers)
-        self._space.takes(self.data.add(offset, end))
+        self._space.account(self.data.add(offset, end))
         self.size = max(self.size, end)
 
     def write(self, offset: int, data: Buffer, now_ns: int) -> None:
@@ -162,7 +171,7 @@ class Container:
     def fill(self) -> None:
         """Count the holes as data (zeros), if they are small."""
         if self.size - self.data.bytes <= FILLED_MAX_BYTES:
-            self._space.takes(self.data.add(0, self.size))
+            self._space.account(self.data.add(0, self.size))
 
     def is_named_by(self, checksum: int) -> bool:
         """Whether a name with this checksum describes the container after a restart. A dense
@@ -176,7 +185,7 @@ class Container:
             # If the holes cannot be queried, treat all as data: reading reports the error.
             with suppress(TideError), closing(self.open_again()) as file:
                 found = IntervalSet(file.data_ranges())
-                found.remove(self.size, FOREVER)
+                found.remove(self.size, END_OF_FILE_MAX)
                 if self.size - found.bytes > FILLED_MAX_BYTES:
                     data = found
         self.data = data
@@ -186,7 +195,7 @@ class Container:
         before = self.data.bytes
         self.size = self.file_bytes()
         self.find_data(is_changed=True)
-        self._space.takes(self.data.bytes - before)
+        self._space.account(self.data.bytes - before)
 
     def seek(self, offset: int, for_data: bool) -> int:
         """The offset of the next data, or of the next hole; NO_SUCH_POSITION."""
@@ -204,7 +213,7 @@ class Container:
             return
         if size < self.size:
             self._before_change(size, self.size)
-            self._space.takes(-self.data.remove(size, FOREVER))
+            self._space.account(-self.data.remove(size, END_OF_FILE_MAX))
         self._opened().truncate(size)
         self.size = size
 
@@ -214,14 +223,14 @@ class Container:
         self._before_change(start, end)
         for begin, stop in pieces(self.data.within(start, end)):
             self._opened().write(begin, [bytes(stop - begin)])
-        self._space.takes(-self.data.remove(start, end))
+        self._space.account(-self.data.remove(start, end))
         self._change(now_ns)
 
     def _change(self, now_ns: int) -> None:
         self.mtime_ns = now_ns
         if not self.changed:
             self.changed = True
-            self._space.differs(self)
+            self._space.mark_dirty(self)
 
     def merged(self, attributes: Attributes) -> Attributes:
         """The attributes that the file will have when the container is published."""

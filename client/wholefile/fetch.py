@@ -59,7 +59,7 @@ class Fetcher:
         self._leases = core.leases
         self._writer = core.writer
         self._local = core.local
-        self._under_way: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+        self._in_progress: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         """One lock for each inode that is being fetched."""
         self._interrupted: dict[int, _Download] = {}
 
@@ -110,7 +110,7 @@ class Fetcher:
             raise TideError(Code.NOT_CACHED, str(error)) from error
 
     async def _open(self, file: File) -> Container:
-        async with self._under_way.setdefault(file.inode, trio.Lock()):
+        async with self._in_progress.setdefault(file.inode, trio.Lock()):
             if file.modified:  # by appends
                 await self._writer.write_back(file)
             attempt = 0
@@ -166,7 +166,7 @@ class Fetcher:
         identity = file.version, file.server_size, file.server_mtime_ns
         earlier = self._interrupted.pop(file.inode, None)
         if earlier is not None:
-            earlier.container.when_gone = None
+            earlier.container.on_deleted = None
             if earlier.identity == identity:
                 self._containers.enter(earlier.container)
                 return earlier
@@ -183,5 +183,5 @@ class Fetcher:
             del self._interrupted[container.inode]
 
         self._interrupted[container.inode] = download
-        container.when_gone = evicted
+        container.on_deleted = evicted
         self._containers.shelve(container)

@@ -63,8 +63,8 @@ class Frozen(Container):
         return True
 
     async def save_all(self) -> None:
-        """Copy all data, so that no change can spoil the view. The caller holds ``still`` of the
-        original. May raise NO_SPACE."""
+        """Copy all data, so that no change can spoil the view. The caller holds ``write_lock`` of
+        the original. May raise NO_SPACE."""
         for start, end in pieces(list(self.data)):
             self._saved.put(start, [await exactly(self, start, end)])
         self._detached.add(0, self.size)

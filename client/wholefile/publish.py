@@ -12,7 +12,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import INLINE_MAX_BYTES, KEPT_FILE_MAX_BYTES, WRITE_BACK_MS
+from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
 from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
@@ -22,7 +22,7 @@ from ..vfs.core import Core
 from .container import Container, checksum_of_all, copy_into, exactly, pieces
 from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
-from .transfer import Transfers, UnclearError
+from .transfer import InDoubtError, Transfers
 
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
@@ -57,16 +57,16 @@ class Publisher:
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
         """Called when a tail was appended to a version other than the container's base."""
 
-    def publish_here(self, file: File, container: Container) -> bool:
+    def publish_locally(self, file: File, container: Container) -> bool:
         """Publish a container locally, without blocking. Return whether that was possible."""
-        if container.still.locked():
+        if container.write_lock.locked():
             return False
         if self._local is not None and self._local.emulates:
             return self._store_at_once(file, container)
-        return self._replace_here(file, container)
+        return self._replace_locally(file, container)
 
-    def _replace_here(self, file: File, container: Container) -> bool:
-        is_fit = container.is_whole and container.size <= KEPT_FILE_MAX_BYTES
+    def _replace_locally(self, file: File, container: Container) -> bool:
+        is_fit = container.is_whole and container.size <= BUFFERED_FILE_MAX_BYTES
         if container.kept or not is_fit or not self._is_at_rest(file):
             return False
         if not self._has_all(file, container) or not self.bases.may_write_back(container):
@@ -112,15 +112,15 @@ class Publisher:
     ) -> None:
         """Publish a container: every later open(2) sees its content. ``base`` and ``sync``: see
         ``Transfers.publish``."""
-        async with container.still:
+        async with container.write_lock:
             if not container.changed:
                 return
-            if await self._store_here(file, container):
+            if await self._store_locally(file, container):
                 return
             tail = None if base else self.tails.of(container)
             # a tail must reach current readers on other clients
             is_free = not (base or sync or tail)
-            if is_free and self._replace_here(file, container):
+            if is_free and self._replace_locally(file, container):
                 return
             # If the old contents may be on stable storage, the new contents must get there first.
             sync = sync or container.kept or (file.server_size > 0 and tail is None)
@@ -136,13 +136,15 @@ class Publisher:
             except TideError as error:
                 is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
                 always = is_conflict or error.code in _NO_SERVERS
-                if await self._store_here(file, container, always=always, was_sent=not is_conflict):
+                if await self._store_locally(
+                    file, container, always=always, was_sent=not is_conflict
+                ):
                     return
                 if self._local is not None and error.code is Code.STALE_HANDLE:
-                    keeps_copy = is_checked and not file.is_removed_here
+                    keeps_copy = is_checked and not file.is_removed_locally
                     await self._give_up_removed(container, keeps_copy=keeps_copy)
                     return
-                if isinstance(error, UnclearError):  # it must not replace later versions
+                if isinstance(error, InDoubtError):  # it must not replace later versions
                     self._containers.abandon(container, str(error))
                 self._metadata.failed(file.inode, error)
                 raise
@@ -162,7 +164,7 @@ class Publisher:
             copy = self._containers.make(container.inode, 0)
             await copy_into(container, copy)
             await copy.sync()
-            self._containers.outdated(container, self._containers.give_away(copy))
+            self._containers.outdated(container, self._containers.detach_and_quarantine(copy))
         self._containers.settle(container, 0, None)
 
     def _needs_servers(self, file: File) -> AbstractContextManager[None]:
@@ -177,7 +179,7 @@ class Publisher:
             if file is not None and (appends or self.tails.of(container) is None):
                 await self.publish(file, container)
 
-    async def _store_here(
+    async def _store_locally(
         self, file: File, container: Container, *, always: bool = False, was_sent: bool = False
     ) -> bool:
         """While offline, log the container as the contents of the file. Return whether it was
@@ -233,8 +235,8 @@ class Publisher:
         too, the container then has no version; otherwise it has the new one."""
         checksum = await self.tails.checksum(container)
         async with self._appender.stopped(file):
-            await self._leases.claim(file)
-            is_alone = (file.version, file.size) == (container.version, tail.start)
+            await self._leases.acquire_write_lease(file)
+            is_exclusive = (file.version, file.size) == (container.version, tail.start)
             at = end = file.size
             try:
                 for start, stop in pieces([(tail.start, container.size)]):
@@ -247,12 +249,12 @@ class Publisher:
                 await self._writer.flush(file, sync=sync)
             except BaseException:
                 with trio.CancelScope(shield=True):
-                    await self._writer.give_up(file, at)
+                    await self._writer.discard(file, at)
                 raise
-            is_alone = is_alone and self._attributes.claimed(file.inode)
+            is_exclusive = is_exclusive and self._attributes.has_write_lease(file.inode)
             self.tails.forget(container)
-            version = file.version if is_alone else 0
-            self._containers.settle(container, version, checksum if is_alone else None)
+            version = file.version if is_exclusive else 0
+            self._containers.settle(container, version, checksum if is_exclusive else None)
 
     async def _replace(
         self, file: File, container: Container, *, base: int, sync: bool
@@ -273,7 +275,7 @@ class Publisher:
         empty, or another client has changed it since."""
         async with file.appending:
             cached = self._attributes.peek(file.inode)
-            if cached is None or cached.attributes.size or self._appender.has_turn(file):
+            if cached is None or cached.attributes.size or self._appender.has_append_lock(file):
                 return None
             version = cached.attributes.data_version
             try:

@@ -20,7 +20,7 @@ from .store import Containers
 
 log = logging.getLogger(__name__)
 
-ASK_AGAIN_MS = 1_000
+RETRY_MS = 1_000
 _FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 
 
@@ -34,14 +34,14 @@ class Recovery:
         self._local = core.local
         if core.local is not None:
             local = core.local
-            containers.is_cut_off = lambda: local.emulates
+            containers.is_offline = lambda: local.emulates
         self._fetcher = fetcher
         self._publisher = publisher
         self._meta = core.meta
         self._files = core.files
         self._metadata = core.metadata
         self._nursery = core.nursery
-        self._under_way = {container.inode: trio.Event() for container in containers.left}
+        self._in_progress = {container.inode: trio.Event() for container in containers.left}
         self._unknown: set[int] = set()
         """The inodes whose recovery waits for unreachable servers."""
 
@@ -49,7 +49,7 @@ class Recovery:
         """Publish all leftover containers in the background."""
         if self._local is not None:
             nursery.start_soon(self._keep_open)
-        for inode in self._under_way:
+        for inode in self._in_progress:
             nursery.start_soon(self._publish_all, inode)
 
     async def _keep_open(self) -> None:
@@ -74,7 +74,7 @@ class Recovery:
         """Retry until there is space. If the mount ends first, the next mount finds the
         container."""
         while self._is_wanted(container):
-            await trio.sleep(ASK_AGAIN_MS / 1000)
+            await trio.sleep(RETRY_MS / 1000)
             if container.openings > 1 or not container.changed:
                 continue  # another process may be writing, or has published it
             if await self._publish(container, may_wait=True):
@@ -88,19 +88,19 @@ class Recovery:
     def _is_wanted(self, container: Container) -> bool:
         return container.changed and not self._metadata.is_unlinked(container.inode)
 
-    def is_under_way(self, inode: int) -> bool:
+    def is_pending(self, inode: int) -> bool:
         """Whether a file has unpublished recovered data. It must not be opened meanwhile, or its
         writer would replace that data with an older version."""
-        return inode in self._under_way
+        return inode in self._in_progress
 
     async def ended(self, inode: int) -> None:
         """Wait until a file is recovered. NOT_CACHED if that needs servers and none is
         reachable."""
-        while inode in self._under_way:
-            if inode in self._unknown and self._containers.is_cut_off():
+        while inode in self._in_progress:
+            if inode in self._unknown and self._containers.is_offline():
                 raise TideError(Code.NOT_CACHED, f"inode {inode}")
-            with trio.move_on_after(ASK_AGAIN_MS / 1000):
-                await self._under_way[inode].wait()
+            with trio.move_on_after(RETRY_MS / 1000):
+                await self._in_progress[inode].wait()
 
     async def _publish_all(self, inode: int) -> None:
         try:
@@ -108,7 +108,7 @@ class Recovery:
                 if container.inode == inode:
                     await self._publish(container)
         finally:
-            self._under_way.pop(inode).set()
+            self._in_progress.pop(inode).set()
 
     async def _publish(self, container: Container, *, may_wait: bool = False) -> bool:
         """Publish one container, or quarantine it if another client has changed the file since.
@@ -120,8 +120,8 @@ class Recovery:
         except TideError as error:
             if may_wait and error.code in _FULL:
                 return False
-            path = self._containers.set_aside(container)
-            if error.code is Code.LAYOUT_CHANGED and await self._is_there(container):
+            path = self._containers.quarantine(container)
+            if error.code is Code.LAYOUT_CHANGED and await self._is_on_servers(container):
                 self._containers.drop(container)  # it had been published just before the crash
                 return True
             self._containers.outdated(container, path)
@@ -150,22 +150,22 @@ class Recovery:
                 else:
                     return
                 self._unknown.add(inode)
-                await trio.sleep(ASK_AGAIN_MS / 1000)
+                await trio.sleep(RETRY_MS / 1000)
         finally:
             self._unknown.discard(inode)
 
-    async def _is_there(self, container: Container) -> bool:
+    async def _is_on_servers(self, container: Container) -> bool:
         """Whether the servers already have the same data."""
         try:
             reply: Node = await self._meta.call(GetAttributes(container.inode))
             self._metadata.absorb(reply.attributes)
-            there = await self._fetcher.open(self._files.get(reply.attributes))
+            remote = await self._fetcher.open(self._files.get(reply.attributes))
         except TideError:
             return False
         try:
-            if there.size != container.size:
+            if remote.size != container.size:
                 return False
-            theirs = await checksum_read(there, sparse=True)
+            theirs = await checksum_read(remote, sparse=True)
             return theirs == await checksum_read(container, sparse=True)
         finally:
-            self._containers.leave(there)
+            self._containers.leave(remote)

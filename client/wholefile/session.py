@@ -14,7 +14,7 @@ class Session(OpenFile):
     ones.
     """
 
-    __slots__ = ("attributes", "container", "emptied", "is_lent", "writers")
+    __slots__ = ("attributes", "container", "emptied", "is_passthrough", "writers")
 
     def __init__(
         self,
@@ -22,19 +22,19 @@ class Session(OpenFile):
         container: Container,
         *,
         emptied: bool,
-        unseen: bool,
+        no_atime: bool,
         append: bool = False,
     ) -> None:
-        super().__init__(file, append=append, unseen=unseen)
+        super().__init__(file, append=append, no_atime=no_atime)
         self.attributes: Attributes | None = None
         """The attributes of the file when it was opened, if they were cached."""
         self.container = container
         self.emptied = emptied
         self.writers: set[int | None] = set()
-        self.is_lent = False
+        self.is_passthrough = False
 
     @property
-    def file_shown(self) -> Container:
+    def backing_file(self) -> Container:
         return self.container
 
     def descriptor(self) -> int:

@@ -37,10 +37,10 @@ COUNT_MAX = 131_072
 """The limit for containers that are neither open nor hoarded. Each takes about 1 KB of memory."""
 
 FORMAT = "TideFS cache 1"
-DIRECTORY, ASIDE, IDENTITY = "c", "aside", "identity"
+DIRECTORY, QUARANTINE, IDENTITY = "c", "aside", "identity"
 _NEW, _KEPT, _OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 
-_ASIDE_NAME = "inode-"
+_QUARANTINE_PREFIX = "inode-"
 
 FREE_BYTES = 16 * MIB
 """The free disk space that applications must leave while offline, because directory entries and the
@@ -88,15 +88,15 @@ class Containers:
         self._changed: dict[Container, None] = {}
         self._number = 0
         self._unsent: dict[Container, None] = {}
-        self.is_cut_off: Callable[[], bool] = _no
+        self.is_offline: Callable[[], bool] = _no
         """Whether the mount is offline, so that writes stay local."""
         self.reserve: Callable[[], None] = _nothing
         """Called before a container is changed. Raises NO_SPACE if the offline log is full."""
         self.sync_log: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         """Syncs the offline log."""
-        self.damaged: Callable[[Container, str], None] = _untold
+        self.damaged: Callable[[Container, str], None] = _ignore
         """Called with the quarantine path when local-only data is damaged."""
-        self.outdated: Callable[[Container, str], None] = _untold
+        self.outdated: Callable[[Container, str], None] = _ignore
         """Called with the quarantine path when synced writes are based on a superseded version."""
         self.refused: Callable[[Container, str, str], None] = _log_refused
         """Called with the quarantine path and the reason when synced writes cannot be published."""
@@ -111,7 +111,7 @@ class Containers:
         self.rebased: Callable[[Container, int], None] = lambda container, size: None
         """Called with the size that the servers have received of a container that is being
         changed."""
-        self._set_aside: list[str] = []
+        self._unsynced_quarantined: list[str] = []
         """The quarantined files that may not be on stable storage."""
         self._is_renamed = False
         """Whether names in the directory may not be on stable storage."""
@@ -131,10 +131,10 @@ class Containers:
     def open(self, path: str) -> File:
         return self._disk.open(path, create=path.startswith(_NEW))
 
-    def takes(self, new_bytes: int) -> None:
+    def account(self, new_bytes: int) -> None:
         self.bytes += new_bytes
-        if self.is_cut_off():
-            return  # offline, evicted files cannot be fetched again; see ``is_full``
+        if self.is_offline():
+            return  # offline, evicted files cannot be fetched again; see ``on_disk_full``
         while victim := self._idle.victim(0 if self._is_over_capacity else self._count_max):
             self.drop(victim)
 
@@ -142,8 +142,8 @@ class Containers:
     def _is_over_capacity(self) -> bool:
         return self.bytes > self.capacity_bytes
 
-    def is_full(self, new_bytes: int) -> None:
-        if self.is_cut_off():  # evicted files cannot be fetched again
+    def on_disk_full(self, new_bytes: int) -> None:
+        if self.is_offline():  # evicted files cannot be fetched again
             self.make_space(new_bytes)
         else:
             self.clear()
@@ -174,11 +174,11 @@ class Containers:
         await self.sync_log()
         return True
 
-    def differs(self, container: Container) -> None:
+    def mark_dirty(self, container: Container) -> None:
         self._changed[container] = None
 
     def admit(self, container: Container, new_bytes: int) -> None:
-        if not self.is_cut_off():
+        if not self.is_offline():
             return
         if not container.changed:
             self.reserve()
@@ -192,7 +192,7 @@ class Containers:
     def keeps_ancestor(self, container: Container) -> bool:
         """Store the ancestor of a container that is about to be changed in place, if one is needed.
         Return False if its data must be read from the device: see ``read_ancestor``."""
-        if container.changed or self.ancestors is None or not self.is_cut_off():
+        if container.changed or self.ancestors is None or not self.is_offline():
             return True
         inode, version, size = container.inode, container.version, container.size
         if not self.ancestors.lacks(inode, version, size) or not is_named_whole(container):
@@ -296,24 +296,24 @@ class Containers:
             container.close()  # otherwise ``sync`` does
         if container in self._broken:
             self._broken.discard(container)
-            self.damaged(container, self.set_aside(container))
+            self.damaged(container, self.quarantine(container))
             return
         if (reason := self._abandoned.get(container)) is not None:
-            self.refused(container, self.set_aside(container), reason)
+            self.refused(container, self.quarantine(container), reason)
             return
-        is_of_use = container.version > 0 and (container.verified or is_only_here(container))
-        if not is_of_use or self.newest(container.inode) is not container:
-            self.drop(container, later=is_of_use and self.is_cut_off())
+        is_usable = container.version > 0 and (container.verified or is_local_only(container))
+        if not is_usable or self.newest(container.inode) is not container:
+            self.drop(container, later=is_usable and self.is_offline())
         elif not self._is_pinned(container.inode):
             self._idle.add(container)
-            self.takes(0)
+            self.account(0)
 
     def shelve(self, container: Container) -> None:
         """Close an incomplete container, and keep it until its space is needed."""
         container.openings -= 1
         container.close()
         self._idle.add(container)
-        self.takes(0)
+        self.account(0)
 
     def review(self, container: Container) -> None:
         """Make a closed container evictable if its file is no longer pinned."""
@@ -331,7 +331,7 @@ class Containers:
         needless = [one for one in found if not one.openings and not one.changed]
         found.append(container)
         for other in needless:
-            self.drop(other, later=self.is_cut_off() or is_only_here(container))
+            self.drop(other, later=self.is_offline() or is_local_only(container))
 
     def use_once(self, container: Container) -> None:
         """Register a container that mixes several versions, for a single open(2). It does not
@@ -348,7 +348,7 @@ class Containers:
         newest = self.newest(inode)
         if newest is not None and (newest.changed or newest.version == version):
             return
-        if newest is not None and is_only_here(newest):
+        if newest is not None and is_local_only(newest):
             return
         container = self.make(inode, version)
         self.prefer(container)
@@ -361,7 +361,7 @@ class Containers:
     def outdate(self, inode: int) -> None:
         """Invalidate the newest container. Only existing handles continue to use it."""
         newest = self.newest(inode)
-        if newest is not None and not newest.changed and not is_only_here(newest):
+        if newest is not None and not newest.changed and not is_local_only(newest):
             self.settle(newest, 0, None)
 
     def lose_changes(self, inode: int) -> None:
@@ -386,10 +386,10 @@ class Containers:
         self._unsynced.pop(container, None)
         if version:
             self._abandoned.pop(container, None)
-        is_sent = is_only_here(container) and 0 < version < LOCAL_VERSIONS
+        is_sent = is_local_only(container) and 0 < version < LOCAL_VERSIONS
         keeps_name = is_sent and is_named_whole(container) and checksum == container.checksum
         container.version, container.version_size = version, container.size
-        if is_only_here(container):
+        if is_local_only(container):
             self._unsynced[container] = None
         container.changed = container.kept = False
         self.by_size.add(container)
@@ -482,7 +482,7 @@ class Containers:
         on stable storage. Local-only data is always deleted in that way."""
         is_named_later = container in self._named_later
         self._detach(container)
-        if later or is_only_here(container) or is_named_later:
+        if later or is_local_only(container) or is_named_later:
             self._replaced.append(container.path)
         else:
             self._remove(container.path)
@@ -505,23 +505,23 @@ class Containers:
         container.close()
         self.bytes -= container.data.bytes
         container.data.clear()
-        if container.when_gone is not None:
-            container.when_gone(container)
+        if container.on_deleted is not None:
+            container.on_deleted(container)
 
-    def set_aside(self, container: Container) -> str:
+    def quarantine(self, container: Container) -> str:
         """Quarantine a container for the user. Return its new path in the cache directory."""
         self._detach(container)
-        path = _free_aside(self._disk, container.inode)
+        path = _free_quarantine_path(self._disk, container.inode)
         self._rename(container, path)
-        self._set_aside.append(path)
+        self._unsynced_quarantined.append(path)
         return path
 
-    def kept_aside(self) -> list[str]:
+    def quarantined_paths(self) -> list[str]:
         """The paths of all quarantined containers, excluding other files in the quarantine."""
-        names = self._disk.names(ASIDE) if self._disk.exists(ASIDE) else []
-        return [f"{ASIDE}/{name}" for name in names if name.startswith(_ASIDE_NAME)]
+        names = self._disk.names(QUARANTINE) if self._disk.exists(QUARANTINE) else []
+        return [f"{QUARANTINE}/{name}" for name in names if name.startswith(_QUARANTINE_PREFIX)]
 
-    def give_away(self, container: Container) -> str:
+    def detach_and_quarantine(self, container: Container) -> str:
         """Quarantine a container that could still be opened. Return its new path."""
         self._idle.discard(container)
         self._unsent.pop(container, None)
@@ -532,18 +532,18 @@ class Containers:
         if not found:
             self._of.pop(container.inode, None)
         container.close()
-        return self.set_aside(container)
+        return self.quarantine(container)
 
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
         """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
         replaced the file, so a large container is retained as the delta basis for its successor."""
         for container in list(self._of.get(inode, ())):
-            if keeps_basis and container in self._idle and not is_only_here(container):
+            if keeps_basis and container in self._idle and not is_local_only(container):
                 for needless in self.by_size.retire(container, self.capacity_bytes):
                     if needless in self._idle:
-                        self.drop(needless, later=self.is_cut_off())
+                        self.drop(needless, later=self.is_offline())
             elif not container.openings and not container.changed:
-                self.drop(container, later=self.is_cut_off())
+                self.drop(container, later=self.is_offline())
 
     async def verify(self, container: Container) -> bool:
         """Whether a container has the checksum in its name. It may not after a machine crash during
@@ -553,16 +553,16 @@ class Containers:
             container.verified = await checksum_read(container) == container.checksum
         except TideError as error:
             log.info("a cached file is unreadable: %s", error)
-        if not container.verified and is_only_here(container):
+        if not container.verified and is_local_only(container):
             self._broken.add(container)
         return container.verified
 
     # --- local-only data
 
-    def only_here(self) -> list[Container]:
+    def local_only(self) -> list[Container]:
         """All complete containers with local-only data."""
         found = (one for containers in self._of.values() for one in containers)
-        return [one for one in found if is_only_here(one) and not one.changed]
+        return [one for one in found if is_local_only(one) and not one.changed]
 
     def has(self, inode: int, version: int) -> bool:
         """Whether a clean container of this version exists."""
@@ -572,7 +572,7 @@ class Containers:
         """Include in the next sync a file that an earlier process stored, possibly without
         syncing."""
         newest = self.newest(inode)
-        if newest is not None and is_only_here(newest):
+        if newest is not None and is_local_only(newest):
             self._unsynced[newest] = None
 
     def sync_with_log(self, inode: int) -> None:
@@ -583,7 +583,7 @@ class Containers:
 
     async def sync(self) -> Callable[[], None]:
         """Implements ``Contents`` for the offline log."""
-        await self._sync_aside()
+        await self._sync_quarantine()
         replaced, named_later = list(self._replaced), list(self._named_later)
         unsynced, self._unsynced = self._unsynced, {}
         is_renamed, self._is_renamed = self._is_renamed or bool(unsynced), False
@@ -618,11 +618,11 @@ class Containers:
 
         return synced
 
-    async def _sync_aside(self) -> None:
+    async def _sync_quarantine(self) -> None:
         """Sync the quarantined files, to which the conflict list refers."""
-        if not self._set_aside:
+        if not self._unsynced_quarantined:
             return
-        paths = list(self._set_aside)
+        paths = list(self._unsynced_quarantined)
         for path in paths:
             if self._disk.exists(path):
                 file = self._disk.open(path)
@@ -630,9 +630,9 @@ class Containers:
                     await file.sync()
                 finally:
                     file.close()
-        for directory in (ASIDE, ""):  # it may be new
+        for directory in (QUARANTINE, ""):  # it may be new
             await self._disk.sync_directory(directory)
-        del self._set_aside[: len(paths)]
+        del self._unsynced_quarantined[: len(paths)]
 
     async def _sync_names(self) -> None:
         try:
@@ -713,11 +713,11 @@ class Containers:
         for found in self._of.values():
             found.sort(key=lambda one: one.version)
         for container in list(self._idle):
-            if self.newest(container.inode) is not container and not is_only_here(container):
+            if self.newest(container.inode) is not container and not is_local_only(container):
                 self.drop(container, later=self.ancestors is not None)
             elif self._is_pinned(container.inode):
                 self._idle.discard(container)
-        self.takes(0)
+        self.account(0)
 
     def _found(self, path: str) -> Container | None:
         """Load the container at a path. A useless file is deleted, and None is returned."""
@@ -756,7 +756,7 @@ def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
     return found
 
 
-def is_only_here(container: Container) -> bool:
+def is_local_only(container: Container) -> bool:
     """Whether the container's version is local-only."""
     return container.version > LOCAL_VERSIONS
 
@@ -779,7 +779,7 @@ def _nothing() -> None:
     pass
 
 
-def _untold(container: Container, path: str) -> None:
+def _ignore(container: Container, path: str) -> None:
     pass
 
 
@@ -809,9 +809,9 @@ def _size(disk: Disk, path: str) -> int:
         file.close()
 
 
-def _free_aside(disk: Disk, inode: int) -> str:
-    disk.make_directory(ASIDE)
-    paths = (f"{ASIDE}/{_ASIDE_NAME}{inode}.{number}" for number in count(1))
+def _free_quarantine_path(disk: Disk, inode: int) -> str:
+    disk.make_directory(QUARANTINE)
+    paths = (f"{QUARANTINE}/{_QUARANTINE_PREFIX}{inode}.{number}" for number in count(1))
     return next(path for path in paths if not disk.exists(path))
 
 
@@ -847,7 +847,7 @@ async def _begin(disk: Disk, identity: Buffer) -> None:
         parts = _parts(path)
         is_changed = path.startswith((_KEPT, _OPEN))
         if parts and (is_changed or (len(parts) > 1 and parts[1] > LOCAL_VERSIONS)):
-            aside = _free_aside(disk, parts[0])
+            aside = _free_quarantine_path(disk, parts[0])
             disk.rename(path, aside)
             log.warning("unsent data of another cluster is kept as %s", aside)
     for path in (IDENTITY, DIRECTORY):

@@ -40,7 +40,7 @@ _LOST = frozenset({Code.SESSION_EXPIRED, Code.STALE_HANDLE})
 """Errors that mean that the session has expired, and the staging file with it: start again."""
 
 
-class UnclearError(TideError):
+class InDoubtError(TideError):
     """A Publish is in doubt, because the session expired before the reply."""
 
 
@@ -114,12 +114,12 @@ class Transfers:
         if it is known. Nothing may write to the container meanwhile.
 
         ``base``: replace only that data version, otherwise LAYOUT_CHANGED; 0: any version.
-        ``sync``: sync the data first. UnclearError: either the new contents were published and have
+        ``sync``: sync the data first. InDoubtError: either the new contents were published and have
         since been replaced, or they were never published.
         """
         retry = self._backend.retry()
         locked_in, known = file.locked_in, file.version
-        unclear: UnclearError | None = None
+        in_doubt: InDoubtError | None = None
         while True:
             session = self._backend.meta.session
             try:
@@ -128,24 +128,24 @@ class Transfers:
                     return await self._publish_inline(request, container, locked_in)
                 return await self._publish_chunks(request, container, locked_in, sync)
             except TideError as error:
-                if unclear is not None and error.code is Code.LAYOUT_CHANGED:
-                    return await self._as_published(container, unclear), None
+                if in_doubt is not None and error.code is Code.LAYOUT_CHANGED:
+                    return await self._as_published(container, in_doubt), None
                 if error.code not in _LOST or session == self._backend.meta.session:
                     raise
                 if locked_in is not None:
                     raise  # the lock for these changes is lost
-                if isinstance(error, UnclearError):
+                if isinstance(error, InDoubtError):
                     # A later version may have replaced these contents: they must not reappear.
-                    unclear, base = error, base or known
+                    in_doubt, base = error, base or known
                 await retry.pause(error)
 
-    async def _as_published(self, container: Container, unclear: UnclearError) -> Node:
+    async def _as_published(self, container: Container, in_doubt: InDoubtError) -> Node:
         """Resolve a Publish in doubt whose file has changed since. It was applied if the file has
         the size and mtime that it would have set."""
         found = await self._backend.meta.call(GetAttributes(container.inode))
-        there = found.attributes
-        if (there.size, there.mtime_ns) != (container.size, container.mtime_ns):
-            raise unclear
+        remote = found.attributes
+        if (remote.size, remote.mtime_ns) != (container.size, container.mtime_ns):
+            raise in_doubt
         return found
 
     async def _replace(
@@ -155,7 +155,7 @@ class Transfers:
             return await self._backend.meta.call(request, payload, session=session)
         except TideError as error:
             if error.code is Code.SESSION_EXPIRED:
-                raise UnclearError(error.code, error.detail) from error
+                raise InDoubtError(error.code, error.detail) from error
             raise
 
     async def _publish_inline(
@@ -200,7 +200,7 @@ class Transfers:
         known = self._attributes.peek(container.inode)  # the data is charged to the file's owner
         uid, gid = (0, 0) if known is None else (known.attributes.uid, known.attributes.gid)
         made = await self._backend.meta.call(CreateUnnamed(beside, SOURCE_MODE, uid, gid, 0, False))
-        source = self._open_files.open_made(made.attributes)
+        source = self._open_files.open_created(made.attributes)
         try:
             return source, list(IntervalSet(await self._sender.fill(container, source)))
         except BaseException:

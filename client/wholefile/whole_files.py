@@ -30,7 +30,7 @@ from msgspec.structs import replace
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import APPEND_TURN_MS, FILE_MAX_BYTES, KEPT_FILE_MAX_BYTES
+from ...fs.limits import APPEND_LOCK_HOLD_MS, BUFFERED_FILE_MAX_BYTES, FILE_MAX_BYTES
 from ...fs.messages.locks import LockAnswer
 from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
@@ -63,7 +63,7 @@ class WholeFiles:
         self._fetcher = Fetcher(core, containers, transfers)
         self.publisher = Publisher(core, containers, transfers)
         self._tails = self.publisher.tails
-        self.publisher.overtaken = self._go_on_with_newest
+        self.publisher.overtaken = self._switch_to_newest
         containers.rebased = self._tails.rebased
         self._appended = trio.Event()
         self._recovery = Recovery(core, containers, self._fetcher, self.publisher)
@@ -91,7 +91,7 @@ class WholeFiles:
         if not isinstance(opened, Session):
             return known
         container = opened.container
-        if not opened.is_lent and container.openings < opened.file.openings:
+        if not opened.is_passthrough and container.openings < opened.file.openings:
             return known
 
         def own(known: Known) -> Known:
@@ -129,15 +129,15 @@ class WholeFiles:
         return None
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
-        container = self._to_cut(inode, handle)
-        if new.size is not None and container is None and self._is_resized_here(inode, new.size):
+        container = self._container_to_truncate(inode, handle)
+        if new.size is not None and container is None and self._is_resized_locally(inode, new.size):
             return self._resize_closed(inode, new)
         if new.size is None or container is None:
             done = self._with_time(inode, new, self._pages.setattr(inode, new, handle))
             return done if new.size is None else then(done, partial(self._resized, inode))
         if new.size > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
-        if container.still.locked() or not self._containers.keeps_ancestor(container):
+        if container.write_lock.locked() or not self._containers.keeps_ancestor(container):
             return self._setattr_when_free(container, inode, new, handle)
         self._tails.forget(container)
         container.truncate(new.size, self._clock.wall_ns())
@@ -151,19 +151,19 @@ class WholeFiles:
         return self.getattr(inode, handle)
 
     @property
-    def _is_cut_off(self) -> bool:
+    def _is_offline(self) -> bool:
         """Whether the emulator serves requests."""
         return self._local is not None and self._local.emulates
 
-    def _is_resized_here(self, inode: int, size: int) -> bool:
+    def _is_resized_locally(self, inode: int, size: int) -> bool:
         """Whether truncating a closed file changes its container instead of the remote file. It
         does offline, or if the mount may go offline before the container is fetched again."""
         if self._local is None or self._local.emulates:
             return self._local is not None
-        newest, known = self._containers.newest(inode), self._attributes.trusted(inode)
+        newest, known = self._containers.newest(inode), self._attributes.get_valid(inode)
         if newest is None or known is None or newest.version != known.attributes.data_version:
             return False
-        return max(size, newest.size) <= KEPT_FILE_MAX_BYTES
+        return max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES
 
     def _resized(self, inode: int, known: Known) -> Known:
         """Invalidate the container after a remote truncation: offline it would show the old
@@ -201,11 +201,11 @@ class WholeFiles:
     async def _setattr_when_free(
         self, container: Container, inode: int, new: NewAttributes, handle: int | None
     ) -> Known:
-        async with container.still:
+        async with container.write_lock:
             await self._containers.read_ancestor(container)
         return await settled(self.setattr(inode, new, handle))
 
-    def _to_cut(self, inode: int, handle: int | None) -> Container | None:
+    def _container_to_truncate(self, inode: int, handle: int | None) -> Container | None:
         """The container that a truncation changes: that of the open file, or the one with changes.
         None: the remote file is truncated."""
         if handle is not None:
@@ -240,7 +240,7 @@ class WholeFiles:
             return self._pages.open(file, flags, kill_privileges=kill_privileges)
         kills = bool(flags & os.O_TRUNC) and kill_privileges
         kills = kills and self._privileges.may_exist(file.inode)
-        if kills or self._recovery.is_under_way(file.inode):
+        if kills or self._recovery.is_pending(file.inode):
             return self._open_later(file, flags, kills=kills)
         if flags & os.O_TRUNC:
             return self._begin(file, self._fetcher.emptied(file), flags)
@@ -257,7 +257,7 @@ class WholeFiles:
         have appended too."""
         if found is None:
             return bool(file.size or file.modified)
-        return self._tails.of(found) is not None and not self._is_cut_off
+        return self._tails.of(found) is not None and not self._is_offline
 
     async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> Opened:
         try:
@@ -280,15 +280,15 @@ class WholeFiles:
         is_known = known is not None and known.attributes.data_version == container.version
         if known is not None and is_known and not container.changed:
             container.mtime_ns = known.attributes.mtime_ns
-        emptied, unseen = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
+        emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
         append = bool(flags & os.O_APPEND)
-        session = Session(file, container, emptied=emptied, unseen=unseen, append=append)
+        session = Session(file, container, emptied=emptied, no_atime=no_atime, append=append)
         session.attributes = None if known is None else known.attributes
         handle = self._open_files.handles.add(session)
-        file.is_whole_here = True
+        file.is_cached_whole = True
         if flags & (os.O_ACCMODE | os.O_DIRECT | os.O_TRUNC):
             return Opened(handle, keep_cache=False, direct_io=True)
-        if not unseen and self._kernel.reads_files:
+        if not no_atime and self._kernel.reads_files:
             self._will_be_read(file, container)
         return Opened(handle, keep_cache=False, direct_io=True, local=session)
 
@@ -298,7 +298,7 @@ class WholeFiles:
         if container.changed or known is None:
             self._metadata.was_read(file.inode)
         else:
-            self._metadata.readings.note(known.attributes, self._clock.wall_ns())
+            self._metadata.atime_updates.note(known.attributes, self._clock.wall_ns())
 
     # --- read and write
 
@@ -316,7 +316,7 @@ class WholeFiles:
                 self._containers.outdate(opened.file.inode)
             return written
         container = opened.container
-        if container.still.locked() or not self._containers.keeps_ancestor(container):
+        if container.write_lock.locked() or not self._containers.keeps_ancestor(container):
             return self._write_when_free(opened, offset, data, append=append)
         try:
             return self._write_session(opened, offset, data, append=append)
@@ -329,7 +329,7 @@ class WholeFiles:
         self, opened: Session, offset: int, data: Buffer, *, append: bool
     ) -> MaybeAwaitable[int]:
         # fcntl(2) may have set O_APPEND since the file was opened.
-        believed, offset = offset, opened.container.size if append else offset
+        requested, offset = offset, opened.container.size if append else offset
         if append and self._local is not None:
             self._tails.before_append(opened.container)
             self._appended.set()
@@ -337,14 +337,14 @@ class WholeFiles:
             self._tails.forget(opened.container)
         opened.container.write(offset, data, self._clock.wall_ns())
         self._changed_through(opened)
-        return self._kernel.appended(opened.file, believed, offset, len(data))
+        return self._kernel.appended(opened.file, requested, offset, len(data))
 
     async def _write_when_free(
         self, opened: Session, offset: int, data: Buffer, *, append: bool
     ) -> int:
         """Write once the container is not being published, during which it must not change. On a
         full disk, first reclaim the space of removed files."""
-        async with opened.container.still:
+        async with opened.container.write_lock:
             await self._containers.read_ancestor(opened.container)
             try:
                 written = self._write_session(opened, offset, data, append=append)
@@ -374,12 +374,12 @@ class WholeFiles:
             return None
         if self._metadata.is_unlinked(opened.file.inode):
             return None
-        if self.publisher.publish_here(opened.file, opened.container):
+        if self.publisher.publish_locally(opened.file, opened.container):
             opened.is_published()
             return None
-        return self._publish_and_tell(opened)
+        return self._publish_and_report(opened)
 
-    async def _publish_and_tell(self, opened: Session, *, sync: bool = False) -> None:
+    async def _publish_and_report(self, opened: Session, *, sync: bool = False) -> None:
         opened.is_published()
         try:
             await self.publisher.publish(opened.file, opened.container, sync=sync)
@@ -388,17 +388,17 @@ class WholeFiles:
             raise
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
-        if self._is_cut_off:
-            return self._sync_here(opened)
-        syncing = self._sync_there(opened, data_only=data_only)
+        if self._is_offline:
+            return self._sync_locally(opened)
+        syncing = self._sync_remotely(opened, data_only=data_only)
         if syncing is None or self._local is None:
             return syncing
         return self._sync_where_possible(opened, syncing)
 
-    def _sync_there(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
+    def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
         if isinstance(opened, Session) and opened.container.changed:
             if self._fsync_publishes or self._tails.of(opened.container):
-                return self._publish_and_tell(opened, sync=True)
+                return self._publish_and_report(opened, sync=True)
             return self._make_safe(opened)
         return self._pages.sync(opened, data_only=data_only)
 
@@ -408,23 +408,23 @@ class WholeFiles:
         try:
             await syncing
         except TideError as error:
-            is_cut_off = error.code is Code.NOT_CACHED and self._is_cut_off
-            if not is_cut_off and error.code is not Code.STALE_HANDLE:
+            is_offline = error.code is Code.NOT_CACHED and self._is_offline
+            if not is_offline and error.code is not Code.STALE_HANDLE:
                 raise
-        if self._is_cut_off:
-            await self._sync_here(opened)
+        if self._is_offline:
+            await self._sync_locally(opened)
 
-    async def _sync_here(self, opened: OpenFile) -> None:
+    async def _sync_locally(self, opened: OpenFile) -> None:
         """Sync a file to the local disk and the offline log."""
         assert self._local is not None
         if isinstance(opened, Session) and opened.container.changed:
-            await self._publish_and_tell(opened)
+            await self._publish_and_report(opened)
         await self._local.sync()
 
     async def _make_safe(self, opened: Session) -> None:
         container = opened.container
         is_unlinked = self._metadata.is_unlinked(opened.file.inode)
-        async with container.still:
+        async with container.write_lock:
             if container.changed and not is_unlinked:
                 await self._containers.keep(container)
         if self._reintegrator.is_any:  # such as the creation of the file, or its removal
@@ -436,12 +436,12 @@ class WholeFiles:
         if not isinstance(opened, Session):
             return None
         file, container = opened.file, opened.container
-        if self._local is not None and container.still.locked():
+        if self._local is not None and container.write_lock.locked():
             return self._release_when_free(opened)
         is_last = container.openings == 1
         if container.changed and (is_last or opened.emptied or opened.writers):
             is_wanted = not (self._metadata.is_unlinked(file.inode) or opened.lost)
-            if not is_wanted or not self.publisher.publish_here(file, container):
+            if not is_wanted or not self.publisher.publish_locally(file, container):
                 self._open_files.closing.begins(file.inode)
                 return self._release_changed(opened)
         self._containers.leave(container)
@@ -450,7 +450,7 @@ class WholeFiles:
     async def _release_when_free(self, opened: Session) -> None:
         """Release a file after its tail has been sent. Until then the tail counts as paged
         writes."""
-        async with opened.container.still:
+        async with opened.container.write_lock:
             pass
         releasing = self.release(opened)
         if releasing is not None:
@@ -492,7 +492,7 @@ class WholeFiles:
             await self._pages.zero(opened, start, end, size)
             return
         container, now_ns = opened.container, self._clock.wall_ns()
-        async with container.still:
+        async with container.write_lock:
             await self._containers.read_ancestor(container)
             self._tails.forget(container)
             container.zero(start, min(end, container.size), now_ns)
@@ -535,14 +535,14 @@ class WholeFiles:
             if self._tails.of(container) is not None:
                 await self.publisher.publish(file, container)
 
-    async def _go_on_with_newest(self, file: File, old: Container) -> None:
+    async def _switch_to_newest(self, file: File, old: Container) -> None:
         """Move appending handles to the newest version, after other clients have changed the file
         too. Nothing writes to the old version meanwhile."""
         newest = await self._fetcher.open(file)
         for opened in self._open_files.handles.all():
             if not isinstance(opened, Session) or opened.container is not old:
                 continue
-            if opened.append and not opened.is_lent:
+            if opened.append and not opened.is_passthrough:
                 self._containers.enter(newest)
                 opened.container = newest
                 self._containers.leave(old)
@@ -553,12 +553,12 @@ class WholeFiles:
         while True:
             await self._appended.wait()
             self._appended = trio.Event()
-            await trio.sleep(APPEND_TURN_MS / 1000)
+            await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
             for container in self._tails.all():
                 file = self._files.peek(container.inode)
                 if not container.changed or file is None:
                     self._tails.forget(container)
-                elif self._is_cut_off or self._metadata.is_unlinked(file.inode):
+                elif self._is_offline or self._metadata.is_unlinked(file.inode):
                     continue
                 else:
                     with suppress(TideError):  # the close reports the error
@@ -577,7 +577,7 @@ class WholeFiles:
         if not isinstance(opened, Session):
             return
         before, newest = opened.container, await self._fetcher.open(opened.file)
-        if opened.is_lent and before is not newest:
+        if opened.is_passthrough and before is not newest:
             try:
                 await self._renew(opened.file, before, newest)
             finally:
@@ -593,7 +593,7 @@ class WholeFiles:
         reads that container directly until it is closed."""
         if newest.changed:
             await self.publisher.publish(file, newest)
-        async with old.still, newest.still:
+        async with old.write_lock, newest.write_lock:
             old.resize(0)
             await copy_into(newest, old)
             self._containers.settle(old, newest.version, newest.checksum)

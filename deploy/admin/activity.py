@@ -72,22 +72,22 @@ def _mean_latency_ms(load: Load) -> float | None:
 
 
 class ActivityWatch:
-    """Measures successive intervals. ``ask`` sends ``GetActivity`` to the current leader."""
+    """Measures successive intervals. ``call`` sends ``GetActivity`` to the current leader."""
 
-    def __init__(self, ask: Callable[[], Awaitable[Activity]]) -> None:
-        self._ask = ask
+    def __init__(self, query: Callable[[], Awaitable[Activity]]) -> None:
+        self._query = query
         self._last: Activity | None = None
 
     async def measure(self, seconds: float) -> Interval:
         """The next interval. It is extended until at least a part of it has been measured."""
-        before = self._last or await self._ask()
+        before = self._last or await self._query()
         rows: list[ActivityRow] = []
         measured_us, interrupted = 0, False
         deadline = trio.current_time() + seconds
         while measured_us <= 0 or trio.current_time() < deadline:
             left_s = deadline - trio.current_time()
             await trio.sleep(min(POLL_MAX_S, left_s if left_s > 0 else seconds))
-            now = await self._ask()
+            now = await self._query()
             if now.measurement == before.measurement:
                 rows = _merged([*rows, *_difference(now, before)])
                 measured_us += now.elapsed_us - before.elapsed_us

@@ -6,13 +6,13 @@ from pathlib import Path
 import trio
 
 from ...fs.access.identity_files import IdentityFiles
-from ...fs.access.keyring import Keyring, own_directory
+from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import OWNER
 from ...fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
-from ..console import on_one_line, say
+from ..console import echo, on_one_line
 from ..exits import Exit, Failure, failure_of
-from .letting_in import ask
+from .letting_in import with_leader
 from .session import Session
 from .target import Target
 
@@ -38,9 +38,13 @@ def describe(holder: Holder) -> str:
 def explained(error: TideError) -> Failure:
     """Convert a refusal to a Failure that includes the remedy."""
     if error.code is Code.UNKNOWN_METHOD:
-        return Failure(Exit.LACKING, "this needs release 0.3 on all metaservers: upgrade them")
+        return Failure(
+            Exit.MISSING_PREREQUISITE, "this needs release 0.3 on all metaservers: upgrade them"
+        )
     if error.code is Code.WRONG_ROLE:
-        return Failure(Exit.LACKING, "run this command on a machine that has a metaserver")
+        return Failure(
+            Exit.MISSING_PREREQUISITE, "run this command on a machine that has a metaserver"
+        )
     return failure_of(error)
 
 
@@ -54,7 +58,7 @@ def survey(target: Target, *, force: bool) -> Replacement:
             " remove it if it is gone; or use --force"
         )
         while True:
-            found = await session.ask(GetReplacement(owner))
+            found = await session.call(GetReplacement(owner))
             unknown = [one for one in found.holders if not one.key]
             if found.phase or not unknown or (force and waiting.elapsed_s() >= QUIET_S):
                 return found
@@ -67,14 +71,14 @@ def finish(target: Target, before: Replacement, approved: bytes, *, force: bool)
     """Start the approved replacement or continue the running one, and return its final state."""
 
     async def work(session: Session, owner: bytes) -> Replacement:
-        await session.ask(ReplaceAuthority(approved, owner, force))
+        await session.call(ReplaceAuthority(approved, owner, force))
         phase, running = None, set()
         while True:
-            found = await session.ask(GetReplacement(owner))
+            found = await session.call(GetReplacement(owner))
             is_over = found.generation > before.generation
             if phase is not (now := Phase.STEADY if is_over else found.phase):
                 phase, waiting = now, _Waiting(_remedy(force=force or is_over))
-                say(_STEPS[phase])
+                echo(_STEPS[phase])
             behind = [one for one in found.holders if not one.is_current]
             running |= {one.key for one in found.holders if one.is_current}
             is_due = any(one.key in running or not force for one in behind)
@@ -110,7 +114,7 @@ class _Waiting:
         for name in map(describe, holders if self.elapsed_s() >= QUIET_S else ()):
             if name not in self._named:
                 self._named.add(name)
-                say(f"  {name} {self._remedy}")
+                echo(f"  {name} {self._remedy}")
         await trio.sleep(POLL_S)
 
 
@@ -133,7 +137,7 @@ def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]
         return outcome
 
     try:
-        return ask(target, renewing)
+        return with_leader(target, renewing)
     except BaseExceptionGroup as group:
         if group.subgroup(KeyboardInterrupt):
             raise KeyboardInterrupt from None
@@ -141,11 +145,11 @@ def _run(target: Target, work: Callable[[Session, bytes], Awaitable[Replacement]
 
 
 def _owner_key(target: Target) -> bytes:
-    directory = target.way.identity
+    directory = target.connection_settings.identity
     if directory is None:
-        found = filter(None, map(Keyring(own_directory()).find, target.addresses))
+        found = filter(None, map(Keyring(keyring_directory()).find, target.addresses))
         directory = next((Path(one.certificate).parent for one in found), None)
     if directory is None or not directory.exists():
         return b""
     own = IdentityFiles(directory, directory).read().own()
-    return own.key if own.speaker.number == OWNER else b""
+    return own.key if own.principal.number == OWNER else b""

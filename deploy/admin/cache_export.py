@@ -8,10 +8,10 @@ from datetime import datetime
 from pathlib import Path
 
 from ...client.coda.disconnected.conflicts import Conflict
-from ...client.coda.disconnected.inode_numbers import Numbers
+from ...client.coda.disconnected.inode_numbers import InodeNumbers
 from ...client.coda.disconnected.logged import request_of
 from ...client.coda.disconnected.records import LoggedChange
-from ...client.coda.disconnected.salvage import ASIDE
+from ...client.coda.disconnected.salvage import QUARANTINE
 from ...client.coda.disconnected.tree import DEPTH_MAX
 from ...client.coda.reintegration.plan import described
 from ...client.mount.cache_contents import CacheContents, Origin, UnsentFile
@@ -22,7 +22,7 @@ from ..console import on_one_line
 from .export_directory import ExportDirectory, copy_sparse, write_all
 
 FILES, UNNAMED, LIST = b"files", b"unnamed", b"changes.txt"
-READINGS_MAX = 5
+SCANS_MAX = 5
 """A running mount renames its files, so the cache is rescanned for files that have vanished."""
 NS_PER_S = 10**9
 
@@ -36,7 +36,7 @@ class Export:
         self.size_bytes = 0
         self.problems: list[str] = []
         self._contents = CacheContents(directory)
-        self._numbers = Numbers(self._contents.journal.tree.kv)
+        self._numbers = InodeNumbers(self._contents.journal.tree.kv)
         self._directory = ExportDirectory(destination)
         self._report = report
         self._lines: list[str] = []
@@ -84,7 +84,7 @@ class Export:
     def _copy_all(self) -> None:
         first = self._contents
         missing = {*first.missing, *self._copy(first.files)}
-        for _ in range(READINGS_MAX - 1):
+        for _ in range(SCANS_MAX - 1):
             if not missing:
                 break
             self._contents = again = CacheContents(first.directory)
@@ -149,14 +149,14 @@ class Export:
         """Return the path components of a file in the destination."""
         if file.origin is not Origin.ASIDE:
             return self._names(file.inode)
-        own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{ASIDE}/"))]
+        own_name = [UNNAMED, os.fsencode(file.source.removeprefix(f"{QUARANTINE}/"))]
         conflict, tree = self._conflict_of(file), self._contents.journal.tree
         if not file.inode or conflict is None or conflict.path == "/":
             return own_name  # the inode number may belong to another cluster
         names = self._names(file.inode)
-        if conflict.place is not None and not tree.names_of(file.inode):
-            directory = self._numbers.here(conflict.place.directory)
-            names = [*self._names(directory), *conflict.place.name.split(b"/")]
+        if conflict.entry is not None and not tree.names_of(file.inode):
+            directory = self._numbers.to_local(conflict.entry.directory)
+            names = [*self._names(directory), *conflict.entry.name.split(b"/")]
         if names[0] == UNNAMED and conflict.path.startswith("/"):
             return [FILES, *os.fsencode(conflict.path).split(b"/")[1:]]
         return names
@@ -170,7 +170,7 @@ class Export:
         """Return the path components of an inode, as exact bytes."""
         names: list[bytes] = []
         while inode not in self._tops:
-            place = self._contents.journal.tree.place(inode)
+            place = self._contents.journal.tree.entry(inode)
             if place is None or len(names) >= DEPTH_MAX:
                 return [UNNAMED, b"inode-%d" % inode, *reversed(names)]
             inode, name = place

@@ -22,19 +22,19 @@ from ...fs.messages.chunkservers import (
     ListChunkservers,
 )
 from ...fs.messages.hello import CHUNKSERVER
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster import chunkserver_slots
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import locked
 from ..local_cluster.processes import elapsed_ms, now_ns
-from .chunkserver_view import ask, find, name_of, watch
+from .chunkserver_view import call_leader, find, name_of, watch
 from .own_servers import allow
 from .server_names import short_name
 from .target import Target
 
-SAY_EVERY_MS = 5_000
-NOTICED_MS = 20_000
+PROGRESS_EVERY_MS = 5_000
+DETECTION_TIMEOUT_MS = 20_000
 """The time within which the leader detects that a server has started or stopped."""
 
 
@@ -45,13 +45,13 @@ def add(target: Target, cluster: Cluster, number: int, labels: Sequence[str]) ->
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     chunkserver_slots.check_number(cluster, number)
-    _check_separates(ask(target, ListChunkservers()), labels)
-    with locked(cluster.directory, say):
+    _check_separates(call_leader(target, ListChunkservers()), labels)
+    with locked(cluster.directory, echo):
         cluster = target.reopen()
         chunkserver_slots.check_number(cluster, number)
         new = chunkserver_slots.add_chunkservers(cluster, number, labels, partial(allow, target))
-        cluster.start(say, only=[member.name for member in new])
-    _wait_noticed(target, [member.server for member in new], up=True)
+        cluster.start(echo, only=[member.name for member in new])
+    _wait_detected(target, [member.server for member in new], up=True)
     names = ", ".join(member.name for member in new)
     return [f"{names} {'stores' if len(new) == 1 else 'store'} chunks from now on"]
 
@@ -68,14 +68,14 @@ def _check_separates(now: Chunkservers, labels: Sequence[str]) -> None:
         )
 
 
-def drain(target: Target, words: Sequence[str]) -> list[str]:
+def drain(target: Target, selectors: Sequence[str]) -> list[str]:
     """Move all replicas off chunkservers, and wait until the chunkservers are empty."""
-    servers = find(target, words)
+    servers = find(target, selectors)
     names = ", ".join(name_of(target, one) for one in servers)
-    ask(target, DrainChunkservers(servers))
+    call_leader(target, DrainChunkservers(servers))
     progress = _Progress(target, servers)
     try:
-        watch(target, progress.look, math.inf)
+        watch(target, progress.update, math.inf)
     except KeyboardInterrupt:
         raise Failure(
             Exit.INTERRUPTED,
@@ -93,7 +93,7 @@ def drain(target: Target, words: Sequence[str]) -> list[str]:
             for one in servers
         ]
     return [
-        f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(words)}` stops and"
+        f"{names}: empty; `tidefs chunkserver remove {target.name} {' '.join(selectors)}` stops and"
         " forgets it"
     ]
 
@@ -108,12 +108,10 @@ def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
     command = f"`tidefs chunkserver remove {target.name} {name_of(target, server)}`"
     if not is_remote:
         return f"{command} stops and forgets it"
-    place = target.servers(CHUNKSERVER).places.get(server)
-    if place is None or not short_name(place):
+    server_address = target.servers(CHUNKSERVER).places.get(server)
+    if server_address is None or not short_name(server_address):
         return f"stop its process; then {command} forgets it"
-    return (
-        f"on {place.host}, `tidefs chunkserver remove DIR {short_name(place)}` stops and forgets it"
-    )
+    return f"on {server_address.host}, `tidefs chunkserver remove DIR {short_name(server_address)}` stops and forgets it"
 
 
 class _Progress:
@@ -124,63 +122,65 @@ class _Progress:
         """The servers that are down, whose drain cannot be awaited."""
         self._target = target
         self._servers = servers
-        self._said, self._said_ns = "", now_ns()
+        self._last_message, self._reported_ns = "", now_ns()
 
-    def look(self, now: Chunkservers) -> bool:
+    def update(self, now: Chunkservers) -> bool:
         """Print the progress periodically. Returns whether the drain is complete."""
-        here = [one for one in now.servers if one.server in self._servers]
-        left = [one for one in here if one.state != DOWN and (one.state != UP or one.chunks)]
-        self.down = [name_of(self._target, one.server) for one in here if one.state == DOWN]
-        words = "; ".join(self._words(one) for one in left)
+        selected = [one for one in now.servers if one.server in self._servers]
+        left = [one for one in selected if one.state != DOWN and (one.state != UP or one.chunks)]
+        self.down = [name_of(self._target, one.server) for one in selected if one.state == DOWN]
+        message = "; ".join(self._describe(one) for one in left)
         if now.obstacle:
-            words += f". The drain cannot finish: {now.obstacle}"
-        is_time = not self._said or elapsed_ms(self._said_ns) >= SAY_EVERY_MS
-        if left and words != self._said and is_time:
-            say(words)
-            self._said, self._said_ns = words, now_ns()
+            message += f". The drain cannot finish: {now.obstacle}"
+        is_time = not self._last_message or elapsed_ms(self._reported_ns) >= PROGRESS_EVERY_MS
+        if left and message != self._last_message and is_time:
+            echo(message)
+            self._last_message, self._reported_ns = message, now_ns()
         return not left
 
-    def _words(self, one: Chunkserver) -> str:
+    def _describe(self, one: Chunkserver) -> str:
         return f"{name_of(self._target, one.server)}: {count(one.chunks, 'chunk')} left"
 
 
-def undo_drain(target: Target, words: Sequence[str]) -> list[str]:
+def undo_drain(target: Target, selectors: Sequence[str]) -> list[str]:
     """Cancel the drain of chunkservers."""
-    servers = find(target, words)
-    ask(target, DrainChunkservers(servers, undo=True))
+    servers = find(target, selectors)
+    call_leader(target, DrainChunkservers(servers, undo=True))
     return [f"{name_of(target, one)} is used again" for one in servers]
 
 
-def remove(target: Target, words: Sequence[str]) -> list[str]:
+def remove(target: Target, selectors: Sequence[str]) -> list[str]:
     """Stop chunkservers that are empty or permanently lost, and remove them from the cluster."""
-    servers = find(target, words)
+    servers = find(target, selectors)
     names = [name_of(target, one) for one in servers]
-    ask(target, ForgetChunkservers(servers, check_only=True))
-    running = {one.server for one in ask(target, ListChunkservers()).servers if one.state != DOWN}
+    call_leader(target, ForgetChunkservers(servers, check_only=True))
+    running = {
+        one.server for one in call_leader(target, ListChunkservers()).servers if one.state != DOWN
+    }
     for server in running.intersection(_remote(target, servers)):
         remedy = _how_to_remove(target, server, is_remote=True)
         raise TideError(Code.IN_USE, f"{name_of(target, server)} still runs: {remedy}")
     if target.cluster is None:
-        ask(target, ForgetChunkservers(servers))
+        call_leader(target, ForgetChunkservers(servers))
         return [f"{name} is forgotten" for name in names]
-    with locked(target.cluster.directory, say):
+    with locked(target.cluster.directory, echo):
         cluster = target.reopen()
-        here = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
-        cluster.stop(say, kill=True, only=[one.name for one in here])
-        _wait_noticed(target, [one.server for one in here], up=False)
-        ask(target, ForgetChunkservers(servers))
-        kept = chunkserver_slots.remove_chunkservers(cluster, servers)
+        selected = [one for one in cluster.file.of(CHUNKSERVER) if one.server in servers]
+        cluster.stop(echo, kill=True, only=[one.name for one in selected])
+        _wait_detected(target, [one.server for one in selected], up=False)
+        call_leader(target, ForgetChunkservers(servers))
+        retired = chunkserver_slots.remove_chunkservers(cluster, servers)
     return [
         f"{name} is forgotten" + (f"; its directory is kept as {path}" if path else "")
-        for name, path in ((name, kept.get(name)) for name in names)
+        for name, path in ((name, retired.get(name)) for name in names)
     ]
 
 
-def _wait_noticed(target: Target, servers: Sequence[int], *, up: bool) -> None:
+def _wait_detected(target: Target, servers: Sequence[int], *, up: bool) -> None:
     """Wait until the leader has detected that servers have started (``up``) or stopped."""
 
-    def is_noticed(now: Chunkservers) -> bool:
-        there = {one.server for one in now.servers if one.state != DOWN}
-        return there.issuperset(servers) if up else there.isdisjoint(servers)
+    def is_detected(now: Chunkservers) -> bool:
+        present = {one.server for one in now.servers if one.state != DOWN}
+        return present.issuperset(servers) if up else present.isdisjoint(servers)
 
-    watch(target, is_noticed, NOTICED_MS)
+    watch(target, is_detected, DETECTION_TIMEOUT_MS)

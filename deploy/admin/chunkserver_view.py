@@ -12,7 +12,7 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.chunkservers import UP, Chunkserver, Chunkservers, ListChunkservers
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from .rpc_client import RpcClient, run_with_client
 from .target import Target
@@ -43,11 +43,11 @@ class ChunkserverReport(msgspec.Struct):
         return msgspec.to_builtins(self)
 
 
-def ask(target: Target, request: Request[R]) -> R:
+def call_leader(target: Target, request: Request[R]) -> R:
     """Send a request to the leader and return the reply. TideError if the leader refuses."""
 
     async def work(client: RpcClient) -> R:
-        return await _ask(target, client, request)
+        return await _query(target, client, request)
 
     return _run(target, work)
 
@@ -58,25 +58,25 @@ def watch(target: Target, is_over: Callable[[Chunkservers], bool], timeout_ms: f
     async def work(client: RpcClient) -> None:
         with trio.move_on_after(timeout_ms / 1000):
             while True:
-                if is_over(await _ask(target, client, ListChunkservers())):
+                if is_over(await _query(target, client, ListChunkservers())):
                     return
                 await trio.sleep(POLL_MS / 1000)
 
     _run(target, work)
 
 
-async def _ask(target: Target, client: RpcClient, request: Request[R]) -> R:
+async def _query(target: Target, client: RpcClient, request: Request[R]) -> R:
     observer = target.observer(client)
-    return await observer.of_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, say=say)
+    return await observer.call_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, echo=echo)
 
 
 def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     try:
-        return run_with_client(target.way, work)
+        return run_with_client(target.connection_settings, work)
     except TideError as error:
         if error.code is Code.UNKNOWN_METHOD:
             raise Failure(
-                Exit.WRONG, "the metaservers run an earlier release: upgrade them first"
+                Exit.FAILURE, "the metaservers run an earlier release: upgrade them first"
             ) from None
         error.detail = target.with_names(error.detail)
         raise
@@ -84,7 +84,7 @@ def _run(target: Target, work: Callable[[RpcClient], Awaitable[T]]) -> T:
 
 def reports(target: Target) -> list[ChunkserverReport]:
     """Report all chunkservers, beginning with those in the cluster directory."""
-    target.learn_servers(ask(target, GetStatus()))
+    target.learn_servers(call_leader(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found = [
         ChunkserverReport(
@@ -97,7 +97,7 @@ def reports(target: Target) -> list[ChunkserverReport]:
             free_bytes=one.free_bytes,
             chunks=one.chunks,
         )
-        for one in ask(target, ListChunkservers()).servers
+        for one in call_leader(target, ListChunkservers()).servers
     ]
     return sorted(
         found,
@@ -122,15 +122,15 @@ def name_of(target: Target, server: int) -> str:
     return target.servers(CHUNKSERVER).name_of(server)
 
 
-def find(target: Target, words: Sequence[str]) -> list[int]:
+def find(target: Target, selectors: Sequence[str]) -> list[int]:
     """Resolve names, hosts, ids or id prefixes to chunkserver ids. Failure(USAGE) if one is unknown
     or ambiguous."""
-    listed = [one.server for one in ask(target, ListChunkservers()).servers]
-    target.learn_servers(ask(target, GetStatus()))
+    listed = [one.server for one in call_leader(target, ListChunkservers()).servers]
+    target.learn_servers(call_leader(target, GetStatus()))
     names = target.servers(CHUNKSERVER)
     found: list[int] = []
-    for word in words:
-        server = names.find(word, listed, "is not a chunkserver of this cluster")
+    for selector in selectors:
+        server = names.find(selector, listed, "is not a chunkserver of this cluster")
         if server in found:
             raise Failure(Exit.USAGE, f"{names.name_of(server)} is named twice")
         found.append(server)

@@ -9,35 +9,35 @@ from ..exits import Exit, Failure
 from .leader_client import LeaderClient
 
 POLL_MS = 100
-SAY_AFTER_MS = 1_000
+PROGRESS_AFTER_MS = 1_000
 
 
 async def list_sessions(leader: LeaderClient) -> list[ClientSession]:
     """All sessions, the oldest first."""
     found: list[ClientSession] = []
     while True:
-        page = await leader.ask(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
+        page = await leader.call(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
         found += page.sessions
         if page.end or not page.sessions:
             return found
 
 
-def sessions_named(sessions: Sequence[ClientSession], word: str) -> list[ClientSession]:
+def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
     """Return the session with this id, or all sessions of this access name, address or host.
     Failure(WRONG) if none matches.
 
     A client reports its own host name, so the other forms take precedence.
     """
-    if word.isascii() and word.isdigit():
-        found = [one for one in sessions if str(one.session) == word]
+    if selector.isascii() and selector.isdigit():
+        found = [one for one in sessions if str(one.session) == selector]
     else:
-        found = [one for one in sessions if one.access == word]
-        found = found or [one for one in sessions if word in _address_forms(one.address)]
-        found = found or [one for one in sessions if one.host == word]
-    if not word or not found:
+        found = [one for one in sessions if one.access == selector]
+        found = found or [one for one in sessions if selector in _address_forms(one.address)]
+        found = found or [one for one in sessions if one.host == selector]
+    if not selector or not found:
         raise Failure(
-            Exit.WRONG,
-            f"{word!r} is not the session, the access name or the host of a client: see `tidefs"
+            Exit.FAILURE,
+            f"{selector!r} is not the session, the access name or the host of a client: see `tidefs"
             " clients list`",
         )
     return found
@@ -50,21 +50,21 @@ def _address_forms(address: str) -> set[str]:
 
 
 async def evict_sessions(
-    leader: LeaderClient, sessions: Sequence[int], say: Callable[[str], None]
+    leader: LeaderClient, sessions: Sequence[int], echo: Callable[[str], None]
 ) -> None:
     """Evict sessions and wait until they have ended. The request is repeated to a new leader."""
-    began, said = trio.current_time(), False
+    began, has_reported = trio.current_time(), False
     while True:
         left = [one for one in await list_sessions(leader) if one.session in sessions]
         if not left:
             return
         for one in left:
             if not one.ending:
-                await leader.ask(EvictClient(one.session))
-        if not said and trio.current_time() - began > SAY_AFTER_MS / 1000:
-            said = True
+                await leader.call(EvictClient(one.session))
+        if not has_reported and trio.current_time() - began > PROGRESS_AFTER_MS / 1000:
+            has_reported = True
             left_s = -(-max(one.lease_left_ms for one in left) // 1000)
-            say(
+            echo(
                 f"the client has not confirmed; waiting up to {left_s} s for its session lease to"
                 " end ..."
             )

@@ -98,8 +98,8 @@ class Report(msgspec.Struct):
     def as_builtins(self) -> Any:
         """Convert to JSON-compatible values."""
         built = msgspec.to_builtins(self)
-        for mount, told in zip(self.mounts, built["mounts"], strict=True):
-            told["connection"] = mount.connection and msgspec.structs.asdict(mount.connection)
+        for mount, fields in zip(self.mounts, built["mounts"], strict=True):
+            fields["connection"] = mount.connection and msgspec.structs.asdict(mount.connection)
         built["alerts"] = [msgspec.structs.asdict(alert) for alert in self.alerts]
         return built
 
@@ -253,7 +253,7 @@ def add_local(
             server.state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
             report.add(alert)
         else:
-            _judge(report, cluster, member, server)
+            _assess_server(report, cluster, member, server)
         members.append(server)
     report.servers = [*members, *known.values()]
     try:
@@ -277,7 +277,7 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
     """Add the local mounts whose SOURCE contains one of these addresses."""
     for mount in mountinfo.mounts():
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
-        if mount.ours and set(name.split(",")).intersection(addresses):
+        if mount.is_tidefs and set(name.split(",")).intersection(addresses):
             note = status_file.status_of(mount)
             if note is not None:
                 connection = connection_of(mount)
@@ -311,7 +311,7 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
     return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
 
-def _judge(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:
+def _assess_server(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:
     """Set the state of a server from the leader's view and the local process, and add its
     alerts."""
     severity = NOTICE if server.id in report.in_maintenance else WARNING

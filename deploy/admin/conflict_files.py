@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ...client.coda.disconnected.conflicts import Action
-from ...client.coda.disconnected.salvage import ASIDE
+from ...client.coda.disconnected.salvage import QUARANTINE
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.linux import rename_noreplace
@@ -47,11 +47,11 @@ class ConflictFiles:
     def __init__(self, mount_point: str) -> None:
         self.mount_point = mount_point
 
-    def ask(self, request: Request[R]) -> R:
+    def call(self, request: Request[R]) -> R:
         """Send one request to the process of the mount."""
 
         async def work(mount: MountClient) -> R:
-            return await mount.ask(request, timeout_ms=TIMEOUT_MS)
+            return await mount.call(request, timeout_ms=TIMEOUT_MS)
 
         try:
             return with_mount(self.mount_point, work)
@@ -59,14 +59,14 @@ class ConflictFiles:
             if error.code is not Code.UNKNOWN_METHOD:
                 raise
             raise Failure(
-                Exit.WRONG,
+                Exit.FAILURE,
                 f"{self.mount_point} was mounted by an older release, which cannot verify the"
                 " versions of a conflict: unmount it and mount it again",
             ) from None
 
     def inspect(self, number: int) -> ConflictState:
         """The current state of a conflict."""
-        return self.ask(InspectConflict(number))
+        return self.call(InspectConflict(number))
 
     def path(self, name: Located) -> Path:
         """Return the absolute path of a located entry, for system calls."""
@@ -78,7 +78,7 @@ class ConflictFiles:
             return
         for name in (one for change in changes for one in (change.source, change.target) if one):
             self._check_may_change(name)
-        if self.ask(ChangeNames(list(changes))).is_applied:
+        if self.call(ChangeNames(list(changes))).is_applied:
             return
         for change in changes:
             source, target = self.path(change.source), change.target
@@ -102,7 +102,7 @@ class ConflictFiles:
         """Create the inode of a refused change, without data. If ``change`` is None, create a
         regular file with default attributes."""
         self._check_may_change(name)
-        if change is not None and self.ask(CreateRefused(number, name)).is_applied:
+        if change is not None and self.call(CreateRefused(number, name)).is_applied:
             return
         path, action = self.path(name), Action.WRITE if change is None else change.action
         if change is not None and action == Action.SYMLINK:
@@ -134,8 +134,8 @@ class ConflictFiles:
         mode."""
         if not is_new:
             _check_access(self.path(file), os.W_OK)
-        with _in_cache(source, Path(cache, ASIDE)) as name:
-            self.ask(ReplaceContent(file, f"{ASIDE}/{name}", mtime_ns))
+        with _in_cache(source, Path(cache, QUARANTINE)) as name:
+            self.call(ReplaceContent(file, f"{QUARANTINE}/{name}", mtime_ns))
 
     def sync_parent(self, name: Located) -> None:
         """Sync the parent directory of an entry, which raises the error of any refused change in

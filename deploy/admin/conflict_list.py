@@ -14,7 +14,7 @@ async def conflicts_after(mount: MountClient, number: int) -> list[ConflictEntry
     """Return the conflicts with numbers above ``number``, oldest first."""
     found: list[ConflictEntry] = []
     while True:
-        part = await mount.ask(ListConflicts(found[-1].number if found else number))
+        part = await mount.call(ListConflicts(found[-1].number if found else number))
         found += part.conflicts
         if part.end:
             return found

@@ -23,7 +23,7 @@ from ...fs.messages.mount import (
     RefusedChange,
     SettleConflict,
 )
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from .conflict_files import ConflictFiles
 
@@ -43,7 +43,7 @@ class Resolution:
         self._files = files
         self._entry = entry
         self._force = force
-        self._kept = Path(entry.file) if entry.file else None
+        self._preserved = Path(entry.file) if entry.file else None
 
     @cached_property
     def _state(self) -> ConflictState:
@@ -53,69 +53,69 @@ class Resolution:
     def _name(self) -> Path:
         return self._files.path(self._state.name)
 
-    def resolve(self, way: str, program: str | None) -> str:
+    def resolve(self, choice: str, program: str | None) -> str:
         """Apply ``ours``, ``theirs``, ``both`` or a merge command, and mark the conflict as
         resolved. Returns a message that describes the result."""
-        ways = {OURS: self._keep_ours, THEIRS: self._keep_theirs, BOTH: self._keep_both}
+        choices = {OURS: self._keep_ours, THEIRS: self._keep_theirs, BOTH: self._keep_both}
         try:
-            done = ways[way]() if program is None else self._merge(program)
-            if self._kept is not None and way != BOTH:
-                done += self._drop_kept(self._kept, is_sent=way != THEIRS)
-            self._files.ask(SettleConflict(self._entry.number))
+            done = choices[choice]() if program is None else self._merge(program)
+            if self._preserved is not None and choice != BOTH:
+                done += self._drop_preserved(self._preserved, is_sent=choice != THEIRS)
+            self._files.call(SettleConflict(self._entry.number))
         except OSError as error:
             name = f"{error.filename}: " if error.filename else ""
-            raise self._stays(f"{name}{error.strerror or error}. Remove the cause") from None
+            raise self._unresolved(f"{name}{error.strerror or error}. Remove the cause") from None
         except TideError as error:
-            raise self._stays(_explained(error)) from None
+            raise self._unresolved(_explained(error)) from None
         return shown(done)
 
-    def _stays(self, remedy: str, then: str = "") -> Failure:
+    def _unresolved(self, remedy: str, then: str = "") -> Failure:
         ending = f"resolve the conflict with: {then}" if then else "try again"
         text = f"conflict {self._entry.number} stays: {remedy}, and {ending}"
-        return Failure(Exit.WRONG, shown(text))
+        return Failure(Exit.FAILURE, shown(text))
 
     def _check_unchanged(self) -> None:
         state = self._state
         if not state.changes or self._force:
             return
         command = "diff" if self._has_two_files() else "show"
-        look = f"tidefs conflicts {command} {self._files.mount_point} {self._entry.number}"
-        raise self._stays(
-            f"{'; '.join(state.changes)}. Check the current versions ({look})",
+        command_line = f"tidefs conflicts {command} {self._files.mount_point} {self._entry.number}"
+        raise self._unresolved(
+            f"{'; '.join(state.changes)}. Check the current versions ({command_line})",
             f"the same command and --force, or {BOTH}",
         )
 
     def _check_found(self, name: Located) -> None:
         if not name.path:
-            raise self._stays(
+            raise self._unresolved(
                 f"the directory of {self._entry.path} has been removed, or has left this mount."
                 " Move the files by hand",
                 BOTH,
             )
         if not name.directory:
             parent = self._files.path(name).parent
-            raise self._stays(f"{parent} does not exist. Resolve its conflict, or create it")
+            raise self._unresolved(f"{parent} does not exist. Resolve its conflict, or create it")
 
     def _check_idle(self, copy: Located) -> None:
         """Fail if a file set is locked: its program would continue with a mix of local and remote
         files."""
         for main in (self._state.name, copy) if self._state.companions else ():
             if self._files.is_locked(main):
-                raise self._stays(f"{self._files.path(main)} is locked. Close its program")
+                raise self._unresolved(f"{self._files.path(main)} is locked. Close its program")
 
-    def _drop_kept(self, kept: Path, *, is_sent: bool) -> str:
+    def _drop_preserved(self, preserved: Path, *, is_sent: bool) -> str:
         if self._entry.kind != Why.REFUSED:
-            return f"; {kept} stays in the cache directory until you delete it"
-        kept.unlink(missing_ok=True)
-        return "" if is_sent else f"; the data that was preserved in {kept} is deleted"
+            return f"; {preserved} stays in the cache directory until you delete it"
+        preserved.unlink(missing_ok=True)
+        return "" if is_sent else f"; the data that was preserved in {preserved} is deleted"
 
     # --- both
 
     def _keep_both(self) -> str:
         entry, point = self._entry, self._files.mount_point
         done = f"{point}{entry.path} stays"
-        if self._kept is not None:
-            return f"{done} as it is; this machine's version stays in {self._kept}"
+        if self._preserved is not None:
+            return f"{done} as it is; this machine's version stays in {self._preserved}"
         has_two = entry.ours not in ("", entry.path)
         return f"{done}, and so does {point}{entry.ours}" if has_two else done
 
@@ -127,7 +127,9 @@ class Resolution:
             return "the remote change is kept"
         state = self._state
         if state.has_our_version:
-            raise self._stays(f"this machine's version has replaced {self._name}. Keep it", OURS)
+            raise self._unresolved(
+                f"this machine's version has replaced {self._name}. Keep it", OURS
+            )
         if not copy.inode and not state.is_copy_removed:
             raise self._lost_copy()
         changes = [NameChange(one.ours) for one in state.companions if one.ours.inode]
@@ -144,7 +146,7 @@ class Resolution:
         return f"{self._name} keeps the remote version"
 
     def _lost_copy(self) -> Failure:
-        return self._stays(
+        return self._unresolved(
             f"this machine's version is not at {self._entry.ours} any more. If it has another"
             " name, move or remove it by hand",
             BOTH,
@@ -155,7 +157,7 @@ class Resolution:
         may have started to use it."""
         path = self._files.path(name)
         if name.kind == Kind.DIRECTORY and any(path.iterdir()):
-            raise self._stays(
+            raise self._unresolved(
                 f"{path} is not empty. If nobody needs it, remove it with rm -r", then
             )
         return [NameChange(name)] if name.inode else []
@@ -168,7 +170,7 @@ class Resolution:
             return f"{self._files.mount_point}{entry.path} is this machine's version"
         state = self._state
         if state.has_own_work and not self._force:
-            raise self._stays(
+            raise self._unresolved(
                 f"{OURS} would delete {self._name}, which was written on this machine and then"
                 " moved there by others. Check whether you need it",
                 f"{BOTH}, or {OURS} --force",
@@ -177,18 +179,18 @@ class Resolution:
             self._take_name(state.copy)
         elif state.refused is not None:
             return self._redo(state.refused)
-        elif self._kept is not None and state.is_unversioned and entry.path != "/":
+        elif self._preserved is not None and state.is_unversioned and entry.path != "/":
             self._write(None)
         elif entry.kind == Why.REMOVE_UPDATE:
             return self._remove()
-        elif self._kept is not None:
-            raise self._stays(
-                f"{self._kept} cannot be sent on its own. Copy it by hand, together with the files"
-                " that belong to it",
+        elif self._preserved is not None:
+            raise self._unresolved(
+                f"{self._preserved} cannot be sent on its own. Copy it by hand, together with the"
+                " files that belong to it",
                 THEIRS,
             )
         else:
-            raise self._stays(f"{entry.detail}. Make the change again by hand", THEIRS)
+            raise self._unresolved(f"{entry.detail}. Make the change again by hand", THEIRS)
         return f"{self._name} is this machine's version"
 
     def _take_name(self, copy: Located) -> None:
@@ -202,7 +204,7 @@ class Resolution:
                 self._check_unchanged()
                 self._check_idle(copy)
             if not self._force and any(one.theirs.inode for one in moved):
-                raise self._stays(
+                raise self._unresolved(
                     f"{self._name} is this machine's version already, and has other companions."
                     " Check them",
                     f"{OURS} --force, or {BOTH}",
@@ -245,7 +247,7 @@ class Resolution:
     def _remove(self) -> str:
         name = self._state.name
         if not name.inode:
-            raise self._stays(
+            raise self._unresolved(
                 f"{self._entry.path} does not exist. If it has another name, remove that", BOTH
             )
         self._check_unchanged()
@@ -266,7 +268,7 @@ class Resolution:
         if change.action == Action.MOVE:
             self._check_found(change.to)
             if not name.inode:
-                raise self._stays(f"{self._name} does not exist. Move it by hand", BOTH)
+                raise self._unresolved(f"{self._name} does not exist. Move it by hand", BOTH)
             if name.inode != change.to.inode:
                 self._check_unchanged()
                 files.change_names([NameChange(name, change.to)])
@@ -274,31 +276,33 @@ class Resolution:
         if change.action == Action.MKDIR and name.kind == Kind.DIRECTORY:
             return f"{self._name} exists"
         if name.inode:
-            raise self._stays(f"{self._name} exists. Move it away")
+            raise self._unresolved(f"{self._name} exists. Move it away")
         files.create(self._entry.number, name, change)
         return f"{self._name} is created"
 
     def _write(self, change: RefusedChange | None) -> None:
         """Upload the preserved data of a refused write. If there is none, the refused file was
         empty."""
-        state, files, kept = self._state, self._files, self._kept
+        state, files, preserved = self._state, self._files, self._preserved
         self._check_found(state.name)
-        if kept is not None and not kept.is_file():
-            raise self._stays(f"{kept} has been deleted. Write the file again", BOTH)
-        if state.name.inode and (state.name.kind != Kind.FILE or (not kept and state.name.size)):
-            raise self._stays(f"another file has the name {self._name}. Move it away")
+        if preserved is not None and not preserved.is_file():
+            raise self._unresolved(f"{preserved} has been deleted. Write the file again", BOTH)
+        if state.name.inode and (
+            state.name.kind != Kind.FILE or (not preserved and state.name.size)
+        ):
+            raise self._unresolved(f"another file has the name {self._name}. Move it away")
         self._check_unchanged()
         self._check_idle(state.name)
         files.change_names(self._their_companions())
         is_new = not state.name.inode
         if is_new:
             files.create(self._entry.number, state.name, change)
-        if kept is None:
+        if preserved is None:
             return
         mtime_ns = None if change is None else change.mtime_ns
         try:
             file = self._new_file() if is_new else state.name
-            files.replace_content(file, kept, state.cache, mtime_ns=mtime_ns, is_new=is_new)
+            files.replace_content(file, preserved, state.cache, mtime_ns=mtime_ns, is_new=is_new)
         except (OSError, TideError):
             if is_new:
                 with suppress(OSError, TideError):
@@ -316,7 +320,9 @@ class Resolution:
     def _has_two_files(self) -> bool:
         name, copy = self._state.name, self._state.copy
         if copy is None:
-            return name.kind == Kind.FILE and self._kept is not None and self._kept.is_file()
+            return (
+                name.kind == Kind.FILE and self._preserved is not None and self._preserved.is_file()
+            )
         return name.kind == copy.kind == Kind.FILE and name != copy
 
     def two_links(self) -> tuple[Path, Path] | None:
@@ -334,11 +340,11 @@ class Resolution:
         try:
             copy = self._state.copy
         except TideError as error:
-            raise Failure(Exit.WRONG, f"conflict {entry.number}: {_explained(error)}") from None
-        ours = self._kept if copy is None else self._files.path(copy)
+            raise Failure(Exit.FAILURE, f"conflict {entry.number}: {_explained(error)}") from None
+        ours = self._preserved if copy is None else self._files.path(copy)
         if ours is None or not self._has_two_files():
             text = f"conflict {entry.number} has no two files to compare: {entry.detail}"
-            raise Failure(Exit.WRONG, text)
+            raise Failure(Exit.FAILURE, text)
         return ours, self._name
 
     def _merge(self, program: str) -> str:
@@ -346,7 +352,7 @@ class Resolution:
         version."""
         state, files = self._state, self._files
         if state.companions:
-            raise self._stays(
+            raise self._unresolved(
                 f"{self._name} is one of a set of files, and --with merges only single files."
                 " Merge the sets with their own program",
                 f"{OURS}, {THEIRS} or {BOTH}",
@@ -374,7 +380,7 @@ class Resolution:
                 shutil.copyfile(self._entry.base, path)
                 return
         path.touch()
-        say(
+        echo(
             f"conflict {self._entry.number}: the common ancestor was not preserved, so the base is"
             " empty"
         )
@@ -394,14 +400,16 @@ def _explained(error: TideError) -> str:
 
 def _run(program: str, paths: list[Path]) -> None:
     try:
-        words = shlex.split(program)
+        arguments = shlex.split(program)
     except ValueError as error:
         raise Failure(Exit.USAGE, f"--with {program}: {error}") from None
-    if not words:
+    if not arguments:
         raise Failure(Exit.USAGE, "--with needs a command")
     try:
-        code = subprocess.run([*words, *paths], check=False).returncode
+        code = subprocess.run([*arguments, *paths], check=False).returncode
     except OSError as error:
-        raise Failure(Exit.LACKING, f"{words[0]}: {error.strerror}") from None
+        raise Failure(Exit.MISSING_PREREQUISITE, f"{arguments[0]}: {error.strerror}") from None
     if code:
-        raise Failure(Exit.WRONG, f"{words[0]} exited with code {code}, so nothing is changed")
+        raise Failure(
+            Exit.FAILURE, f"{arguments[0]} exited with code {code}, so nothing is changed"
+        )

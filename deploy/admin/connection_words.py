@@ -18,7 +18,7 @@ def duration(ms: int) -> str:
     return f"{seconds} s"
 
 
-def waiting(status: ConnectionStatus) -> str:
+def describe_backlog(status: ConnectionStatus) -> str:
     """Describe the offline log: number of changes, size, share of the limit, and age."""
     if not status.changes:
         return "no changes wait"
@@ -29,10 +29,10 @@ def waiting(status: ConnectionStatus) -> str:
     )
 
 
-def in_words(status: ConnectionStatus) -> str:
+def describe_connection(status: ConnectionStatus) -> str:
     """Describe the whole connection status in one sentence."""
     ordered = ", as requested" if status.order == status.state else ""
-    parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", waiting(status)]
+    parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", describe_backlog(status)]
     if status.obstacle:
         parts.append(f"changes cannot be sent: {status.obstacle}")
     elif status.trouble and status.order != status.state:
@@ -46,15 +46,15 @@ def unresolved(conflicts: int, refused: int) -> str:
     """Describe the unresolved entries. ``conflicts`` is the total, including the ``refused``
     changes."""
     counts = {"conflict": conflicts - refused, "refused change": refused}
-    words = (count(number, noun) for noun, number in counts.items() if number)
-    return f"{' and '.join(words)} to resolve"
+    parts = (count(number, noun) for noun, number in counts.items() if number)
+    return f"{' and '.join(parts)} to resolve"
 
 
-def connection_lines(told: dict[str, Any] | None) -> list[str]:
+def connection_lines(fields: dict[str, Any] | None) -> list[str]:
     """Describe the connection status in the JSON of a mount, which may run a later release.
-    ``told`` is None if the mount cannot work offline."""
-    if told is None:
+    ``fields`` is None if the mount cannot work offline."""
+    if fields is None:
         return []
-    known = {name: told[name] for name in ConnectionStatus.__struct_fields__ if name in told}
+    known = {name: fields[name] for name in ConnectionStatus.__struct_fields__ if name in fields}
     status = ConnectionStatus(**known)
-    return [in_words(status), *([status.warning] if status.warning else [])]
+    return [describe_connection(status), *([status.warning] if status.warning else [])]

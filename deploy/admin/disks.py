@@ -23,13 +23,13 @@ from ...fs.messages.disks import (
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus
 from ...fs.process.quantities import format_size
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
-from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, ask, find, name_of
+from .chunkserver_view import ANSWER_TIMEOUT_MS, POLL_MS, call_leader, find, name_of
 from .rpc_client import RpcClient, run_with_client
 from .target import Target
 
-SAY_EVERY_S = 5.0
+PROGRESS_EVERY_S = 5.0
 UNKNOWN = "unknown"
 
 
@@ -52,9 +52,9 @@ class DiskReport(msgspec.Struct):
 
 def reports(target: Target) -> list[DiskReport]:
     """All disks. A chunkserver whose disks are not known has one entry, without a path."""
-    target.learn_servers(ask(target, GetStatus()))
+    target.learn_servers(call_leader(target, GetStatus()))
     names, found = target.servers(CHUNKSERVER), []
-    for server in ask(target, ListDisks()).servers:
+    for server in call_leader(target, ListDisks()).servers:
         owner = names.label(server.server), server_name(ServerId(server.server)), server.host
         silence = server.error if server.up else "is down"
         for disk in server.disks or [DiskStatus("", "", UNKNOWN, "", 0, 0, 0, 0)]:
@@ -85,7 +85,7 @@ class DiskCommands:
         self._arguments = shlex.join([target.name, chunkserver, path])
 
     def _change(self, action: str, *, accept_loss: bool = False) -> Disks:
-        return ask(self._target, ChangeDisk(self._server, action, self._path, accept_loss))
+        return call_leader(self._target, ChangeDisk(self._server, action, self._path, accept_loss))
 
     def add(self) -> str:
         """Add an empty directory, or put a failed disk into service again."""
@@ -116,7 +116,9 @@ class DiskCommands:
             draining = [one for one in begun.disks if one.state == DRAINING]
             # The chunkserver may know the path under another name, through a symbolic link.
             named = [one for one in draining if one.path == self._path.rstrip("/")] or draining
-            run_with_client(self._target.way, lambda client: self._wait(client, named))
+            run_with_client(
+                self._target.connection_settings, lambda client: self._wait(client, named)
+            )
         except KeyboardInterrupt:
             raise Failure(
                 Exit.INTERRUPTED,
@@ -127,21 +129,21 @@ class DiskCommands:
 
     async def _wait(self, client: RpcClient, awaited: list[DiskStatus]) -> None:
         observer, ids = self._target.observer(client), {one.id for one in awaited}
-        said, next_s = "", trio.current_time()
+        last_message, next_s = "", trio.current_time()
         while True:
             request = ListDisks(self._server)
-            found = await observer.of_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, say=say)
+            found = await observer.call_leader(request, timeout_ms=ANSWER_TIMEOUT_MS, echo=echo)
             if not found.servers:
-                raise Failure(Exit.WRONG, f"{self._name}: the chunkserver was removed")
+                raise Failure(Exit.FAILURE, f"{self._name}: the chunkserver was removed")
             (server,) = found.servers
             progress = "waiting for the chunkserver, which continues the drain when it starts"
             if server.up and not server.error:
                 progress = self._progress([one for one in server.disks if one.id in ids])
             if not progress:
                 return
-            if progress != said and trio.current_time() >= next_s:
-                say(f"{self._name}: {progress}")
-                said, next_s = progress, trio.current_time() + SAY_EVERY_S
+            if progress != last_message and trio.current_time() >= next_s:
+                echo(f"{self._name}: {progress}")
+                last_message, next_s = progress, trio.current_time() + PROGRESS_EVERY_S
             await trio.sleep(POLL_MS / 1000)
 
     def _progress(self, disks: list[DiskStatus]) -> str:
@@ -150,12 +152,12 @@ class DiskCommands:
         for disk in disks:
             if disk.state == FAILED:
                 raise Failure(
-                    Exit.WRONG,
+                    Exit.FAILURE,
                     f"{self._name} has failed ({disk.cause}): its remaining replicas are copied"
                     " from other chunkservers",
                 )
             if disk.state != DRAINING:
-                raise Failure(Exit.WRONG, f"the drain of {self._name} was ended with --undo")
+                raise Failure(Exit.FAILURE, f"the drain of {self._name} was ended with --undo")
         chunks, size = sum(one.chunks for one in disks), sum(one.stored_bytes for one in disks)
         causes = "".join(f"; stalled: {one.cause}" for one in disks if one.cause)
         return f"{count(chunks, 'replica')} ({format_size(size)}) left{causes}" if chunks else ""

@@ -27,7 +27,7 @@ from .target import Target
 
 DOWN = "down"
 FAR_BEHIND = 10_000
-HEARD_MS = 500
+RECENT_CONTACT_MS = 500
 _SECOND_NS = 10**9
 
 
@@ -100,7 +100,7 @@ async def _in_maintenance(client: RpcClient, view: GroupView) -> Collection[int]
     if view.leader is None:
         return ()
     try:
-        status = await client.ask(view.leader.addresses, GetStatus(), timeout_ms=VIEW_TIMEOUT_MS)
+        status = await client.call(view.leader.addresses, GetStatus(), timeout_ms=VIEW_TIMEOUT_MS)
     except TideError:
         return ()
     return status.in_maintenance
@@ -183,13 +183,13 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
         found.append(target.with_names(error.detail or str(error)))
     for one in _in_order(target, view):
         if one.status is not None or one.server not in planned:
-            found += _problem_here(target, view, one) or _problem_of(target, view, one)
+            found += _local_problems(target, view, one) or _problem_of(target, view, one)
     if view.configuration is not None and view.configuration.voters_before:
         found.append("a change of the members is in progress: it will complete by itself")
     return found
 
 
-def _problem_here(target: Target, view: GroupView, one: MemberView) -> list[str]:
+def _local_problems(target: Target, view: GroupView, one: MemberView) -> list[str]:
     """Return the problems of a member that are evident from the local cluster directory."""
     local = target.cluster
     member: Member | None = None
@@ -235,7 +235,7 @@ def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
 
 
 def _silence(name: str, view: GroupView, one: MemberView) -> str:
-    if not 0 <= _lag(view, one.server)[1] < HEARD_MS:
+    if not 0 <= _lag(view, one.server)[1] < RECENT_CONTACT_MS:
         return f"{name} does not answer ({one.why})"
     return (
         f"{name} does not answer ({one.why}), although the leader is in contact with it: if its"

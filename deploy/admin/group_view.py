@@ -16,7 +16,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import GetStatus, Status
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember, MemberStatus
 from .rpc_client import RpcClient
 
@@ -33,7 +33,7 @@ POLL_MS = 50
 STATUS_TIMEOUT_MS = 5_000
 LEADER_TIMEOUT_MS = 20_000
 """An election takes less than a second. A command fails if it finds no leader for this long."""
-SAY_AFTER_MS = 2_000
+PROGRESS_AFTER_MS = 2_000
 START_OTHERS = "start the others"
 RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
@@ -112,7 +112,7 @@ class GroupObserver:
     def __init__(
         self,
         client: RpcClient,
-        known: Iterable[ServerPlace],
+        known: Iterable[ServerAddress],
         addresses: Sequence[str],
         remembered: Sequence[str] = (),
         *,
@@ -127,7 +127,9 @@ class GroupObserver:
         self.client = client
         self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
         """Called with the configuration of each view that has one."""
-        self._known = {place.server: list(place.addresses) for place in known}
+        self._known = {
+            server_address.server: list(server_address.addresses) for server_address in known
+        }
         self._addresses = list(dict.fromkeys(addresses))
         self._remembered = list(remembered)
         self._leader_only = leader_only
@@ -135,7 +137,10 @@ class GroupObserver:
     async def observe(self) -> GroupView:
         """Query all members in parallel, including those discovered from the replies."""
         found: dict[int, MemberView] = {}
-        todo = [MemberView(server, places, None, None) for server, places in self._known.items()]
+        todo = [
+            MemberView(server, server_addresses, None, None)
+            for server, server_addresses in self._known.items()
+        ]
         todo += [MemberView(0, [address], None, None) for address in self._addresses]
         nameless = await self._explore(todo, found)
         if GroupView([*found.values()]).leader is None:
@@ -163,7 +168,7 @@ class GroupObserver:
             answers: list[MemberView] = []
             async with trio.open_nursery() as nursery:
                 for one in todo:
-                    nursery.start_soon(self._ask, one, answers, nursery.cancel_scope)
+                    nursery.start_soon(self._query, one, answers, nursery.cancel_scope)
             for one in answers:
                 if one.server == 0:
                     nameless.append(one)
@@ -173,16 +178,16 @@ class GroupObserver:
                 break
             todo = [
                 MemberView(server, addresses, None, None)
-                for server, addresses in _places(found.values()).items()
+                for server, addresses in _addresses_in(found.values()).items()
                 if server not in found
             ]
         return nameless
 
-    async def _ask(
+    async def _query(
         self, one: MemberView, answers: list[MemberView], asking: trio.CancelScope
     ) -> None:
         try:
-            status = await self.client.ask(one.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS)
+            status = await self.client.call(one.addresses, GetMember(), timeout_ms=VIEW_TIMEOUT_MS)
         except TideError as error:
             answers.append(one._replace(error=error))
             return
@@ -193,12 +198,12 @@ class GroupObserver:
                 and one.server not in self._known
             ):
                 # Two machines with one host name have a socket at the same path.
-                await self._ask(one._replace(addresses=one.addresses[1:]), answers, asking)
+                await self._query(one._replace(addresses=one.addresses[1:]), answers, asking)
                 return
             # The address now belongs to another server, so the member is unreachable.
             other = server_name(ServerId(status.server))
-            words = f"{one.addresses[0]} is now the address of server {other}"
-            answers.append(one._replace(error=TideError(Code.DISCONNECTED, words)))
+            message = f"{one.addresses[0]} is now the address of server {other}"
+            answers.append(one._replace(error=TideError(Code.DISCONNECTED, message)))
         answers.append(MemberView(status.server, one.addresses, status, None))
         if self._leader_only and status.role == LEADER:
             asking.cancel()
@@ -214,12 +219,12 @@ class GroupObserver:
                 raise no_leader_error(view)
             await trio.sleep(POLL_MS / 1000)
 
-    async def of_leader(
+    async def call_leader(
         self,
         request: Request[R],
         *,
         timeout_ms: int,
-        say: Callable[[str], None],
+        echo: Callable[[str], None],
         on_view: Callable[[GroupView], None] = lambda view: None,
     ) -> R:
         """Send a request to the leader, and again to the new one if the leader changes.
@@ -229,13 +234,13 @@ class GroupObserver:
         ``timeout_ms``.
         """
         with trio.move_on_after(timeout_ms / 1000):
-            timeout = _RetryTimer(say)
+            timeout = _RetryTimer(echo)
             while True:
                 view = await self.wait_leader()
                 leader = view.leader
                 assert leader is not None
                 try:
-                    return await self._while_it_leads(leader, request, timeout_ms, on_view)
+                    return await self._call_while_leader(leader, request, timeout_ms, on_view)
                 except TideError as error:
                     if error.code not in RETRYABLE:
                         raise
@@ -243,7 +248,7 @@ class GroupObserver:
                 await trio.sleep(VIEW_INTERVAL_MS / 1000)
         raise TideError(Code.TIMED_OUT, f"not done within {timeout_ms // 1000} s")
 
-    async def _while_it_leads(
+    async def _call_while_leader(
         self,
         leader: MemberView,
         request: Request[R],
@@ -258,7 +263,7 @@ class GroupObserver:
             async def call() -> None:
                 try:
                     outcome.append(
-                        await self.client.ask(leader.addresses, request, timeout_ms=timeout_ms)
+                        await self.client.call(leader.addresses, request, timeout_ms=timeout_ms)
                     )
                 except TideError as error:
                     outcome.append(error)
@@ -293,7 +298,7 @@ async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, Gr
         failure = None
         if view.leader is not None:
             try:
-                return await observer.client.ask(view.leader.addresses, GetStatus()), view
+                return await observer.client.call(view.leader.addresses, GetStatus()), view
             except TideError as error:
                 if error.code not in RETRYABLE:
                     return error, view
@@ -310,24 +315,24 @@ async def leader_status(observer: GroupObserver) -> tuple[Status | TideError, Gr
 class _RetryTimer:
     """Limits how long a request is retried, and reports the reason of the retries."""
 
-    def __init__(self, say: Callable[[str], None]) -> None:
-        self._say = say
-        self._said = ""
+    def __init__(self, echo: Callable[[str], None]) -> None:
+        self._echo = echo
+        self._last_message = ""
         self._began = trio.current_time()
         self._last = self._began
 
     def tried(self, error: TideError) -> None:
         """Record a failed attempt. Raises the error once attempts have failed for too long."""
         now = trio.current_time()
-        if now - self._last > SAY_AFTER_MS / 1000:
+        if now - self._last > PROGRESS_AFTER_MS / 1000:
             self._began = now  # the previous attempt was making progress
         self._last = now
         if now - self._began > LEADER_TIMEOUT_MS / 1000:
             raise error
-        words = error.detail or str(error)
-        if now - self._began > SAY_AFTER_MS / 1000 and words != self._said:
-            self._said = words
-            self._say(f"trying again: {words}")
+        message = error.detail or str(error)
+        if now - self._began > PROGRESS_AFTER_MS / 1000 and message != self._last_message:
+            self._last_message = message
+            self._echo(f"trying again: {message}")
 
 
 def no_leader_error(view: GroupView) -> TideError:
@@ -370,18 +375,22 @@ def full_disk(name: str, status: MemberStatus) -> list[str]:
     return [f"the disk with the metadata of {name} is full: free {missing_mib} MiB on it"]
 
 
-def _places(found: Iterable[MemberView]) -> dict[int, list[str]]:
+def _addresses_in(found: Iterable[MemberView]) -> dict[int, list[str]]:
     """Return the member addresses from the reported configurations; the newest takes precedence."""
     return {
-        place.server: _usable(place)
+        server_address.server: _usable(server_address)
         for one in sorted(found, key=lambda one: one.status.commit_index if one.status else 0)
         if one.status is not None
-        for place in one.status.configuration.places
+        for server_address in one.status.configuration.places
     }
 
 
-def _usable(place: ServerPlace) -> list[str]:
+def _usable(server_address: ServerAddress) -> list[str]:
     """Drop the Unix sockets of a remote server: the same path may belong to another server
     locally."""
-    remote = [address for address in place.addresses if not address.startswith(UNIX)]
-    return remote if remote and place.host != os.uname().nodename else list(place.addresses)
+    remote = [address for address in server_address.addresses if not address.startswith(UNIX)]
+    return (
+        remote
+        if remote and server_address.host != os.uname().nodename
+        else list(server_address.addresses)
+    )

@@ -6,11 +6,11 @@ from pathlib import Path
 from ...chunkserver.config import ChunkserverConfig
 from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.access.identity_files import CERTIFICATE, KEY, PINS, IdentityFiles
-from ...fs.access.keyring import Keyring, own_directory
+from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
 from ...fs.messages.access import OWNER, Enrolled
 from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from ...fs.ports.network import Speaker
+from ...fs.ports.network import Principal
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
 from ..exits import Exit, Failure
@@ -34,28 +34,31 @@ def issue_identities(directory: Path, paths: Sequence[str]) -> dict[str, Path]:
         )
     addresses = sorted({one for config in configs.values() for one in _metaservers(config)})
     try:
-        access.make_authority(directory, cluster)
+        access.create_authority(directory, cluster)
         _check_not_replaced(directory, cluster)
-        certificate, key = _issue(directory, Speaker(cluster, CLIENT, OWNER))
+        certificate, key = _issue(directory, Principal(cluster, CLIENT, OWNER))
         authority = access.authority(directory).encode()
-        Keyring(own_directory()).keep(Enrolled(cluster, certificate), key, authority, addresses)
+        Keyring(keyring_directory()).store(
+            Enrolled(cluster, certificate), key, authority, addresses
+        )
         return {path: _identify(directory, config) for path, config in configs.items()}
     except OSError as error:
         raise Failure(
-            Exit.LACKING, f"{error.filename}: {error.strerror}; choose a writable directory"
+            Exit.MISSING_PREREQUISITE,
+            f"{error.filename}: {error.strerror}; choose a writable directory",
         ) from None
 
 
 def _check_not_replaced(directory: Path, cluster: str) -> None:
     """Failure if this user's identity shows that the authority in ``directory`` was, or is being,
     replaced."""
-    own = own_directory() / cluster
+    own = keyring_directory() / cluster
     if not (own / PINS).exists():
         return
     trusted = IdentityFiles(own, own).read()
     if trusted.pins or trusted.authorities != [access.authority(directory).encode()]:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"the authority in {directory} was replaced, or is being replaced: afterwards, copy"
             f" {AUTHORITY} and {AUTHORITY_KEY} from the identity directory of a metaserver to"
             f" {directory / access.ACCESS}",
@@ -63,13 +66,13 @@ def _check_not_replaced(directory: Path, cluster: str) -> None:
 
 
 def _load(path: str) -> ServerConfig:
-    troubles = {}
+    errors = {}
     for role, kind in _KINDS.items():
         try:
             return load(path, kind)
         except TideError as error:
-            troubles[role] = error.detail
-    raise Failure(Exit.CONFIG, "\n".join(f"as a {role}'s: {why}" for role, why in troubles.items()))
+            errors[role] = error.detail
+    raise Failure(Exit.CONFIG, "\n".join(f"as a {role}'s: {why}" for role, why in errors.items()))
 
 
 def _metaservers(config: ServerConfig) -> list[str]:
@@ -80,7 +83,7 @@ def _metaservers(config: ServerConfig) -> list[str]:
 
 def _identify(directory: Path, config: ServerConfig) -> Path:
     role = METASERVER if isinstance(config, MetaserverConfig) else CHUNKSERVER
-    certificate, key = _issue(directory, Speaker(config.cluster, role, config.server))
+    certificate, key = _issue(directory, Principal(config.cluster, role, config.server))
     shared = [AUTHORITY, AUTHORITY_KEY] if role == METASERVER else [AUTHORITY]
     files = [(name, (directory / access.ACCESS / name).read_bytes()) for name in shared]
     own = directory / f"{role}-{config.server}"
@@ -88,11 +91,11 @@ def _identify(directory: Path, config: ServerConfig) -> Path:
     return own
 
 
-def _issue(directory: Path, speaker: Speaker) -> tuple[bytes, bytes]:
-    made = access.issued(directory, speaker)
+def _issue(directory: Path, principal: Principal) -> tuple[bytes, bytes]:
+    made = access.issued(directory, principal)
     if made is None:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{directory} lacks the authority's key: use the directory in which the authority was"
             " created",
         )

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import trio
 
-from ...fs.access.keyring import Keyring, own_directory
+from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import Token, enrol, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
 from ...fs.messages.hello import METASERVER
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster import access, data_directories
 from ..local_cluster.cluster import Cluster, free_ports
@@ -40,9 +40,9 @@ def join(token: Token, source: Source) -> None:
         raise Failure(
             Exit.USAGE, f"{source.directory} is a directory, which needs no token: omit the token"
         )
-    directory = own_directory()
+    directory = keyring_directory()
     _enrol(source.addresses, token, directory)
-    say(f"this machine has access now; its identity is stored in {directory}")
+    echo(f"this machine has access now; its identity is stored in {directory}")
 
 
 def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: str) -> Cluster:
@@ -64,7 +64,7 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
         host or _own_address(addresses[0]),
         list(addresses),
     )
-    access.take_over(directory, enrolled.cluster)
+    access.adopt_authority(directory, enrolled.cluster)
     metaservers = file.of(METASERVER)
     data_directories.format_joining(directory, enrolled.cluster, metaservers)
     write(directory, file)

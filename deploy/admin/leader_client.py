@@ -7,7 +7,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.messages.base import Message, Request
 from .group_view import LEADER_TIMEOUT_MS, RETRYABLE, VIEW_INTERVAL_MS, GroupObserver
-from .rpc_client import ASK_TIMEOUT_MS
+from .rpc_client import REQUEST_TIMEOUT_MS
 
 R = TypeVar("R", bound=Message)
 
@@ -19,7 +19,7 @@ class LeaderClient:
         self._observer = observer
         self._addresses: list[str] = []
 
-    async def ask(self, request: Request[R], *, timeout_ms: int = ASK_TIMEOUT_MS) -> R:
+    async def call(self, request: Request[R], *, timeout_ms: int = REQUEST_TIMEOUT_MS) -> R:
         """Send a request and return the reply. TideError if the leader refuses, or if no leader
         answers for LEADER_TIMEOUT_MS."""
         began = trio.current_time()
@@ -29,7 +29,7 @@ class LeaderClient:
                 assert view.leader is not None
                 self._addresses = view.leader.addresses
             try:
-                return await self._observer.client.ask(
+                return await self._observer.client.call(
                     self._addresses, request, timeout_ms=timeout_ms
                 )
             except TideError as error:

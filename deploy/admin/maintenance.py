@@ -11,45 +11,47 @@ from ...fs.messages.maintenance import (
     StartMaintenance,
     StopMaintenance,
 )
-from ...fs.messages.places import ServerPlace
-from ..console import on_one_line, say
+from ...fs.messages.places import ServerAddress
+from ..console import echo, on_one_line
 from ..exits import Exit, Failure
-from .chunkserver_view import ask
+from .chunkserver_view import call_leader
 from .membership import transfer_leadership
 from .target import Target
 
 TRANSFER_TIMEOUT_MS = 30_000
 
 
-def start(target: Target, words: Sequence[str], duration_ms: int, *, force: bool) -> None:
+def start(target: Target, selectors: Sequence[str], duration_ms: int, *, force: bool) -> None:
     """Put servers in maintenance, and move the leadership away from them."""
-    chosen = _find(target, _servers(target), words)
+    chosen = _find(target, _servers(target), selectors)
     try:
-        windows = ask(target, StartMaintenance([one.server for one in chosen], duration_ms, force))
+        windows = call_leader(
+            target, StartMaintenance([one.server for one in chosen], duration_ms, force)
+        )
     except TideError as error:
         if error.code is not Code.IN_USE:
             raise
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"maintenance is refused: {target.with_names(error.detail)}. Start or add other"
             " servers, end another maintenance, or accept the outage with --force",
         ) from None
     for risk in windows.risks:
-        say(f"warning: {target.with_names(risk)}")
+        echo(f"warning: {target.with_names(risk)}")
     if windows.successor:
         transfer_leadership(target, windows.successor, TRANSFER_TIMEOUT_MS)
         successor = next(one for one in windows.servers if one.server == windows.successor)
-        say(f"{title(target, successor)} leads now")
+        echo(f"{title(target, successor)} leads now")
 
 
-def stop(target: Target, words: Sequence[str]) -> list[ServerWindow]:
+def stop(target: Target, selectors: Sequence[str]) -> list[ServerWindow]:
     """End the maintenance of the given servers, or of all. Returns the servers that were
     affected."""
     servers = _servers(target)
-    chosen = _find(target, servers, words) if words else servers
+    chosen = _find(target, servers, selectors) if selectors else servers
     ending = [one for one in chosen if one.remaining_ms]
     if ending:
-        ask(target, StopMaintenance([one.server for one in ending]))
+        call_leader(target, StopMaintenance([one.server for one in ending]))
     return ending
 
 
@@ -71,27 +73,33 @@ def title(target: Target, one: ServerWindow) -> str:
 
 def _servers(target: Target) -> list[ServerWindow]:
     """List all servers, and register their names with the target."""
-    servers = ask(target, ListMaintenance()).servers
+    servers = call_leader(target, ListMaintenance()).servers
     for one in servers:
-        target.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
+        target.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
     return servers
 
 
-def _find(target: Target, servers: list[ServerWindow], words: Sequence[str]) -> list[ServerWindow]:
-    found = {one.server: one for word in words for one in _matches(target, servers, word)}
+def _find(
+    target: Target, servers: list[ServerWindow], selectors: Sequence[str]
+) -> list[ServerWindow]:
+    found = {
+        one.server: one for selector in selectors for one in _matches(target, servers, selector)
+    }
     return list(found.values())
 
 
-def _matches(target: Target, servers: list[ServerWindow], word: str) -> list[ServerWindow]:
+def _matches(target: Target, servers: list[ServerWindow], selector: str) -> list[ServerWindow]:
     """All servers on a host, or the one server with a name or id."""
     matching: list[ServerWindow] = []
     for role in (METASERVER, CHUNKSERVER):
         of_role = {one.server: one for one in servers if one.role == role}
         names = target.servers(role)
-        matching += [of_role[one] for one in names.matching(word, [*of_role]) if one in of_role]
-    by_id = [one for one in matching if server_name(ServerId(one.server)).startswith(word.lower())]
+        matching += [of_role[one] for one in names.matching(selector, [*of_role]) if one in of_role]
+    by_id = [
+        one for one in matching if server_name(ServerId(one.server)).startswith(selector.lower())
+    ]
     if matching and len(by_id) < 2:
         return matching
     why = "is a prefix of several ids" if by_id else "is not a host or server of this cluster"
     known = ", ".join(title(target, one) for one in servers)
-    raise Failure(Exit.USAGE, f"{word!r} {why}; the servers are: {known}")
+    raise Failure(Exit.USAGE, f"{selector!r} {why}; the servers are: {known}")

@@ -4,32 +4,32 @@ from collections.abc import Sequence
 from typing import Protocol, TypeVar
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import STEPS_MAX
-from ...fs.messages.base import Message, Request, as_known, as_sent, reply_type
+from ...fs.limits import COMPOUND_STEPS_MAX
+from ...fs.messages.base import Message, Request, from_wire, reply_type, to_wire
 from ...fs.messages.meta import Compound, Step
 
 R = TypeVar("R", bound=Message)
 
-_NOT_THERE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
+_NOT_FOUND = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
 
 
 class RequestSender(Protocol):
     """Sends requests to the leader."""
 
-    async def ask(self, request: Request[R]) -> R: ...
+    async def call(self, request: Request[R]) -> R: ...
 
 
-async def ask_each(leader_client: RequestSender, requests: Sequence[Request[R]]) -> list[R | None]:
+async def call_each(leader_client: RequestSender, requests: Sequence[Request[R]]) -> list[R | None]:
     """Return the reply to each read request, or None where its inode does not exist. TideError for
     any other error."""
     replies: list[R | None] = []
-    while part := requests[len(replies) : len(replies) + STEPS_MAX]:
-        steps = [Step(one.METHOD, list(as_sent(one))) for one in part]
-        done = await leader_client.ask(Compound(steps))
+    while part := requests[len(replies) : len(replies) + COMPOUND_STEPS_MAX]:
+        steps = [Step(one.METHOD, list(to_wire(one))) for one in part]
+        done = await leader_client.call(Compound(steps))
         for request, outcome in zip(part, done.outcomes, strict=False):
             kind = reply_type(type(request))
-            replies.append(as_known(kind, outcome.fields))
-        if done.code in _NOT_THERE:
+            replies.append(from_wire(kind, outcome.fields))
+        if done.code in _NOT_FOUND:
             replies.append(None)
         elif done.code:
             raise TideError(Code(done.code), done.detail)

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import (
     ChangeMembers,
     Configuration,
@@ -11,7 +11,7 @@ from ...fs.messages.raft import (
     MemberStatus,
     TransferLeadership,
 )
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_file import check_odd
 from ..local_cluster.processes import elapsed_ms, now_ns
@@ -25,7 +25,9 @@ PROGRESS_EVERY_MS = 2_000
 
 def wait_leader(target: Target) -> GroupView:
     """Wait for a leader and return the group view. TideError if none is elected in time."""
-    return run_with_client(target.way, lambda client: target.observer(client).wait_leader())
+    return run_with_client(
+        target.connection_settings, lambda client: target.observer(client).wait_leader()
+    )
 
 
 def configuration_of(view: GroupView) -> Configuration:
@@ -35,30 +37,30 @@ def configuration_of(view: GroupView) -> Configuration:
 
 
 def change_members(
-    target: Target, add: Sequence[ServerPlace], leave: Sequence[int], timeout_ms: int
+    target: Target, add: Sequence[ServerAddress], leave: Sequence[int], timeout_ms: int
 ) -> None:
     """Change the members, and print the progress. TideError has the reason of a refusal."""
-    progress = _Progress(target, [place.server for place in add])
-    _of_leader(target, ChangeMembers(list(add), list(leave)), timeout_ms, progress)
+    progress = _Progress(target, [server_address.server for server_address in add])
+    _call_leader(target, ChangeMembers(list(add), list(leave)), timeout_ms, progress)
 
 
 def transfer_leadership(target: Target, server: int, timeout_ms: int) -> None:
     """Make a voter the leader."""
-    _of_leader(target, TransferLeadership(server), timeout_ms, _Progress(target, []))
+    _call_leader(target, TransferLeadership(server), timeout_ms, _Progress(target, []))
 
 
-def _of_leader(
+def _call_leader(
     target: Target,
     request: ChangeMembers | TransferLeadership,
     timeout_ms: int,
     progress: "_Progress",
 ) -> None:
     async def work(client: RpcClient) -> None:
-        await target.observer(client).of_leader(
+        await target.observer(client).call_leader(
             request,
             timeout_ms=timeout_ms,
-            say=lambda text: say(target.with_names(text)),
-            on_view=progress.look,
+            echo=lambda text: echo(target.with_names(text)),
+            on_view=progress.update,
         )
 
     remedy = (
@@ -66,7 +68,7 @@ def _of_leader(
         f" {target.name}`, and repeat the command"
     )
     try:
-        run_with_client(target.way, work)
+        run_with_client(target.connection_settings, work)
     except KeyboardInterrupt:
         raise Failure(Exit.INTERRUPTED, f"interrupted: {remedy}") from None
     except TideError as error:
@@ -84,28 +86,28 @@ class _Progress:
     def __init__(self, target: Target, servers: Sequence[int]) -> None:
         self._target = target
         self._servers = servers
-        self._said_ns = now_ns()
-        self._said = ""
+        self._reported_ns = now_ns()
+        self._last_message = ""
 
-    def look(self, view: GroupView) -> None:
+    def update(self, view: GroupView) -> None:
         """Print the progress periodically."""
         leader = view.leader.status if view.leader else None
-        if leader is None or elapsed_ms(self._said_ns) < PROGRESS_EVERY_MS:
+        if leader is None or elapsed_ms(self._reported_ns) < PROGRESS_EVERY_MS:
             return
-        words = []
+        parts = []
         for server, match_index, _ in leader.lag:
             if server in self._servers:
                 far = f"has {match_index:,} of {leader.last_index:,} log entries"
                 if match_index + 1 < leader.first_index:
                     far = f"is being sent a checkpoint of {leader.checkpoint_index:,} log entries"
-                words.append(f"{self._target.name_of(server)} {far}")
-        sentence = "; ".join(words)
-        if sentence and sentence != self._said:
-            say(sentence)
-            self._said, self._said_ns = sentence, now_ns()
+                parts.append(f"{self._target.name_of(server)} {far}")
+        sentence = "; ".join(parts)
+        if sentence and sentence != self._last_message:
+            echo(sentence)
+            self._last_message, self._reported_ns = sentence, now_ns()
 
 
-def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[ServerPlace]:
+def identify_servers(target: Target, view: GroupView, texts: Sequence[str]) -> list[ServerAddress]:
     """Identify the metaservers at the given addresses. Each text lists the addresses of one server,
     separated by commas.
 
@@ -114,14 +116,16 @@ def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[Ser
     wanted = [parse_addresses(text) for text in texts]
 
     async def work(client: RpcClient) -> list[MemberStatus]:
-        return [await client.ask(addresses, GetMember()) for addresses in wanted]
+        return [await client.call(addresses, GetMember()) for addresses in wanted]
 
     assert view.leader is not None
     assert view.leader.status is not None
     now = configuration_of(view)
     found = []
     for status, addresses in zip(
-        run_with_client(target.way._replace(cluster=view.leader.status.cluster), work),
+        run_with_client(
+            target.connection_settings._replace(cluster=view.leader.status.cluster), work
+        ),
         wanted,
         strict=True,
     ):
@@ -131,7 +135,7 @@ def places_of(target: Target, view: GroupView, texts: Sequence[str]) -> list[Ser
                 f"{addresses[0]} is not waiting to join a group: format its data directory with"
                 " `tidefs metaserver --format --join`",
             )
-        found.append(ServerPlace(status.server, status.host, addresses))
+        found.append(ServerAddress(status.server, status.host, addresses))
     return found
 
 

@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster import data_directories, member_slots
 from ..local_cluster.cluster import Cluster
@@ -32,7 +32,7 @@ from .membership import (
     check_removal,
     configuration_of,
     current_members,
-    places_of,
+    identify_servers,
     transfer_leadership,
     wait_leader,
 )
@@ -41,25 +41,25 @@ from .server_names import short_name
 from .target import Target
 
 
-def add_here(target: Target, cluster: Cluster, number: int, timeout_ms: int) -> list[str]:
+def add_local_members(target: Target, cluster: Cluster, number: int, timeout_ms: int) -> list[str]:
     """Start ``number`` new metaservers in the directory of the cluster, and add them to the group.
 
     If an earlier addition was interrupted, complete that one instead.
     """
-    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, echo, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
-        with locked(cluster.directory, say):
+        with locked(cluster.directory, echo):
             cluster = target.reopen()
             new = [member for member in cluster.file.of(METASERVER) if member.joining]
             if new:
-                say(f"completing an interrupted addition: {', '.join(one.name for one in new)}")
+                echo(f"completing an interrupted addition: {', '.join(one.name for one in new)}")
             else:
                 check_growth(now, number, f"--count {number}")
                 new = member_slots.add_members(cluster, number, partial(allow, target))
             _start(cluster, new)
         leave = current_members(now, [old for one in new for old in one.replaces])
-        change_members(target, [cluster.place(one) for one in new], leave, timeout_ms)
-        with locked(cluster.directory, say):
+        change_members(target, [cluster.address_of(one) for one in new], leave, timeout_ms)
+        with locked(cluster.directory, echo):
             member_slots.confirm_members(target.reopen(), [one.server for one in new])
     return [_joined([one.name for one in new]), _size(target)]
 
@@ -68,21 +68,28 @@ def add_running(target: Target, addresses: Sequence[str], timeout_ms: int) -> li
     """Add metaservers that run elsewhere, in directories that were formatted with --join."""
     view = wait_leader(target)
     now = configuration_of(view)
-    places = places_of(target, view, addresses)
-    new = [place for place in places if place.server not in now.voters]
+    server_addresses = identify_servers(target, view, addresses)
+    new = [
+        server_address
+        for server_address in server_addresses
+        if server_address.server not in now.voters
+    ]
     if new:
         check_growth(now, len(new), f"{len(new)} more")
-    change_members(target, places, [], timeout_ms)
-    _record_names(target, places, timeout_ms)
-    return [_joined([target.name_of(place.server) for place in places]), _size(target)]
+    change_members(target, server_addresses, [], timeout_ms)
+    _record_names(target, server_addresses, timeout_ms)
+    return [
+        _joined([target.name_of(server_address.server) for server_address in server_addresses]),
+        _size(target),
+    ]
 
 
 def prepare(target: Target, cluster: Cluster) -> list[str]:
     """Start a metaserver that waits to join the group. The directories of former members are
     renamed."""
-    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, echo, MEMBERS_LOCK_FILE):
         now = configuration_of(wait_leader(target))
-        with locked(cluster.directory, say):
+        with locked(cluster.directory, echo):
             cluster = target.reopen()
             if not cluster.file.address:
                 raise Failure(
@@ -90,13 +97,15 @@ def prepare(target: Target, cluster: Cluster) -> list[str]:
                     f"{cluster.directory} has no address for other machines: `tidefs cluster add"
                     f" {cluster.directory}` adds metaservers on this one",
                 )
-            kept = member_slots.remove_members(cluster, now.removed, say)
+            retired = member_slots.remove_members(cluster, now.removed, echo)
             new = _waiting(cluster, now)
             if new is None:
                 (new,) = member_slots.add_members(cluster, 1, partial(allow, target), joining=False)
             keep_running(cluster.directory)
             _start(cluster, [new])
-    done = [f"the old directory of {name} is kept as {path}" for name, path in kept.items() if path]
+    done = [
+        f"the old directory of {name} is kept as {path}" for name, path in retired.items() if path
+    ]
     return [*done, how_to_add(cluster, new)]
 
 
@@ -115,55 +124,59 @@ def how_to_add(cluster: Cluster, member: Member) -> str:
     )
 
 
-def remove(target: Target, words: Sequence[str], timeout_ms: int) -> list[str]:
+def remove(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[str]:
     """Remove these metaservers from the group.
 
     Those in the directory of the cluster are stopped, and their directories are kept under another
     name.
     """
     if target.cluster is None:
-        done = [_has_left(target, one) for one in _leave(target, words, timeout_ms)]
+        done = [_has_left(target, one) for one in _leave(target, selectors, timeout_ms)]
         return [*done, _size(target)]
     directory = target.cluster.directory
-    with locked(directory, say, MEMBERS_LOCK_FILE):
-        leaving = _leave(target, words, timeout_ms)
+    with locked(directory, echo, MEMBERS_LOCK_FILE):
+        leaving = _leave(target, selectors, timeout_ms)
         elsewhere = [one for one in leaving if one not in target.names()]
-        with locked(directory, say):
-            kept = member_slots.remove_members(target.reopen(), leaving, say)
+        with locked(directory, echo):
+            retired = member_slots.remove_members(target.reopen(), leaving, echo)
     done = [
         f"{name} is no longer a member" + (f"; its directory is kept as {path}" if path else "")
-        for name, path in kept.items()
+        for name, path in retired.items()
     ]
     done += [_has_left(target, one) for one in elsewhere]
     return [*done, _size(target)]
 
 
-def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -> list[str]:
+def replace_local_member(
+    target: Target, cluster: Cluster, selector: str, timeout_ms: int
+) -> list[str]:
     """Start a new metaserver with the name of a lost one, and make it a member in its place."""
     done: list[str] = []
-    with locked(cluster.directory, say, MEMBERS_LOCK_FILE):
+    with locked(cluster.directory, echo, MEMBERS_LOCK_FILE):
         view = wait_leader(target)
         now = configuration_of(view)
-        with locked(cluster.directory, say):
+        with locked(cluster.directory, echo):
             cluster = target.reopen()
-            old = target.find(word, [*now.voters, *now.learners])
-            new = _successor(cluster, old, word, now)
+            old = target.find(selector, [*now.voters, *now.learners])
+            new = _successor(cluster, old, selector, now)
             if new.server != old:
                 check_removal(target, view, [old], replaced=True)
-                new = member_slots.let_replace(cluster, new, old)
+                new = member_slots.mark_as_replacement(cluster, new, old)
                 done = [f"{new.name} replaces {target.name_of(old)}"]
             elif new.replaces and not data_directories.is_lost(cluster.member_directory(new)):
                 # `tidefs join` also creates a metaserver that is to replace another one.
                 begun = "the" if cluster.file.elsewhere else "an interrupted"
-                say(f"completing {begun} replacement: {new.name}")
+                echo(f"completing {begun} replacement: {new.name}")
             else:
                 check_removal(target, view, [new.server], replaced=True)
-                new, done = _make_instead(target, cluster, new, view)
+                new, done = _create_replacement(target, cluster, new, view)
             _start(cluster, [new])
-        change_members(target, [cluster.place(new)], current_members(now, new.replaces), timeout_ms)
-        with locked(cluster.directory, say):
+        change_members(
+            target, [cluster.address_of(new)], current_members(now, new.replaces), timeout_ms
+        )
+        with locked(cluster.directory, echo):
             member_slots.confirm_members(target.reopen(), [new.server])
-    names, own_host = target.servers(METASERVER), cluster.place(new).host
+    names, own_host = target.servers(METASERVER), cluster.address_of(new).host
     elsewhere = [one for one in new.replaces if names.host_of(one) not in ("", own_host)]
     done.append(
         f"{new.name} is a member {'now' if elsewhere else 'again'}, as server {_id(new.server)}"
@@ -171,28 +184,28 @@ def replace_here(target: Target, cluster: Cluster, word: str, timeout_ms: int) -
     return [*done, *(_has_left(target, one) for one in elsewhere), _size(target)]
 
 
-def replace_running(target: Target, word: str, address: str, timeout_ms: int) -> list[str]:
+def replace_running(target: Target, selector: str, address: str, timeout_ms: int) -> list[str]:
     """Replace a lost member by a metaserver that runs elsewhere."""
     view = wait_leader(target)
     now = configuration_of(view)
-    old = _find(target, word, now)
-    (place,) = places_of(target, view, [address])
-    if there := current_members(now, [old]):
-        check_removal(target, view, there, replaced=True)
+    old = _find(target, selector, now)
+    (server_address,) = identify_servers(target, view, [address])
+    if present := current_members(now, [old]):
+        check_removal(target, view, present, replaced=True)
     name = target.name_of(old)
-    change_members(target, [place], there, timeout_ms)
-    _record_names(target, [place], timeout_ms)
-    return [f"server {_id(place.server)} has replaced {name}", _size(target)]
+    change_members(target, [server_address], present, timeout_ms)
+    _record_names(target, [server_address], timeout_ms)
+    return [f"server {_id(server_address.server)} has replaced {name}", _size(target)]
 
 
-def transfer(target: Target, word: str | None, timeout_ms: int) -> list[str]:
-    """Transfer the leadership to the member named ``word``; if None, to the most up-to-date
+def transfer(target: Target, selector: str | None, timeout_ms: int) -> list[str]:
+    """Transfer the leadership to the member named ``selector``; if None, to the most up-to-date
     follower."""
     view = wait_leader(target)
     leader = view.leader
     assert leader is not None
     now = configuration_of(view)
-    server = _furthest(view) if word is None else target.find(word, now.voters)
+    server = _most_up_to_date(view) if selector is None else target.find(selector, now.voters)
     before, after = target.name_of(leader.server), target.name_of(server)
     if server == leader.server:
         return [f"{after} leads already"]
@@ -202,7 +215,7 @@ def transfer(target: Target, word: str | None, timeout_ms: int) -> list[str]:
     return [f"{after} leads now, instead of {before}"]
 
 
-def _furthest(view: GroupView) -> int:
+def _most_up_to_date(view: GroupView) -> int:
     """The running follower with the newest log."""
     leader = view.leader
     assert leader is not None
@@ -210,43 +223,43 @@ def _furthest(view: GroupView) -> int:
     others = [one for one in configuration_of(view).voters if one != leader.server]
     up = [one for one in others if one in view.up()]
     if not up:
-        raise Failure(Exit.WRONG, "no other metaserver is up")
+        raise Failure(Exit.FAILURE, "no other metaserver is up")
     matches = {server: match_index for server, match_index, _ in leader.status.lag}
     return max(up, key=lambda one: matches.get(one, 0))
 
 
-def _leave(target: Target, words: Sequence[str], timeout_ms: int) -> list[int]:
+def _leave(target: Target, selectors: Sequence[str], timeout_ms: int) -> list[int]:
     """Remove members; returns their ids, including those that had left before."""
     view = wait_leader(target)
     now = configuration_of(view)
-    leaving = [_find(target, word, now) for word in words]
+    leaving = [_find(target, selector, now) for selector in selectors]
     for one in leaving:
         if leaving.count(one) > 1:
             raise Failure(Exit.USAGE, f"{target.name_of(one)} is named twice")
     members = target.cluster.file.of(METASERVER) if target.cluster is not None else []
     replaced = [old for one in members if one.server in leaving for old in one.replaces]
-    if there := current_members(now, [*leaving, *replaced]):
-        check_removal(target, view, there, replaced=False)
-        change_members(target, [], there, timeout_ms)
+    if present := current_members(now, [*leaving, *replaced]):
+        check_removal(target, view, present, replaced=False)
+        change_members(target, [], present, timeout_ms)
     return leaving
 
 
-def _find(target: Target, word: str, now: Configuration) -> int:
+def _find(target: Target, selector: str, now: Configuration) -> int:
     """Resolve a name to a current member or, failing that, a former one."""
     members = [*now.voters, *now.learners]
-    is_member = bool(target.servers(METASERVER).matching(word, members))
-    return target.find(word, members if is_member else [*members, *now.removed])
+    is_member = bool(target.servers(METASERVER).matching(selector, members))
+    return target.find(selector, members if is_member else [*members, *now.removed])
 
 
 def _has_left(target: Target, server: int) -> str:
-    place = target.servers(METASERVER).places.get(server)
+    server_address = target.servers(METASERVER).places.get(server)
     left = f"{target.name_of(server)} is no longer a member: stop its process"
-    if place is None or not short_name(place):
+    if server_address is None or not short_name(server_address):
         return left
-    return f"{left} with `tidefs cluster remove DIR {short_name(place)}` on {place.host}"
+    return f"{left} with `tidefs cluster remove DIR {short_name(server_address)}` on {server_address.host}"
 
 
-def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Member:
+def _successor(cluster: Cluster, old: int, selector: str, now: Configuration) -> Member:
     """Return the local metaserver that is or replaces ``old``, or else one that waits to join."""
     for member in cluster.file.of(METASERVER):
         if old == member.server or old in member.replaces:
@@ -255,7 +268,7 @@ def _successor(cluster: Cluster, old: int, word: str, now: Configuration) -> Mem
     if waiting is None:
         raise Failure(
             Exit.USAGE,
-            f"{word} is not in {cluster.directory}: run this command on its machine, or on one"
+            f"{selector} is not in {cluster.directory}: run this command on its machine, or on one"
             " whose metaserver waits after `tidefs join` or `tidefs cluster prepare`. Or start a"
             " new metaserver in a data directory that was formatted with --join, and give its"
             " --address",
@@ -272,44 +285,52 @@ def _waiting(cluster: Cluster, now: Configuration) -> Member | None:
     return None
 
 
-def _record_names(target: Target, places: Sequence[ServerPlace], timeout_ms: int) -> None:
+def _record_names(
+    target: Target, server_addresses: Sequence[ServerAddress], timeout_ms: int
+) -> None:
     """Add the Unix sockets of new members, which contain their names, to their recorded addresses.
 
     A metaserver reports its own addresses only once it is a member.
     """
     view = wait_leader(target)
     named = []
-    for place in places:
-        member = view.find(place.server)
-        told = member.status.configuration.places if member and member.status else []
-        for own in told:
-            if own.server == place.server and short_name(own) and not short_name(place):
-                named.append(replace(place, addresses=[own.addresses[0], *place.addresses]))
+    for server_address in server_addresses:
+        member = view.find(server_address.server)
+        reported = member.status.configuration.places if member and member.status else []
+        for own in reported:
+            if (
+                own.server == server_address.server
+                and short_name(own)
+                and not short_name(server_address)
+            ):
+                named.append(
+                    replace(server_address, addresses=[own.addresses[0], *server_address.addresses])
+                )
     if named:
         change_members(target, named, [], timeout_ms)
         wait_leader(target)  # registers the names with the target
 
 
-def _make_instead(
+def _create_replacement(
     target: Target, cluster: Cluster, old: Member, view: GroupView
 ) -> tuple[Member, list[str]]:
     """Create, but do not start, a new member with the name of ``old``. Also returns result
     messages."""
     replaces = current_members(configuration_of(view), [*old.replaces, old.server])
 
-    def make_way(new: Sequence[Member]) -> None:
+    def stop_old(new: Sequence[Member]) -> None:
         allow(target, new)
-        cluster.stop(say, kill=True, only=[old.name])
+        cluster.stop(echo, kill=True, only=[old.name])
         _end_orphan(cluster, old)
 
-    new, aside = member_slots.replace_member(cluster, old, replaces, make_way)
+    new, retired = member_slots.replace_member(cluster, old, replaces, stop_old)
     if not replaces:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{new.name} was not a member yet, so there is nothing to replace. Its directory was"
             f" recreated: `tidefs cluster add {cluster.directory}` completes its addition",
         )
-    return new, [f"the old directory of {new.name} is kept as {aside}"] if aside else []
+    return new, [f"the old directory of {new.name} is kept as {retired}"] if retired else []
 
 
 def _end_orphan(cluster: Cluster, member: Member) -> None:
@@ -318,7 +339,7 @@ def _end_orphan(cluster: Cluster, member: Member) -> None:
     for pid in pids_serving(METASERVER, config):
         stop_processes(
             {member.name: pid},
-            say,
+            echo,
             kill=True,
             still_running=lambda _, pid: serves(pid, METASERVER, config),
         )
@@ -326,9 +347,9 @@ def _end_orphan(cluster: Cluster, member: Member) -> None:
 
 def _start(cluster: Cluster, members: Sequence[Member]) -> None:
     """Start new members; Failure when one does not start."""
-    started = cluster.start(say, only=[member.name for member in members])
-    for trouble in started.failures.values():
-        raise trouble
+    started = cluster.start(echo, only=[member.name for member in members])
+    for failure in started.failures.values():
+        raise failure
 
 
 def _joined(names: list[str]) -> str:

@@ -34,21 +34,21 @@ async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
     members = [one for one in (await target.observer(client).observe()).members if one.server]
     found: dict[int, MemberMetrics] = {}
 
-    async def ask(server: int, addresses: list[str]) -> None:
-        found[server] = await _ask(target, client, server, addresses)
+    async def query(server: int, addresses: list[str]) -> None:
+        found[server] = await _query(target, client, server, addresses)
 
     async with trio.open_nursery() as nursery:
         for one in members:
-            nursery.start_soon(ask, one.server, one.addresses)
+            nursery.start_soon(query, one.server, one.addresses)
     return [found[one.server] for one in members]
 
 
-async def _ask(
+async def _query(
     target: Target, client: RpcClient, server: int, addresses: list[str]
 ) -> MemberMetrics:
     name = target.names().get(server, "")
     try:
-        values = (await client.ask(addresses, GetMetrics())).values
+        values = (await client.call(addresses, GetMetrics())).values
     except TideError:  # it is reported as down
         return MemberMetrics(server, name, None, [])
     try:

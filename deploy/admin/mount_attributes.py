@@ -16,7 +16,7 @@ def read_json(path: str, name: str) -> dict[str, Any]:
     try:
         value = os.getxattr(path, name)
     except OSError as error:
-        raise Failure(Exit.WRONG, _reason(path, error)) from None
+        raise Failure(Exit.FAILURE, _reason(path, error)) from None
     found: dict[str, Any] = json.loads(value)
     return found
 

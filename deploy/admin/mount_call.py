@@ -33,8 +33,8 @@ def mount_of(path: str) -> tuple[str, str]:
         point, name = os.path.split(point)
         inside.append(name)
         mount = mountinfo.mount_at(point)
-    if mount is None or not mount.ours:
-        raise Failure(Exit.WRONG, f"{path} is not in a TideFS mount")
+    if mount is None or not mount.is_tidefs:
+        raise Failure(Exit.FAILURE, f"{path} is not in a TideFS mount")
     return point, "/" + "/".join(reversed(inside))
 
 

@@ -22,7 +22,7 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.rpc.peer import Identity, Peer, connect, no_requests
 from ..exits import Exit, Failure
 
-LOOK_TIMEOUT_MS = 2_000
+STATUS_TIMEOUT_MS = 2_000
 
 R = TypeVar("R", bound=Message)
 T = TypeVar("T")
@@ -35,15 +35,15 @@ class MountClient:
         self.point = point
         self._peer = peer
 
-    async def ask(self, request: Request[R], *, timeout_ms: int = CALL_TIMEOUT_MS) -> R:
+    async def call(self, request: Request[R], *, timeout_ms: int = CALL_TIMEOUT_MS) -> R:
         """Send a request and return the reply. A Failure names the mount and the reason."""
         try:
             return await self._peer.call(request, timeout_ms=timeout_ms)
         except TideError as error:
             if error.code is Code.DISCONNECTED:
-                raise Failure(Exit.WRONG, f"{self.point}: its process has ended") from None
+                raise Failure(Exit.FAILURE, f"{self.point}: its process has ended") from None
             if error.code is Code.INVALID:
-                raise Failure(Exit.WRONG, f"{self.point}: {error.detail}") from None
+                raise Failure(Exit.FAILURE, f"{self.point}: {error.detail}") from None
             raise
 
 
@@ -54,11 +54,11 @@ def with_mount(point: str, work: Callable[[MountClient], Awaitable[T]]) -> T:
     Failure if nothing is mounted there, or if the mount belongs to another user.
     """
     point, mount = mountinfo.find(point)
-    if mount is None or not mount.ours:
-        raise Failure(Exit.WRONG, f"{point} is not a mount of TideFS")
+    if mount is None or not mount.is_tidefs:
+        raise Failure(Exit.FAILURE, f"{point} is not a mount of TideFS")
     if mount.owner != os.geteuid():
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{point} was mounted by user {mount.owner}: only this user can do that"
             f" (sudo -u '#{mount.owner}' tidefs ...)",
         )
@@ -73,7 +73,7 @@ def connection_of(mount: mountinfo.Mount) -> ConnectionStatus | None:
     answer."""
 
     async def work(client: MountClient) -> ConnectionStatus:
-        return await client.ask(GetConnection(), timeout_ms=LOOK_TIMEOUT_MS)
+        return await client.call(GetConnection(), timeout_ms=STATUS_TIMEOUT_MS)
 
     try:
         return with_mount(mount.point, work)
@@ -94,7 +94,7 @@ async def _connected(
             )
         except TideError as error:
             outcome = Failure(
-                Exit.WRONG,
+                Exit.FAILURE,
                 f"the process of {point} does not answer ({error.detail}): it has ended, or is"
                 " of an older release; unmount it and mount it again",
             )

@@ -16,7 +16,7 @@ from ...fs.messages.volumes import ROOT_VOLUME, ListVolumes, Volume
 from ..exits import Exit, Failure, failure_of
 from .group_view import GroupObserver
 from .leader_client import LeaderClient
-from .rpc_client import RpcClient, Way, run_with_client
+from .rpc_client import ConnectionSettings, RpcClient, run_with_client
 from .target import remembered_with
 
 
@@ -40,13 +40,13 @@ def choose_volume(
     answers, both come from an earlier mount on this point that can work offline.
 
     ``own``: the root of the only volume that this machine may use; 0: it may use all. ``identity``:
-    see ``Way``.
+    see ``ConnectionSettings``.
     """
     if options.snapshot or (options.is_mode_asked and not options.volume):
         return VolumeRoot(own or ROOT, options.mode)
     earlier = _earlier(options, point)
 
-    async def ask(client: RpcClient) -> list[Volume]:
+    async def query(client: RpcClient) -> list[Volume]:
         everywhere = [*addresses, *remembered_with(identity)]
         asking = _volumes(LeaderClient(GroupObserver(client, [], everywhere, leader_only=True)))
         if earlier is None:
@@ -56,7 +56,7 @@ def choose_volume(
         raise TideError(Code.DISCONNECTED, f"no answer from {', '.join(addresses)}")
 
     try:
-        listed = run_with_client(Way(identity=identity), ask)
+        listed = run_with_client(ConnectionSettings(identity=identity), query)
     except TideError as error:
         if failure_of(error).exit_code != Exit.UNREACHABLE:
             raise
@@ -65,13 +65,13 @@ def choose_volume(
         return earlier
     volumes = {one.name: one for one in listed if not one.removed}
     if options.volume and options.volume not in volumes:
-        there = ", ".join(volumes)
-        raise Failure(Exit.WRONG, f"there is no volume {options.volume}; there are: {there}")
+        available = ", ".join(volumes)
+        raise Failure(Exit.FAILURE, f"there is no volume {options.volume}; there are: {available}")
     volume = volumes.get(options.volume or ROOT_VOLUME)
     if own and not options.volume:
         volume = next((one for one in listed if one.root == own), None)
     if volume is None and own:
-        raise Failure(Exit.WRONG, "the volume or directory that this machine may use was removed")
+        raise Failure(Exit.FAILURE, "the volume or directory that this machine may use was removed")
     if volume is None:
         return VolumeRoot(ROOT, options.mode)
     asks = bool(volume.mode) and not options.is_mode_asked
@@ -102,7 +102,7 @@ def _first_needs_server(options: MountOptions, error: TideError) -> TideError:
 
 async def _volumes(leader_client: LeaderClient) -> list[Volume]:
     try:
-        return (await leader_client.ask(ListVolumes())).volumes
+        return (await leader_client.call(ListVolumes())).volumes
     except TideError as error:
         if error.code is not Code.UNKNOWN_METHOD:  # servers of a version without volumes
             raise
@@ -114,5 +114,6 @@ def _mode_of(volume: Volume) -> Mode:
         return mode_named(volume.mode)
     except TideError as error:
         raise Failure(
-            Exit.LACKING, f"volume {volume.name}: {error.detail}; choose another one with --mode"
+            Exit.MISSING_PREREQUISITE,
+            f"volume {volume.name}: {error.detail}; choose another one with --mode",
         ) from None

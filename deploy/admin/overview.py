@@ -16,7 +16,9 @@ from .target import Target
 def summary(cluster: Cluster) -> str:
     """Summarise the servers of a cluster whose local servers have just been started."""
     target = Target(str(cluster.directory))
-    status, _ = run_with_client(target.way, lambda client: leader_status(target.observer(client)))
+    status, _ = run_with_client(
+        target.connection_settings, lambda client: leader_status(target.observer(client))
+    )
     replicas = ""  # the cluster file has only the initial replica count
     if not isinstance(status, TideError):
         replicas = f", {count(status.replicas_wanted, 'replica')} of all data"
@@ -40,7 +42,7 @@ def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
     roles = {one.server: one.role for one in cluster.file.of(CHUNKSERVER)}
     roles |= {one.server: one.role for one in status.servers}
     hosts = {one.host for one in status.servers if one.host}
-    hosts |= {cluster.place(member).host for member in cluster.file.members}
+    hosts |= {cluster.address_of(member).host for member in cluster.file.members}
     return f"{_counted(roles.values())} on {', '.join(sorted(hosts))}"
 
 

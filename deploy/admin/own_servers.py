@@ -30,10 +30,10 @@ def allow(target: Target, new: Sequence[Member]) -> None:
     has_new_metaserver = any(member.role == METASERVER for member in new)
 
     async def work(session: Session) -> None:
-        listed = (await session.ask(ListAccess())).accesses
+        listed = (await session.call(ListAccess())).accesses
         own = next((one for one in listed if one.number == number), None)
         if own is None:
-            raise Failure(Exit.WRONG, "this machine has no access any more: invite it again")
+            raise Failure(Exit.FAILURE, "this machine has no access any more: invite it again")
         kept = [
             (role, server)
             for role, server in own.servers
@@ -41,11 +41,11 @@ def allow(target: Target, new: Sequence[Member]) -> None:
         ]
         servers = [*kept, *((member.role, member.server) for member in new)]
         try:
-            await session.ask(AddAccess(replace(own, servers=servers)))
+            await session.call(AddAccess(replace(own, servers=servers)))
         except TideError as error:
             if error.code is not Code.EXISTS:
                 raise
-            raise Failure(Exit.WRONG, UPGRADE_FIRST) from None
+            raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
 
     with owner_rights():
         in_session(target, work)

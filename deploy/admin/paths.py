@@ -10,16 +10,16 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import NAMES_LOOKED_AT_MAX
+from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup
 from ...fs.messages.names import FindNames, FoundName, GetNames
 from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
-from .many import RequestSender, ask_each
+from .many import RequestSender, call_each
 
 ROOT = 1
-SEARCHED_AT_ONCE = 10_000
+SEARCH_BATCH_SIZE = 10_000
 """The maximum number of inodes in one FindNames."""
-ASKED_AT_ONCE = 512
+BATCH_SIZE = 512
 """The maximum number of inodes in one GetNames."""
 NO_BACK_REFERENCES = frozenset({Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED})
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
@@ -33,7 +33,7 @@ async def inode_at(leader_client: RequestSender, path: str) -> int:
         if name in (b"", b"."):
             continue
         try:
-            inode = (await leader_client.ask(Lookup(inode, name))).attributes.inode
+            inode = (await leader_client.call(Lookup(inode, name))).attributes.inode
         except TideError as error:
             raise TideError(
                 error.code, path if error.code in NO_SUCH_PATH else error.detail
@@ -114,9 +114,9 @@ class Directories:
         found: list[FoundName] = []
         done = directory = cookie = 0
         while self._has_back_references and done < len(inodes):
-            part = inodes[done : done + ASKED_AT_ONCE]
+            part = inodes[done : done + BATCH_SIZE]
             try:
-                page = await self._leader_client.ask(
+                page = await self._leader_client.call(
                     GetNames(part, self._snapshot, directory, cookie)
                 )
             except TideError as error:
@@ -133,8 +133,8 @@ class Directories:
         found: list[FoundName] = []
         directory, name, end = 0, b"", False
         while not end:
-            request = FindNames(wanted, directory, name, NAMES_LOOKED_AT_MAX, self._snapshot)
-            piece = await self._leader_client.ask(request)
+            request = FindNames(wanted, directory, name, NAMES_SCANNED_MAX, self._snapshot)
+            piece = await self._leader_client.call(request)
             found += piece.found
             directory, name, end = piece.directory, piece.name, piece.end
         return found
@@ -146,7 +146,7 @@ class Directories:
         searches = await self._searches(directories)
         while searches:
             part = _take_some(searches)
-            for search, piece in zip(part, await ask_each(self._leader_client, part), strict=True):
+            for search, piece in zip(part, await call_each(self._leader_client, part), strict=True):
                 if piece is None:
                     raise TideError(Code.STALE_HANDLE, "this snapshot was removed")
                 found += piece.found
@@ -160,7 +160,7 @@ class Directories:
         entries."""
         snapshot = self._snapshot
         asked = [Lookup(inode_in(snapshot, one) if snapshot else one, b"..") for one in directories]
-        entries = await ask_each(self._leader_client, asked)
+        entries = await call_each(self._leader_client, asked)
         children: dict[int, list[int]] = {}
         counts: dict[int, int] = {}
         for directory, entry in zip(directories, entries, strict=True):
@@ -168,7 +168,7 @@ class Directories:
                 number = entry.attributes.inode
                 parent = split(number)[1] if is_in_snapshot(number) else number
                 children.setdefault(parent, []).append(directory)
-                counts[parent] = min(max(1, entry.attributes.size), NAMES_LOOKED_AT_MAX)
+                counts[parent] = min(max(1, entry.attributes.size), NAMES_SCANNED_MAX)
         return [
             FindNames(wanted, parent, b"", counts[parent], snapshot)
             for parent, inside in children.items()
@@ -177,13 +177,13 @@ class Directories:
 
 
 def _parts(inodes: list[int]) -> list[list[int]]:
-    return [inodes[at : at + SEARCHED_AT_ONCE] for at in range(0, len(inodes), SEARCHED_AT_ONCE)]
+    return [inodes[at : at + SEARCH_BATCH_SIZE] for at in range(0, len(inodes), SEARCH_BATCH_SIZE)]
 
 
 def _take_some(searches: list[FindNames]) -> list[FindNames]:
     """Pop a batch of searches whose combined work does not exceed the limit of a single search."""
     taken = [searches.pop()]
-    left = NAMES_LOOKED_AT_MAX - taken[0].count_max
+    left = NAMES_SCANNED_MAX - taken[0].count_max
     while searches and searches[-1].count_max <= left:
         taken.append(searches.pop())
         left -= taken[-1].count_max

@@ -59,7 +59,7 @@ async def change(
     """Set the limits of a user or a group. None keeps a limit, 0 removes it."""
     root = (await named(session, volume)).root
     try:
-        return _report(await session.ask(SetQuota(root, *owner, bytes_max, inodes_max)))
+        return _report(await session.call(SetQuota(root, *owner, bytes_max, inodes_max)))
     except TideError as error:
         if error.code is not Code.TIMED_OUT:
             raise
@@ -73,10 +73,10 @@ async def change(
 async def reports(session: Session, volume: str) -> list[QuotaReport]:
     """The users, then the groups, that have files or a quota in a volume."""
     root = (await named(session, volume)).root
-    page = await session.ask(ListQuotas(root))
+    page = await session.call(ListQuotas(root))
     found = list(page.quotas)
     while page.more:
-        page = await session.ask(ListQuotas(root, (found[-1].kind, found[-1].id)))
+        page = await session.call(ListQuotas(root, (found[-1].kind, found[-1].id)))
         found += page.quotas
     return [_report(quota) for quota in found]
 

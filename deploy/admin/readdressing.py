@@ -13,9 +13,9 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.errors import TideError
-from ...fs.messages.places import ServerPlace
-from ...fs.messages.remembered import Remembered
-from ..console import say
+from ...fs.messages.places import ServerAddress
+from ...fs.messages.remembered import KnownMembers
+from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
 from ..local_cluster.cluster import Cluster
@@ -32,7 +32,7 @@ _HOST = r"[A-Za-z0-9_][A-Za-z0-9_.-]*"
 _CHANGE = re.compile(rf"(?:({_HOST})=)?({_HOST})")
 
 
-def readdress(target: Target, words: Sequence[str], timeout_ms: int) -> tuple[list[str], bool]:
+def readdress(target: Target, arguments: Sequence[str], timeout_ms: int) -> tuple[list[str], bool]:
     """Apply address changes: ``NEW`` for this machine, or ``OLD=NEW`` for any machine.
 
     Returns the result messages, and whether the group has recorded the addresses.
@@ -40,29 +40,29 @@ def readdress(target: Target, words: Sequence[str], timeout_ms: int) -> tuple[li
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
     directory = target.cluster.directory
-    with locked(directory, say, MEMBERS_LOCK_FILE):
-        with locked(directory, say):
+    with locked(directory, echo, MEMBERS_LOCK_FILE):
+        with locked(directory, echo):
             cluster = target.reopen()
-            changes = _parse(cluster, words)
+            changes = _parse(cluster, arguments)
             address = changes.get(cluster.file.address, cluster.file.address)
             check_own_address(address, "the address")
             _store(target, cluster, changes)
-            cluster.stop(say, kill=True, only=list(cluster.running()))
+            cluster.stop(echo, kill=True, only=list(cluster.running()))
             keep_running(directory)
-            for trouble in cluster.start(say).failures.values():
-                say(f"tidefs: {trouble.message}")
+            for failure in cluster.start(echo).failures.values():
+                echo(f"tidefs: {failure.message}")
         done = f"the servers in {directory} listen on {address}"
         try:
             view = _wait_leader(target, changes)
         except TideError as error:
             remedy = "run the same command on the other machines; the last one completes the change"
             return [done, f"no metaserver leads yet ({error.detail}): {remedy}"], False
-        change_members(target, _new_places(cluster, view, changes), [], timeout_ms)
+        change_members(target, _new_addresses(cluster, view, changes), [], timeout_ms)
         _wait_leader(target, {})  # remembers the recorded addresses
     return [done, "the group has recorded the addresses"], True
 
 
-def _parse(cluster: Cluster, words: Sequence[str]) -> dict[str, str]:
+def _parse(cluster: Cluster, arguments: Sequence[str]) -> dict[str, str]:
     """Parse the changes into a map from old to new host. Failure(USAGE) if they are invalid."""
     if not cluster.file.address:
         raise Failure(
@@ -72,7 +72,7 @@ def _parse(cluster: Cluster, words: Sequence[str]) -> dict[str, str]:
         )
     known = {cluster.file.address, *map(ip_host, cluster.remote_addresses())}
     changes: dict[str, str] = {}
-    for word in words:
+    for word in arguments:
         found = _CHANGE.fullmatch(word)
         if found is None:
             raise Failure(Exit.USAGE, f"{word!r}: give NEW or OLD=NEW, each a host without a port")
@@ -87,7 +87,7 @@ def _parse(cluster: Cluster, words: Sequence[str]) -> dict[str, str]:
         )
     for old, new in changes.items():
         if old not in known and new not in known:
-            say(f"no metaserver is known at {old}: that change has no effect on this machine")
+            echo(f"no metaserver is known at {old}: that change has no effect on this machine")
     return changes
 
 
@@ -95,13 +95,13 @@ def _store(target: Target, cluster: Cluster, changes: Mapping[str, str]) -> None
     remembered = cluster.remembered()
     moved = {
         address: new
-        for place in remembered.places
-        for address in place.addresses
+        for server_address in remembered.places
+        for address in server_address.addresses
         if (new := _changed(address, changes)) != address
     }
     memory = target.memory()
     assert memory is not None, "a cluster with an address has an authority"
-    trio.run(memory.add, Remembered(remembered.places, remembered.removed, moved))
+    trio.run(memory.add, KnownMembers(remembered.places, remembered.removed, moved))
     file = cluster.file
     cluster.file = replace(
         file,
@@ -119,19 +119,24 @@ def _wait_leader(target: Target, changes: Mapping[str, str]) -> GroupView:
         is_hopeless = len(changes) > 1 and not (await observer.observe()).may_elect()
         return await observer.wait_leader(0 if is_hopeless else LEADER_TIMEOUT_MS)
 
-    return run_with_client(target.way, work)
+    return run_with_client(target.connection_settings, work)
 
 
-def _new_places(cluster: Cluster, view: GroupView, changes: Mapping[str, str]) -> list[ServerPlace]:
+def _new_addresses(
+    cluster: Cluster, view: GroupView, changes: Mapping[str, str]
+) -> list[ServerAddress]:
     """Return the new addresses of all voters. None is omitted, because the leader reports its own
     new address even if the log has the old one."""
     now = configuration_of(view)
-    local = {member.server: cluster.place(member) for member in cluster.file.members}
+    local = {member.server: cluster.address_of(member) for member in cluster.file.members}
     return [
-        local.get(place.server)
-        or replace(place, addresses=[_changed(address, changes) for address in place.addresses])
-        for place in now.places
-        if place.server in now.voters
+        local.get(server_address.server)
+        or replace(
+            server_address,
+            addresses=[_changed(address, changes) for address in server_address.addresses],
+        )
+        for server_address in now.places
+        if server_address.server in now.voters
     ]
 
 

@@ -7,31 +7,32 @@ from collections.abc import Sequence
 from ...client.fuse import mountinfo
 from ...client.fuse.attach import set_read_only
 from ...client.mount.snapshot_xattr import snapshot_shown
-from ...fs.access.keyring import Keyring, own_directory
-from ..console import say
+from ...fs.access.keyring import Keyring, keyring_directory
+from ..console import echo
 from ..exits import Exit, Failure
 
 REMOUNT = "remount"
 _SWITCHES = ("ro", "rw")
 
 
-def remount(mount_point: str, words: Sequence[str], *, check_only: bool = False) -> str:
+def remount(mount_point: str, options: Sequence[str], *, check_only: bool = False) -> str:
     """Apply ``ro`` or ``rw`` of the options; returns what was done."""
     point, mount = mountinfo.find(mount_point)
-    if mount is None or not mount.ours:
+    if mount is None or not mount.is_tidefs:
         raise Failure(Exit.USAGE, f"-o remount: TideFS is not mounted on {point}")
     if os.geteuid() != 0:
         raise Failure(
-            Exit.LACKING, f"-o remount needs root; otherwise unmount {point} and mount it again"
+            Exit.MISSING_PREREQUISITE,
+            f"-o remount needs root; otherwise unmount {point} and mount it again",
         )
     present = mountinfo.options_of(mount)
-    asked = [word for word in words if word in _SWITCHES]
+    asked = [option for option in options if option in _SWITCHES]
     read_only = asked[-1] == "ro" if asked else "ro" in present
     if not read_only and "ro" in present:
         _check_may_write(mount)
     # mount(8) repeats the options of /etc/fstab, so another option is no error.
-    if others := [word for word in words if word not in (REMOUNT, *_SWITCHES, *present)]:
-        say(
+    if others := [option for option in options if option not in (REMOUNT, *_SWITCHES, *present)]:
+        echo(
             f"tidefs: a remount changes only ro and rw; to apply {','.join(others)}, unmount"
             f" {point} and mount it again"
         )
@@ -45,7 +46,9 @@ def remount(mount_point: str, words: Sequence[str], *, check_only: bool = False)
                     f"{point} has files that are open for writing, or deleted and still open: close"
                     f" them first (`fuser -vm {point}` lists the processes)",
                 ) from None
-            raise Failure(Exit.LACKING, f"{point} cannot be remounted: {error.strerror}") from None
+            raise Failure(
+                Exit.MISSING_PREREQUISITE, f"{point} cannot be remounted: {error.strerror}"
+            ) from None
     return f"remounted {point} {'read-only' if read_only else 'writable'}"
 
 
@@ -57,7 +60,7 @@ def _check_may_write(mount: mountinfo.Mount) -> None:
             Exit.USAGE, f"{mount.point} shows the snapshot {snapshot}, which is read-only"
         )
     addresses = mount.source.removeprefix(mountinfo.SOURCE_PREFIX).split(",")
-    if Keyring(own_directory()).limits(addresses).read_only:
+    if Keyring(keyring_directory()).limits(addresses).read_only:
         raise Failure(
             Exit.USAGE,
             f"{mount.point} stays read-only: this machine has read-only access; `tidefs access add`"

@@ -36,7 +36,7 @@ class RestoreChecks:
         self._examine(differences)
         if self._with_snapshots:
             raise _refusal(
-                Exit.WRONG,
+                Exit.FAILURE,
                 "the restore would remove directories that have snapshots of their own:"
                 f" {snapshots.some(self._with_snapshots)}",
                 f"move these directories out of {self._target}, or remove their snapshots with"
@@ -44,14 +44,14 @@ class RestoreChecks:
             )
         if self._with_volumes:
             raise _refusal(
-                Exit.WRONG,
+                Exit.FAILURE,
                 "the snapshot has files in place of directories that contain other volumes:"
                 f" {snapshots.some(self._with_volumes)}",
                 "rename these directories",
             )
         if self._forbidden:
             raise _refusal(
-                Exit.LACKING,
+                Exit.MISSING_PREREQUISITE,
                 "the restore would change files that belong to other users or groups, or are"
                 f" unreadable: {snapshots.some(self._forbidden)}",
                 f"ask root to restore it, or copy single files out of {self._source}",
@@ -123,7 +123,7 @@ class RestoreChecks:
         else:
             return
         raise _refusal(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{self._target} needs space for {needed}, and its quota or the disks leave {free}",
             f"delete files, have the quota raised, or copy single files out of {self._source}",
         )
@@ -132,7 +132,7 @@ class RestoreChecks:
 def _snapshots_of(directory: Path, names: list[str]) -> list[str]:
     hidden = os.fsdecode(NAME)
     if hidden in names:  # a real entry with this name hides the snapshots
-        found = snapshots.listed(snapshots.place_of(directory)).snapshots
+        found = snapshots.listed(snapshots.directory_at(directory)).snapshots
         return [shown(one.name) for one in found]
     try:
         return os.listdir(directory / hidden)

@@ -31,24 +31,28 @@ class Difference(NamedTuple):
     status: os.stat_result
 
 
-class Restoring:
+class SnapshotRestore:
     """The restore of one directory from one snapshot."""
 
     def __init__(
-        self, source: Path, target: Path, volumes: Collection[int], told: Callable[[int, int], None]
+        self,
+        source: Path,
+        target: Path,
+        volumes: Collection[int],
+        on_progress: Callable[[int, int], None],
     ) -> None:
-        """``volumes``: the roots of all other volumes. ``told`` is called with the numbers of files
-        and bytes restored so far."""
+        """``volumes``: the roots of all other volumes. ``on_progress`` is called with the numbers
+        of files and bytes restored so far."""
         self._source = source
         self._target = target.resolve()
         self._volumes = volumes
-        self._told = told
+        self._on_progress = on_progress
         self._links: dict[int, Path] = {}
         """The restored path of each file with hard links, by inode."""
 
     def differences(self) -> list[Difference]:
         """Return the entries that differ from the snapshot, parents first."""
-        found = [*self._compare(Path(), is_there=True)]
+        found = [*self._compare(Path(), has_live_parent=True)]
         # A file with hard links is restored under all its names, which changes their directories.
         inodes = {one.status.st_ino for one, is_same in found if not is_same}
         parents = {one.path.parent for one, _ in found if one.status.st_ino in inodes}
@@ -60,17 +64,17 @@ class Restoring:
         for count, one in enumerate(differences, 1):
             self._restore(one)
             copied += one.status.st_size if stat.S_ISREG(one.status.st_mode) else 0
-            self._told(count, copied)
+            self._on_progress(count, copied)
         self._remove_others(Path())
         for one in reversed(differences):  # restoring entries has changed the directory times
             if stat.S_ISDIR(one.status.st_mode):
                 self._set_attributes(self._source / one.path, self._target / one.path, one.status)
 
-    def _compare(self, at: Path, *, is_there: bool) -> Iterator[tuple[Difference, bool]]:
-        """Yield each entry of the snapshot, and whether it is unchanged. ``is_there``: the parent
-        is also a directory in the live tree, where it may have become a symbolic link."""
+    def _compare(self, at: Path, *, has_live_parent: bool) -> Iterator[tuple[Difference, bool]]:
+        """Yield each entry of the snapshot, and whether it is unchanged. ``has_live_parent``: the
+        parent is also a directory in the live tree, where it may have become a symbolic link."""
         then = (self._source / at).lstat()
-        now = status_of(self._target / at) if is_there else None
+        now = status_of(self._target / at) if has_live_parent else None
         if now is not None and now.st_ino in self._volumes:
             return
         yield (
@@ -80,19 +84,19 @@ class Restoring:
         if stat.S_ISDIR(then.st_mode):
             is_directory = now is not None and stat.S_ISDIR(now.st_mode)
             for name in sorted(os.listdir(self._source / at)):
-                yield from self._compare(at / name, is_there=is_directory)
+                yield from self._compare(at / name, has_live_parent=is_directory)
 
     def _restore(self, one: Difference) -> None:
         source, target = self._source / one.path, self._target / one.path
-        here, mode = status_of(target), one.status.st_mode
+        live, mode = status_of(target), one.status.st_mode
         if stat.S_ISDIR(mode):
-            if here is None or not stat.S_ISDIR(here.st_mode):
-                if here is not None:
+            if live is None or not stat.S_ISDIR(live.st_mode):
+                if live is not None:
                     target.unlink()
                 target.mkdir(mode=0o700)
             _make_writable(target)
             return
-        if here is not None and stat.S_ISDIR(here.st_mode):
+        if live is not None and stat.S_ISDIR(live.st_mode):
             self._remove(target)
         new = target.with_name(f"{UNFINISHED}{one.status.st_ino}")
         new.unlink(missing_ok=True)
@@ -138,8 +142,8 @@ class Restoring:
         the ``user.`` attributes, for which an ordinary user needs write permission."""
         os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
         if not stat.S_ISLNK(status.st_mode):
-            wanted, there = _xattrs(source), _xattrs(target)
-            for name in there.keys() - wanted.keys():
+            wanted, present = _xattrs(source), _xattrs(target)
+            for name in present.keys() - wanted.keys():
                 os.removexattr(target, name)
             for name in sorted(wanted, key=lambda name: not name.startswith("user.")):
                 os.setxattr(target, name, wanted[name])
@@ -160,20 +164,20 @@ def status_of(path: Path) -> os.stat_result | None:
         return None
 
 
-def _is_same(here: Path, there: Path) -> bool:
+def _is_same(live: Path, in_snapshot: Path) -> bool:
     """Whether a live entry equals its snapshot version. An equal ctime proves that, because every
     change sets it. A restored entry has a different ctime, and must be compared in full."""
-    now, then = here.lstat(), there.lstat()
+    now, then = live.lstat(), in_snapshot.lstat()
     inode = inode_of(then.st_ino)
     if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
         return True
-    if _seen(now) != _seen(then) or _xattrs(here) != _xattrs(there):
+    if _seen(now) != _seen(then) or _xattrs(live) != _xattrs(in_snapshot):
         return False
     if stat.S_ISLNK(then.st_mode):
-        return os.readlink(here) == os.readlink(there)
+        return os.readlink(live) == os.readlink(in_snapshot)
     if stat.S_ISDIR(then.st_mode):
-        return {*os.listdir(here)} == {*os.listdir(there)}
-    return not stat.S_ISREG(then.st_mode) or filecmp.cmp(here, there, shallow=False)
+        return {*os.listdir(live)} == {*os.listdir(in_snapshot)}
+    return not stat.S_ISREG(then.st_mode) or filecmp.cmp(live, in_snapshot, shallow=False)
 
 
 def _seen(status: os.stat_result) -> tuple[int, ...]:
@@ -207,6 +211,6 @@ def snapshot_in(directory: Path, name: str) -> Path:
     path = directory / os.fsdecode(NAME) / name
     if name in ("", ".", "..") or "/" in name or not path.is_dir():
         raise Failure(
-            Exit.WRONG, f"{directory} has no snapshot {name}: `tidefs snapshot list` shows them"
+            Exit.FAILURE, f"{directory} has no snapshot {name}: `tidefs snapshot list` shows them"
         )
     return path

@@ -18,13 +18,13 @@ from ...fs.ports.randomness import RealRandomness
 from ...fs.rpc.handshake import Identity
 from ...fs.rpc.peer import Peer, connect, no_requests
 
-ASK_TIMEOUT_MS = 3_000
+REQUEST_TIMEOUT_MS = 3_000
 
 R = TypeVar("R", bound=Message)
 T = TypeVar("T")
 
 
-class Way(NamedTuple):
+class ConnectionSettings(NamedTuple):
     """The parameters for connecting to a cluster: its id, and the identity directory for TLS. If
     ``identity`` is None, the user's own identity is used, if any."""
 
@@ -35,27 +35,27 @@ class Way(NamedTuple):
 class RpcClient:
     """Connections to the metaservers of one cluster, opened on first use and then reused."""
 
-    def __init__(self, nursery: trio.Nursery, way: Way) -> None:
+    def __init__(self, nursery: trio.Nursery, settings: ConnectionSettings) -> None:
         self._nursery = nursery
-        self._hello = Identity(way.cluster, CLIENT, 0).hello()
+        self._hello = Identity(settings.cluster, CLIENT, 0).hello()
         ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
-        self._ports = ports._replace(network=client_network(ports, way.identity))
+        self._ports = ports._replace(network=client_network(ports, settings.identity))
         self._peers: dict[str, Peer] = {}
 
-    async def ask(
-        self, addresses: Sequence[str], request: Request[R], *, timeout_ms: int = ASK_TIMEOUT_MS
+    async def call(
+        self, addresses: Sequence[str], request: Request[R], *, timeout_ms: int = REQUEST_TIMEOUT_MS
     ) -> R:
         """Send a request to one server, at the first of its addresses that is reachable.
 
         TideError: the server's refusal, or the error of the last address if none is reachable.
         """
-        peer = await self._reach(addresses, min(timeout_ms, ASK_TIMEOUT_MS))
+        peer = await self._reach(addresses, min(timeout_ms, REQUEST_TIMEOUT_MS))
         return await peer.call(request, timeout_ms=timeout_ms)
 
     async def exchange(self, addresses: Sequence[str], request: Request[R]) -> tuple[R, memoryview]:
-        """Like ``ask``; also returns the payload of the reply."""
-        peer = await self._reach(addresses, ASK_TIMEOUT_MS)
-        return await peer.exchange(request, timeout_ms=ASK_TIMEOUT_MS)
+        """Like ``call``; also returns the payload of the reply."""
+        peer = await self._reach(addresses, REQUEST_TIMEOUT_MS)
+        return await peer.exchange(request, timeout_ms=REQUEST_TIMEOUT_MS)
 
     async def _reach(self, addresses: Sequence[str], timeout_ms: int) -> Peer:
         failure = TideError(Code.DISCONNECTED, "no address of a metaserver is known")
@@ -84,25 +84,25 @@ class RpcClient:
         return peer
 
 
-def run_with_client(way: Way, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+def run_with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     """Run ``work`` with an RpcClient for a cluster (ANY_CLUSTER: whichever answers); returns its
     result.
 
     TideErrors and KeyboardInterrupt are raised as they are, not in a group.
     """
     try:
-        return trio.run(_run, way, work)
+        return trio.run(_run, settings, work)
     except BaseExceptionGroup as group:
         if group.subgroup(KeyboardInterrupt):
             raise KeyboardInterrupt from None
         raise
 
 
-async def _run(way: Way, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+async def _run(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     outcome: T | TideError
     async with trio.open_nursery() as nursery:
         try:
-            outcome = await work(RpcClient(nursery, way))
+            outcome = await work(RpcClient(nursery, settings))
         except TideError as error:
             outcome = error  # re-raised outside the nursery, to avoid an exception group
         nursery.cancel_scope.cancel()

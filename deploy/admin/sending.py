@@ -8,9 +8,9 @@ from ...client.coda.disconnected.connectivity import State
 from ...fs.errors import Code, TideError
 from ...fs.messages.mount import ConnectionStatus, FlushLog, GetConnection, ListSyncedOpen
 from ...fs.process.quantities import format_size
-from ..console import count, on_one_line, say
+from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
-from .connection_words import waiting
+from .connection_words import describe_backlog
 from .mount_client import MountClient
 
 POLL_S = 0.2
@@ -26,7 +26,7 @@ NO_ACCESS = "this machine has no access any more"
 """The error text of the servers after `tidefs access remove` (`fs/access/guard.py`)."""
 
 
-async def send_all(mount: MountClient, report: Callable[[str], None] = say) -> ConnectionStatus:
+async def send_all(mount: MountClient, report: Callable[[str], None] = echo) -> ConnectionStatus:
     """Wait until the offline log is empty and the mount is at least weakly connected.
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
@@ -42,11 +42,11 @@ async def send_all(mount: MountClient, report: Callable[[str], None] = say) -> C
 
 async def _flush(mount: MountClient) -> ConnectionStatus:
     try:
-        return await mount.ask(FlushLog())
+        return await mount.call(FlushLog())
     except TideError as error:
         if error.code is not Code.UNKNOWN_METHOD:
             raise
-    return await mount.ask(GetConnection())  # release 0.2 sends each change after its delay
+    return await mount.call(GetConnection())  # release 0.2 sends each change after its delay
 
 
 class _Progress:
@@ -73,21 +73,21 @@ class _Progress:
             if NO_ACCESS in status.trouble:
                 raise Failure(
                     Exit.UNREACHABLE,
-                    f"{point}: {NO_ACCESS}; {waiting(status)}. Mount again with a new token from"
-                    " `tidefs access add`, or export the files with `tidefs salvage`",
+                    f"{point}: {NO_ACCESS}; {describe_backlog(status)}. Mount again with a new"
+                    " token from `tidefs access add`, or export the files with `tidefs salvage`",
                 )
             reason = f" ({status.trouble})" if status.trouble else ""
             raise Failure(
                 Exit.UNREACHABLE,
-                f"{point}: no server answers{reason}; {waiting(status)}. The mount connects again"
-                " by itself as soon as one does",
+                f"{point}: no server answers{reason}; {describe_backlog(status)}. The mount"
+                " connects again by itself as soon as one does",
             )
         if now - self._unblocked_at > BLOCKED_S:
             raise Failure(
                 Exit.UNREACHABLE,
-                f"{point}: changes cannot be sent ({status.obstacle}); {waiting(status)}. The mount"
-                " keeps trying; `tidefs status` shows the servers, and `tidefs salvage` exports"
-                " the files",
+                f"{point}: changes cannot be sent ({status.obstacle}); {describe_backlog(status)}."
+                " The mount keeps trying; `tidefs status` shows the servers, and `tidefs salvage`"
+                " exports the files",
             )
         text = self._text(status, is_stalled=now - self._advanced_at > STALLED_S)
         if now - self._reported_at >= REPORT_S and text != self._reported:
@@ -115,25 +115,25 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
     """Reintegrate the offline log of a connected mount before a snapshot; Failure if that fails.
     Warns about synced but unpublished writes below ``directory``."""
     try:
-        paths = (await mount.ask(ListSyncedOpen(directory))).paths
+        paths = (await mount.call(ListSyncedOpen(directory))).paths
     except TideError as error:
         if error.code is not Code.UNKNOWN_METHOD:
             raise
         paths = []  # release 0.2 does not report them
     if paths:
         names = ", ".join(on_one_line(mount.point + path) for path in paths[:NAMES_SHOWN])
-        say(
+        echo(
             "warning: data that was synced to files that are still open is not included:"
             f" {names}{', ...' * (len(paths) > NAMES_SHOWN)}. Close them, or mount with -o"
             " fsync=publish"
         )
-    before = await mount.ask(GetConnection())
+    before = await mount.call(GetConnection())
     if not before.changes or before.state == State.DISCONNECTED.value:
         return
     refused = (await send_all(mount)).refused - before.refused
     if refused > 0:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"the snapshot would lack {count(refused, 'change')} that the servers have just"
             f" refused: see `tidefs conflicts list {mount.point}`, or repeat the command to take"
             " the snapshot without them",

@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ..exits import Exit, Failure
 
 ID_PREFIX_MIN = 4
@@ -23,9 +23,11 @@ def ip_host(address: str) -> str:
     return address[4:].rpartition(":")[0] if address.startswith("tcp:") else ""
 
 
-def short_name(place: ServerPlace) -> str:
+def short_name(server_address: ServerAddress) -> str:
     """Return the name of a server in its own cluster directory; empty if unknown."""
-    return next((found[1] for one in place.addresses if (found := _SOCKET.fullmatch(one))), "")
+    return next(
+        (found[1] for one in server_address.addresses if (found := _SOCKET.fullmatch(one))), ""
+    )
 
 
 class ServerNames:
@@ -35,11 +37,13 @@ class ServerNames:
     def __init__(self, role: str, local: Mapping[int, str]) -> None:
         self._role = role
         self._local = local
-        self.places: dict[int, ServerPlace] = {}
+        self.places: dict[int, ServerAddress] = {}
 
-    def learn(self, places: Iterable[ServerPlace]) -> None:
+    def learn(self, server_addresses: Iterable[ServerAddress]) -> None:
         """Record the hosts and addresses of servers."""
-        self.places |= {place.server: place for place in places}
+        self.places |= {
+            server_address.server: server_address for server_address in server_addresses
+        }
 
     def label(self, server: int) -> str:
         """The unique name of a server; empty: it has none."""
@@ -60,44 +64,48 @@ class ServerNames:
         """Replace the server ids in a message by names."""
         for server in dict.fromkeys([*self._local, *self.places]):
             if label := self.label(server):
-                words = f"{self._role} {_id(server)}"
+                pattern = f"{self._role} {_id(server)}"
                 if host := self.host_of(server):
-                    text = text.replace(f"{words} on {host}", label)
-                text = text.replace(words, label)
+                    text = text.replace(f"{pattern} on {host}", label)
+                text = text.replace(pattern, label)
         return text
 
-    def matching(self, word: str, known: Sequence[int]) -> list[int]:
+    def matching(self, selector: str, known: Sequence[int]) -> list[int]:
         """Return the servers that match a name, a host or an id prefix."""
         servers = list(dict.fromkeys([*known, *self._local]))
-        is_long = len(word) >= ID_PREFIX_MIN
+        is_long = len(selector) >= ID_PREFIX_MIN
         return (
-            [one for one in servers if self._local.get(one) == word]
-            or [one for one in servers if word in self._qualified(one)]
-            or [one for one in servers if word in self._hosts(one)]
-            or [one for one in servers if is_long and _id(one).startswith(word.lower())]
+            [one for one in servers if self._local.get(one) == selector]
+            or [one for one in servers if selector in self._qualified(one)]
+            or [one for one in servers if selector in self._hosts(one)]
+            or [one for one in servers if is_long and _id(one).startswith(selector.lower())]
         )
 
-    def find(self, word: str, known: Sequence[int], unknown: str) -> int:
-        """Return the one server that ``word`` names. Failure(USAGE) if it is ambiguous, or with the
-        text ``unknown`` if nothing matches."""
-        found = self.matching(word, known)
+    def find(self, selector: str, known: Sequence[int], unknown: str) -> int:
+        """Return the one server that ``selector`` names. Failure(USAGE) if it is ambiguous, or with
+        the text ``unknown`` if nothing matches."""
+        found = self.matching(selector, known)
         if len(found) == 1:
             return found[0]
-        if found and not _id(found[0]).startswith(word.lower()):
+        if found and not _id(found[0]).startswith(selector.lower()):
             choice = ", ".join(self.name_of(one) for one in found)
-            raise Failure(Exit.USAGE, f"{word} names several {self._role}s; choose: {choice}")
-        there = ", ".join(self.name_of(one) for one in dict.fromkeys([*known, *self._local]))
+            raise Failure(Exit.USAGE, f"{selector} names several {self._role}s; choose: {choice}")
+        available = ", ".join(self.name_of(one) for one in dict.fromkeys([*known, *self._local]))
         why = "is a prefix of several ids" if found else unknown
-        raise Failure(Exit.USAGE, f"{word} {why}; there are: {there}")
+        raise Failure(Exit.USAGE, f"{selector} {why}; there are: {available}")
 
     def _hosts(self, server: int) -> list[str]:
-        place = self.places.get(server)
-        hosts = [] if place is None else [place.host, *map(ip_host, place.addresses)]
+        server_address = self.places.get(server)
+        hosts = (
+            []
+            if server_address is None
+            else [server_address.host, *map(ip_host, server_address.addresses)]
+        )
         return [host for host in hosts if host]
 
     def _qualified(self, server: int) -> list[str]:
-        place = self.places.get(server)
-        name = self._local.get(server) or (short_name(place) if place else "")
+        server_address = self.places.get(server)
+        name = self._local.get(server) or (short_name(server_address) if server_address else "")
         return [f"{host}:{name}" for host in self._hosts(server)] if name else []
 
 

@@ -32,7 +32,7 @@ class Session:
         self.network = network
         self._meta = meta
 
-    async def ask(self, request: Request[R]) -> R:
+    async def call(self, request: Request[R]) -> R:
         """Send a request and return the reply. TideError if the leader refuses, or if no leader
         answers for LEADER_TIMEOUT_MS."""
         return await self._meta.call(request)
@@ -58,7 +58,7 @@ async def _in_session(
     target: Target, work: Callable[[Session], Awaitable[T]]
 ) -> T | TideError | Failure:
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
-    network = client_network(ports, target.way.identity)
+    network = client_network(ports, target.connection_settings.identity)
     ports = ports._replace(network=network)
     who = SessionOwner(os.uname().nodename, os.getpid(), LEADER_TIMEOUT_MS)
     meta = MetaClient(ports, target.metaserver_addresses(), who, memory=target.memory())

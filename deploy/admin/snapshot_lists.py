@@ -34,7 +34,7 @@ async def of_cluster(leader: RequestSender) -> tuple[Listing, dict[int, str]]:
 
 async def without_space(leader: RequestSender, directory: int) -> Listing:
     """List one directory, or all (0), on metaservers of release 0.2, which do not report space."""
-    found = await leader.ask(ListSnapshots(directory))
+    found = await leader.call(ListSnapshots(directory))
     return Listing(
         [ListedSnapshot(one, None) for one in found.snapshots],
         [without_problem(one) for one in found.schedules],
@@ -50,7 +50,7 @@ async def _snapshots(leader: RequestSender) -> list[ListedSnapshot]:
     found: list[ListedSnapshot] = []
     after, end = 0, False
     while not end:
-        page = await leader.ask(ListSnapshotUsage(after))
+        page = await leader.call(ListSnapshotUsage(after))
         found += [ListedSnapshot(one.snapshot, one.held_bytes) for one in page.snapshots]
         after, end = page.next, page.end
     return found
@@ -58,6 +58,6 @@ async def _snapshots(leader: RequestSender) -> list[ListedSnapshot]:
 
 async def _schedules(leader: RequestSender) -> list[ScheduleState]:
     found: list[ScheduleState] = []
-    while page := (await leader.ask(ListSchedules(found[-1].directory if found else 0))).schedules:
+    while page := (await leader.call(ListSchedules(found[-1].directory if found else 0))).schedules:
         found += page
     return found

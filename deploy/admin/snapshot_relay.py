@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from ...fs.codec import decode, pack
 from ...fs.errors import Code, TideError
-from ...fs.messages.base import Message, Request, as_sent, reply_type
+from ...fs.messages.base import Message, Request, reply_type, to_wire
 from ...fs.messages.own_snapshots import (
     LIST_XATTR,
     REQUEST_XATTR,
@@ -38,7 +38,7 @@ def change(directory: Path, request: Request[R]) -> R:
     name = REQUEST_XATTR + RealRandomness().bytes(16).hex().encode()
     with _explained(directory):
         os.getxattr(directory, name)  # a mount of an earlier release would store the attribute
-        os.setxattr(directory, name, pack((request.METHOD, as_sent(request))))
+        os.setxattr(directory, name, pack((request.METHOD, to_wire(request))))
     reply: R = _get(directory, name, reply_type(type(request)))
     return reply
 
@@ -67,4 +67,4 @@ def _explained(directory: Path) -> Iterator[None]:
         yield
     except OSError as error:
         reason = _REASONS.get(error.errno or 0, error.strerror)
-        raise Failure(Exit.LACKING, f"{directory}: {reason}") from None
+        raise Failure(Exit.MISSING_PREREQUISITE, f"{directory}: {reason}") from None

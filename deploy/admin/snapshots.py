@@ -39,7 +39,7 @@ from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import SUPERUSER
 from ...fs.ports.randomness import RealRandomness
 from ...fs.snapshot_inodes import NAME, is_in_snapshot
-from ..console import count, on_one_line, say
+from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from . import snapshot_relay
 from .mount_call import call_mount, mount_of, stats_of
@@ -52,10 +52,10 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 R = TypeVar("R", bound=Message)
 
-NAMES_TOLD = 20
+NAMES_SHOWN = 20
 
 
-class Place(NamedTuple):
+class SnapshotDirectory(NamedTuple):
     """A directory whose snapshots are managed, with the SOURCE of its cluster and its mount."""
 
     path: Path
@@ -69,7 +69,7 @@ class Place(NamedTuple):
         the owner of the mount have its credentials, and contact the leader directly."""
         return self.mount is not None and os.geteuid() not in (SUPERUSER, self.mount.owner)
 
-    def ask(self, work: Callable[[Session], Awaitable[T]]) -> T:
+    def call(self, work: Callable[[Session], Awaitable[T]]) -> T:
         """Run ``work`` in a session with the leader of the directory's cluster."""
         from .session import in_session  # noqa: PLC0415 - slow to import: see ``create``
         from .target import Target  # noqa: PLC0415
@@ -81,42 +81,42 @@ class Place(NamedTuple):
         return self.path / os.fsdecode(NAME) / name
 
 
-def place_of(path: Path) -> Place:
+def directory_at(path: Path) -> SnapshotDirectory:
     """Resolve a path. Failure unless it is a live directory in a mount."""
     point, _ = mount_of(str(path))
     mount = mountinfo.mount_at(point)
     try:
         status = path.stat()
     except OSError as error:
-        raise Failure(Exit.WRONG, f"{path}: {error.strerror}") from None
+        raise Failure(Exit.FAILURE, f"{path}: {error.strerror}") from None
     if mount is None or not path.is_dir():
-        raise Failure(Exit.WRONG, f"{path} is not a directory: name the one that it is in")
+        raise Failure(Exit.FAILURE, f"{path} is not a directory: name the one that it is in")
     inode = inode_of(status.st_ino)
     if inode is None or is_in_snapshot(inode) or snapshot_shown(point):
         raise Failure(
-            Exit.WRONG, f"{path} is in a snapshot or in the trash: name the live directory"
+            Exit.FAILURE, f"{path} is in a snapshot or in the trash: name the live directory"
         )
-    return Place(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), inode, mount)
+    return SnapshotDirectory(path, mount.source.removeprefix(mountinfo.SOURCE_PREFIX), inode, mount)
 
 
-def place_of_source(source: str) -> Place:
+def directory_of_source(source: str) -> SnapshotDirectory:
     """Resolve a directory in a mount, or the SOURCE of a cluster, which stands for its root."""
     point, mount = mountinfo.find(source)
     while mount is None and point != "/":
         point = os.path.dirname(point)
         mount = mountinfo.mount_at(point)
-    is_ours = mount is not None and mount.ours
+    is_ours = mount is not None and mount.is_tidefs
     if is_ours:
-        return place_of(Path(source))
+        return directory_at(Path(source))
     from .sources import parse_source  # noqa: PLC0415 - slow to import
 
     directory = parse_source(source).directory
     if directory is not None and not os.access(directory / "cluster.toml", os.R_OK):
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{source} is not in a TideFS mount, nor the directory of a cluster that you may use",
         )
-    return Place(Path(source), source, ROOT)
+    return SnapshotDirectory(Path(source), source, ROOT)
 
 
 def new_name() -> str:
@@ -124,7 +124,7 @@ def new_name() -> str:
     return time.strftime("%Y-%m-%dT%H.%M.%S")
 
 
-def _send_local_work(place: Place, point: str) -> None:
+def _send_local_work(subject: SnapshotDirectory, point: str) -> None:
     """Reintegrate the synced work of a ``coda`` mount, or warn about what the snapshot will
     lack."""
     stats = stats_of(point)
@@ -132,13 +132,13 @@ def _send_local_work(place: Place, point: str) -> None:
         return
     changes = stats["connection"]["changes"]
     if stats["connection"]["state"] == "disconnected":
-        say(f"warning: {point} is disconnected, so its unsent changes are not included")
+        echo(f"warning: {point} is disconnected, so its unsent changes are not included")
         return
-    if place.mount is not None and place.mount.owner != os.geteuid():
+    if subject.mount is not None and subject.mount.owner != os.geteuid():
         if changes:
-            say(
+            echo(
                 f"warning: {count(changes, 'unsent change')} of {point} will not be included: user"
-                f" {place.mount.owner} can send them with `tidefs reconnect {point}`"
+                f" {subject.mount.owner} can send them with `tidefs reconnect {point}`"
             )
         return
     if not (changes or stats["open_files"]):
@@ -146,10 +146,10 @@ def _send_local_work(place: Place, point: str) -> None:
     from .mount_client import with_mount  # noqa: PLC0415 - slow to import
     from .sending import send_for_snapshot  # noqa: PLC0415
 
-    with_mount(point, partial(send_for_snapshot, directory=place.inode))
+    with_mount(point, partial(send_for_snapshot, directory=subject.inode))
 
 
-def create(place: Place, name: str) -> None:
+def create(subject: SnapshotDirectory, name: str) -> None:
     """Create a snapshot, which includes every change that was acknowledged to a program on any
     mount.
 
@@ -158,52 +158,52 @@ def create(place: Place, name: str) -> None:
     contacts the leader itself. Both requests carry the same nonce, so at most one snapshot is
     created.
     """
-    point = None if place.mount is None else mount_of(str(place.path))[0]
+    point = None if subject.mount is None else mount_of(str(subject.path))[0]
     if point is not None:
-        _send_local_work(place, point)
+        _send_local_work(subject, point)
     nonce = RealRandomness().bytes(NONCE_BYTES)
-    request = CreateOwnSnapshot(place.inode, SUPERUSER, _encoded(name), nonce)
-    if place.mount is not None and place.mount.owner == os.geteuid():
+    request = CreateOwnSnapshot(subject.inode, SUPERUSER, _encoded(name), nonce)
+    if subject.mount is not None and subject.mount.owner == os.geteuid():
         with suppress(TideError):
-            call_mount(status_file.socket_of(place.mount), request)
+            call_mount(status_file.socket_of(subject.mount), request)
             return
-    earlier = CreateSnapshot(place.inode, request.name, nonce)
+    earlier = CreateSnapshot(subject.inode, request.name, nonce)
     try:
-        _change(place, request, lambda session: session.ask(earlier))
+        _change(subject, request, lambda session: session.call(earlier))
     except TideError as error:
         if error.code is Code.EXISTS:
             raise Failure(
-                Exit.WRONG, f"{place.path} has a snapshot {name} already: choose another name"
+                Exit.FAILURE, f"{subject.path} has a snapshot {name} already: choose another name"
             ) from None
         raise
 
 
-def listed(place: Place) -> Snapshots:
+def listed(subject: SnapshotDirectory) -> Snapshots:
     """The snapshots of a directory, the oldest first, and its schedule."""
-    found = with_space(place)
+    found = with_space(subject)
     schedules = [Schedule(one.directory, one.hourly, one.daily) for one in found.schedules]
     return Snapshots([one.snapshot for one in found.snapshots], schedules)
 
 
-def with_space(place: Place) -> Listing:
+def with_space(subject: SnapshotDirectory) -> Listing:
     """List the snapshots of a directory with their space, and its schedule with any problem."""
 
     async def work(session: Session) -> Listing:
         try:
-            pages = [await session.ask(ListOwnSnapshots(place.inode))]
+            pages = [await session.call(ListOwnSnapshots(subject.inode))]
         except TideError as error:
             if error.code is not Code.UNKNOWN_METHOD:
                 raise
-            return await without_space(session, place.inode)
+            return await without_space(session, subject.inode)
         while pages[-1].after:
-            pages.append(await session.ask(ListOwnSnapshots(place.inode, pages[-1].after)))
+            pages.append(await session.call(ListOwnSnapshots(subject.inode, pages[-1].after)))
         return _joined(pages)
 
-    if not place.is_relayed:
-        return _ask_about_directory(place, work)
-    pages = [snapshot_relay.page(place.path, 0)]
+    if not subject.is_relayed:
+        return _call_after_sync(subject, work)
+    pages = [snapshot_relay.page(subject.path, 0)]
     while pages[-1].after:
-        pages.append(snapshot_relay.page(place.path, pages[-1].after))
+        pages.append(snapshot_relay.page(subject.path, pages[-1].after))
     return _joined(pages)
 
 
@@ -213,31 +213,31 @@ def _joined(pages: list[SnapshotPage]) -> Listing:
     return Listing([one for page in pages for one in page.snapshots], schedules)
 
 
-def other_volumes(place: Place) -> set[int]:
+def other_volumes(subject: SnapshotDirectory) -> set[int]:
     """Return the roots of all volumes, except the directory itself."""
-    if place.is_relayed:
-        return {*snapshot_relay.volume_roots(place.path)} - {place.inode}
-    found = place.ask(lambda session: session.ask(ListVolumes()))
-    return {volume.root for volume in found.volumes} - {place.inode}
+    if subject.is_relayed:
+        return {*snapshot_relay.volume_roots(subject.path)} - {subject.inode}
+    found = subject.call(lambda session: session.call(ListVolumes()))
+    return {volume.root for volume in found.volumes} - {subject.inode}
 
 
-def keep(place: Place, hourly: int | None, daily: int | None) -> ScheduleSet:
+def keep(subject: SnapshotDirectory, hourly: int | None, daily: int | None) -> ScheduleSet:
     """Change the schedule of a directory; None leaves a number as it is."""
 
     async def with_earlier_release(session: Session) -> ScheduleSet:
-        found = await session.ask(ListSnapshots(place.inode))
-        before = next(iter(found.schedules), Schedule(place.inode, 0, 0))
+        found = await session.call(ListSnapshots(subject.inode))
+        before = next(iter(found.schedules), Schedule(subject.inode, 0, 0))
         schedule = Schedule(
-            place.inode,
+            subject.inode,
             before.hourly if hourly is None else hourly,
             before.daily if daily is None else daily,
         )
-        await session.ask(SetSchedule(place.inode, schedule.hourly, schedule.daily))
+        await session.call(SetSchedule(subject.inode, schedule.hourly, schedule.daily))
         deleted = _deleted_by_earlier_release(schedule, [one.name for one in found.snapshots])
         return ScheduleSet(without_problem(schedule), deleted, is_pending=False)
 
-    request = SetOwnSchedule(place.inode, SUPERUSER, hourly, daily)
-    return _change(place, request, with_earlier_release)
+    request = SetOwnSchedule(subject.inode, SUPERUSER, hourly, daily)
+    return _change(subject, request, with_earlier_release)
 
 
 def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
@@ -252,77 +252,82 @@ def _deleted_by_earlier_release(schedule: Schedule, names: list[bytes]) -> int:
     )
 
 
-def remove(place: Place, names: list[str]) -> None:
+def remove(subject: SnapshotDirectory, names: list[str]) -> None:
     """Remove snapshots. Failure, with their names, if some do not exist."""
-    found = [one.name for one in listed(place).snapshots]
-    there = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
-    if missing := [name for name in names if name not in there]:
+    found = [one.name for one in listed(subject).snapshots]
+    by_name = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
+    if missing := [name for name in names if name not in by_name]:
         raise Failure(
-            Exit.WRONG,
-            f"{place.path} has no snapshot {', '.join(missing)}; there are:"
+            Exit.FAILURE,
+            f"{subject.path} has no snapshot {', '.join(missing)}; there are:"
             f" {some([shown(name) for name in found]) or 'none'}",
         )
-    requests = [RemoveOwnSnapshot(place.inode, SUPERUSER, there[name]) for name in names]
+    requests = [RemoveOwnSnapshot(subject.inode, SUPERUSER, by_name[name]) for name in names]
 
     async def work(session: Session) -> None:
         for request in requests:
-            earlier = partial(session.ask, RemoveSnapshot(place.inode, request.name))
-            await _ask_or(session, request, earlier)
+            earlier = partial(session.call, RemoveSnapshot(subject.inode, request.name))
+            await _call_with_fallback(session, request, earlier)
 
-    with _as_owner(place):
-        if place.is_relayed:
+    with _as_owner(subject):
+        if subject.is_relayed:
             for request in requests:
-                snapshot_relay.change(place.path, request)
+                snapshot_relay.change(subject.path, request)
         else:
-            place.ask(work)
+            subject.call(work)
 
 
 def some(names: list[str]) -> str:
-    """Format the first NAMES_TOLD names of a list for a message."""
-    more = f" and {len(names) - NAMES_TOLD:,} more" if len(names) > NAMES_TOLD else ""
-    return ", ".join(map(on_one_line, names[:NAMES_TOLD])) + more
+    """Format the first NAMES_SHOWN names of a list for a message."""
+    more = f" and {len(names) - NAMES_SHOWN:,} more" if len(names) > NAMES_SHOWN else ""
+    return ", ".join(map(on_one_line, names[:NAMES_SHOWN])) + more
 
 
-def check_owner(place: Place) -> None:
+def check_owner(subject: SnapshotDirectory) -> None:
     """Failure if the leader would refuse changes by this user. Lets long commands fail early."""
-    if place.is_relayed and place.path.stat().st_uid != os.geteuid():
-        raise _not_owner(place)
+    if subject.is_relayed and subject.path.stat().st_uid != os.geteuid():
+        raise _not_owner(subject)
 
 
 def _encoded(name: str) -> bytes:
     encoded = os.fsencode(name)
     if len(encoded) > NAME_MAX_BYTES:
-        raise Failure(Exit.WRONG, f"the name of a snapshot has at most {NAME_MAX_BYTES} bytes")
+        raise Failure(Exit.FAILURE, f"the name of a snapshot has at most {NAME_MAX_BYTES} bytes")
     return encoded
 
 
-def _change(place: Place, request: Request[R], earlier: Callable[[Session], Awaitable[R]]) -> R:
+def _change(
+    subject: SnapshotDirectory, request: Request[R], earlier: Callable[[Session], Awaitable[R]]
+) -> R:
     """Send a mutation. ``earlier`` applies the same change on metaservers of release 0.2."""
-    with _as_owner(place):
-        if place.is_relayed:
-            return snapshot_relay.change(place.path, request)
-        return _ask_about_directory(
-            place, lambda session: _ask_or(session, request, partial(earlier, session))
+    with _as_owner(subject):
+        if subject.is_relayed:
+            return snapshot_relay.change(subject.path, request)
+        return _call_after_sync(
+            subject,
+            lambda session: _call_with_fallback(session, request, partial(earlier, session)),
         )
 
 
-async def _ask_or(session: Session, request: Request[R], earlier: Callable[[], Awaitable[R]]) -> R:
+async def _call_with_fallback(
+    session: Session, request: Request[R], earlier: Callable[[], Awaitable[R]]
+) -> R:
     try:
-        return await session.ask(request)
+        return await session.call(request)
     except TideError as error:
         if error.code is not Code.UNKNOWN_METHOD:
             raise
     return await earlier()
 
 
-def _ask_about_directory(place: Place, work: Callable[[Session], Awaitable[T]]) -> T:
+def _call_after_sync(subject: SnapshotDirectory, work: Callable[[Session], Awaitable[T]]) -> T:
     try:
-        return place.ask(work)
+        return subject.call(work)
     except TideError as error:
-        if error.code is not Code.STALE_HANDLE or place.mount is None:
+        if error.code is not Code.STALE_HANDLE or subject.mount is None:
             raise
-    sync(place.path)  # the directory may be only in the write-back log
-    return place.ask(work)
+    sync(subject.path)  # the directory may be only in the write-back log
+    return subject.call(work)
 
 
 def sync(directory: Path) -> None:
@@ -335,18 +340,18 @@ def sync(directory: Path) -> None:
 
 
 @contextmanager
-def _as_owner(place: Place) -> Iterator[None]:
+def _as_owner(subject: SnapshotDirectory) -> Iterator[None]:
     try:
         yield
     except TideError as error:
         if error.code is Code.NOT_PERMITTED:
-            raise _not_owner(place) from None
+            raise _not_owner(subject) from None
         raise
 
 
-def _not_owner(place: Place) -> Failure:
+def _not_owner(subject: SnapshotDirectory) -> Failure:
     return Failure(
-        Exit.LACKING,
-        f"{place.path} belongs to another user: only its owner and the administrator of the cluster"
-        " can change or restore its snapshots",
+        Exit.MISSING_PREREQUISITE,
+        f"{subject.path} belongs to another user: only its owner and the administrator of the"
+        " cluster can change or restore its snapshots",
     )

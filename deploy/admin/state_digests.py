@@ -81,7 +81,7 @@ async def _digests(
 
     async def of_one(one: MemberView) -> None:
         try:
-            answers[one.server] = await observer.client.ask(
+            answers[one.server] = await observer.client.call(
                 one.addresses, GetDigest(), timeout_ms=DIGEST_TIMEOUT_MS
             )
         except TideError as error:

@@ -10,14 +10,14 @@ import trio
 from ...client.mount.sd_notify import notify
 from ...fs.errors import TideError
 from ...fs.ports.clock import RealClock
-from ..console import on_one_line, say
+from ..console import echo, on_one_line
 from ..exits import Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.processes import wait_for_end
 from ..local_cluster.supervisor import Supervisor, SupervisorLock
 from .group_view import GroupView, no_leader_error
 from .rpc_client import RpcClient, run_with_client
-from .target import observer_of, way_to
+from .target import connection_settings_of, observer_of
 
 LEADER_CHECK_MS = 2_000
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
@@ -83,7 +83,7 @@ def supervise(cluster: Cluster, lock: SupervisorLock) -> None:
 
 def _log(text: str) -> None:
     with suppress(OSError):  # the terminal or the journal is gone
-        say(text)
+        echo(text)
 
 
 class _LeaderWatch(threading.Thread):
@@ -98,7 +98,7 @@ class _LeaderWatch(threading.Thread):
     def run(self) -> None:
         while True:
             try:
-                run_with_client(way_to(self._supervisor.cluster), self._watch)
+                run_with_client(connection_settings_of(self._supervisor.cluster), self._watch)
             except (Failure, TideError, OSError) as error:
                 self.summary = f"the metaservers cannot be queried: {error}"
             trio.run(trio.sleep, LEADER_CHECK_MS / 1000)

@@ -6,18 +6,18 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from ...client.fuse import mountinfo
-from ...fs.access.keyring import Keyring, own_directory
-from ...fs.discovery.remembered import MemberMemory, remembered_in
+from ...fs.access.keyring import Keyring, keyring_directory
+from ...fs.discovery.remembered import MembersFile, read_known_members
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.meta import Status
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
-from ...fs.messages.remembered import remembered_of
+from ...fs.messages.remembered import known_members_of
 from ...fs.ports.disk_real import RealDisk
 from ..local_cluster.cluster import Cluster, open_cluster
 from .group_view import GroupObserver
-from .rpc_client import RpcClient, Way
+from .rpc_client import ConnectionSettings, RpcClient
 from .server_names import ServerNames
 from .sources import parse_source
 
@@ -33,8 +33,11 @@ class Target:
         self.cluster = None if source.directory is None else open_cluster(source.directory)
         self.addresses: list[str] = source.addresses
         self.name = text if self.cluster is None else str(self.cluster.directory)
-        self._identity = Keyring(own_directory()).directory_for(self.addresses)
-        self._places: dict[str, dict[int, ServerPlace]] = {METASERVER: {}, CHUNKSERVER: {}}
+        self._identity = Keyring(keyring_directory()).directory_for(self.addresses)
+        self._server_addresses: dict[str, dict[int, ServerAddress]] = {
+            METASERVER: {},
+            CHUNKSERVER: {},
+        }
         if self.cluster is not None:
             self.cluster.restore_identity()
             self.learn(METASERVER, self.cluster.remote_members())
@@ -46,11 +49,15 @@ class Target:
         return self.cluster
 
     @property
-    def way(self) -> Way:
+    def connection_settings(self) -> ConnectionSettings:
         """The parameters for connecting to the cluster."""
-        return Way(identity=self._identity) if self.cluster is None else way_to(self.cluster)
+        return (
+            ConnectionSettings(identity=self._identity)
+            if self.cluster is None
+            else connection_settings_of(self.cluster)
+        )
 
-    def memory(self) -> MemberMemory | None:
+    def memory(self) -> MembersFile | None:
         """Return the store of remembered members; None if the cluster is unsecured."""
         return memory_in(self._identity if self.cluster is None else self.cluster.memory_directory)
 
@@ -65,7 +72,7 @@ class Target:
         async def learned(configuration: Configuration) -> None:
             self.learn(METASERVER, configuration.places)
             if memory is not None:
-                await memory.save(remembered_of(configuration))
+                await memory.save(known_members_of(configuration))
 
         if self.cluster is None:
             observer = GroupObserver(client, [], self.addresses, remembered_with(self._identity))
@@ -77,20 +84,22 @@ class Target:
     def learn_servers(self, status: Status) -> None:
         """Record the hosts and addresses of all servers, from which their names are derived."""
         for one in status.servers:
-            if one.role in self._places:
-                self.learn(one.role, [ServerPlace(one.server, one.host, one.addresses)])
+            if one.role in self._server_addresses:
+                self.learn(one.role, [ServerAddress(one.server, one.host, one.addresses)])
 
-    def learn(self, role: str, places: Iterable[ServerPlace]) -> None:
+    def learn(self, role: str, server_addresses: Iterable[ServerAddress]) -> None:
         """Record the hosts and addresses of servers with one role."""
-        self._places[role] |= {place.server: place for place in places}
+        self._server_addresses[role] |= {
+            server_address.server: server_address for server_address in server_addresses
+        }
 
     def servers(self, role: str) -> ServerNames:
         """Return the names of the known servers with one role."""
         local = [] if self.cluster is None else self.cluster.file.of(role)
         names = ServerNames(role, {member.server: member.name for member in local})
-        names.learn(self._places[role].values())
+        names.learn(self._server_addresses[role].values())
         if self.cluster is not None:
-            names.learn(map(self.cluster.place, local))
+            names.learn(map(self.cluster.address_of, local))
         return names
 
     def name_of(self, server: int) -> str:
@@ -107,45 +116,45 @@ class Target:
         """Replace the server ids in a message by names."""
         return self.servers(METASERVER).in_text(self.servers(CHUNKSERVER).in_text(text))
 
-    def find(self, word: str, known: Sequence[int]) -> int:
+    def find(self, selector: str, known: Sequence[int]) -> int:
         """Resolve a name, host, id or id prefix to a metaserver id.
 
         Failure(USAGE) if it is unknown or ambiguous.
         """
-        return self.servers(METASERVER).find(word, known, "is not a metaserver of this group")
+        return self.servers(METASERVER).find(selector, known, "is not a metaserver of this group")
 
 
 def _source_of_mount(point: str) -> str:
     """Return the SOURCE of the TideFS mount on ``point``; empty if there is none. The mount is not
     accessed, because it blocks while its servers are down."""
     mount = mountinfo.mount_at(os.path.abspath(point)) if point else None
-    return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.ours else ""
+    return mount.source.removeprefix(mountinfo.SOURCE_PREFIX) if mount and mount.is_tidefs else ""
 
 
 def with_names(cluster: Cluster, text: str) -> str:
     """Replace the ids of local servers in a message by their names."""
     for member in cluster.file.members:
-        words = rf"{member.role} {server_name(ServerId(member.server))}( on {HOST})?"
-        text = re.sub(words, member.name, text)
+        pattern = rf"{member.role} {server_name(ServerId(member.server))}( on {HOST})?"
+        text = re.sub(pattern, member.name, text)
     return text
 
 
-def memory_in(directory: Path | None) -> MemberMemory | None:
+def memory_in(directory: Path | None) -> MembersFile | None:
     """The file of remembered members in a directory, for this process."""
-    return None if directory is None else MemberMemory(RealDisk(str(directory)), os.getpid())
+    return None if directory is None else MembersFile(RealDisk(str(directory)), os.getpid())
 
 
 def remembered_with(identity: Path | None) -> list[str]:
     """The addresses of the members that are remembered in the directory of an identity."""
-    return [] if identity is None else remembered_in([identity]).addresses()
+    return [] if identity is None else read_known_members([identity]).addresses()
 
 
-def way_to(cluster: Cluster) -> Way:
+def connection_settings_of(cluster: Cluster) -> ConnectionSettings:
     """Return the parameters for connecting to the cluster of a cluster directory."""
-    return Way(cluster.file.cluster, cluster.identity)
+    return ConnectionSettings(cluster.file.cluster, cluster.identity)
 
 
 def observer_of(cluster: Cluster, client: RpcClient) -> GroupObserver:
     """An observer of the group of a cluster on this machine."""
-    places = [cluster.place(member) for member in cluster.file.of(METASERVER)]
-    return GroupObserver(client, places, [], cluster.remote_addresses())
+    server_addresses = [cluster.address_of(member) for member in cluster.file.of(METASERVER)]
+    return GroupObserver(client, server_addresses, [], cluster.remote_addresses())

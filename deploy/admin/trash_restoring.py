@@ -107,7 +107,7 @@ def _copy_attributes(source: Path, target: Path) -> None:
     shutil.copystat(source, target, follow_symlinks=False)
 
 
-class TreeRestoring:
+class TreeRestore:
     """Restores selected items.
 
     ``restored``: the number of restored items. ``conflicts``: target paths that already exist,

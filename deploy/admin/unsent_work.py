@@ -6,7 +6,7 @@ from typing import Any
 from ...client.coda.disconnected.salvage import Backlog
 from ...client.fuse.mountinfo import mount_at
 from ...client.mount.caches import Cache, survey
-from ...client.wholefile.cache_dir import ALONE, all_directories
+from ...client.wholefile.cache_dir import OFFLINE_SUFFIX, all_directories
 from ..console import on_one_line
 from .mount_client import connection_of
 
@@ -18,7 +18,7 @@ def caches(cache_directory: str | None = None) -> list[Cache]:
 
 def _with_counts(cache: Cache) -> Cache:
     """Update the counts of a cache from the mount that uses it, if any."""
-    is_coda = cache.is_mounted and cache.directory.name.endswith(ALONE)
+    is_coda = cache.is_mounted and cache.directory.name.endswith(OFFLINE_SUFFIX)
     mount = mount_at(cache.point) if is_coda else None
     status = None if mount is None else connection_of(mount)
     if status is None:
@@ -29,11 +29,11 @@ def _with_counts(cache: Cache) -> Cache:
 def notices(found: Iterable[Cache], *, except_mounted: Iterable[str] = ()) -> list[str]:
     """A line for each cache that needs attention. ``except_mounted``: the mount points that the
     command reports by itself."""
-    told = set(except_mounted)
+    excluded = set(except_mounted)
     return [
         on_one_line(one.notice)
         for one in found
-        if one.needs_attention and not (one.is_mounted and one.point in told)
+        if one.needs_attention and not (one.is_mounted and one.point in excluded)
     ]
 
 

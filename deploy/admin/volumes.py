@@ -51,52 +51,52 @@ class VolumeReport(msgspec.Struct):
 
 async def reports(session: Session) -> list[VolumeReport]:
     """Report all volumes. The first one contains the root of the file system."""
-    found = (await session.ask(ListVolumes())).volumes
+    found = (await session.call(ListVolumes())).volumes
     return [await _report(session, volume) for volume in found]
 
 
 async def create(session: Session, name: str, path: str | None, settings: Settings) -> VolumeReport:
     """Create a volume at ``path``, or a detached volume if ``path`` is None."""
-    parent, entry = await _free_place(session, path)
+    parent, entry = await _free_entry(session, path)
     request = CreateVolume(name, parent, entry, ROOT_MODE, os.getuid(), os.getgid(), settings)
     try:
-        return await _report(session, await session.ask(request))
+        return await _report(session, await session.call(request))
     except TideError as error:
         if error.code is not Code.EXISTS:
             raise
         raise Failure(
-            Exit.WRONG, f"the volume {name} already exists: `tidefs volume set` changes it"
+            Exit.FAILURE, f"the volume {name} already exists: `tidefs volume set` changes it"
         ) from None
 
 
 async def change(session: Session, name: str, settings: Settings) -> VolumeReport:
     """Change the settings of a volume."""
     volume = await named(session, name)
-    return await _report(session, await session.ask(SetVolume(volume.root, settings)))
+    return await _report(session, await session.call(SetVolume(volume.root, settings)))
 
 
 async def set_trash(session: Session, name: str, seconds: int) -> None:
     """Set how long the trash of a volume retains deleted files."""
-    await session.ask(SetTrash((await named(session, name)).root, seconds))
+    await session.call(SetTrash((await named(session, name)).root, seconds))
 
 
 async def mount(session: Session, name: str, path: str | None) -> VolumeReport:
     """Move a volume to another path, or detach it if ``path`` is None."""
     volume = await named(session, name)
-    parent, entry = await _free_place(session, path)
-    return await _report(session, await session.ask(MountVolume(volume.root, parent, entry)))
+    parent, entry = await _free_entry(session, path)
+    return await _report(session, await session.call(MountVolume(volume.root, parent, entry)))
 
 
 async def remove(session: Session, name: str, *, force: bool) -> None:
     """Delete a volume."""
     volume = await named(session, name)
     try:
-        await session.ask(RemoveVolume(volume.root, force))
+        await session.call(RemoveVolume(volume.root, force))
     except TideError as error:
         if error.code is not Code.NOT_EMPTY:
             raise
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"volume {name} is not empty: --force deletes its content, "
             + count(volume.inodes - 1, "file or directory", "files and directories"),
         ) from None
@@ -104,14 +104,14 @@ async def remove(session: Session, name: str, *, force: bool) -> None:
 
 async def named(session: Session, name: str) -> Volume:
     """The volume with this name; Failure when there is none."""
-    volumes = (await session.ask(ListVolumes())).volumes
+    volumes = (await session.call(ListVolumes())).volumes
     living = {volume.name: volume for volume in volumes if not volume.removed}
     if name not in living:
-        raise Failure(Exit.WRONG, f"there is no volume {name}; there are: {', '.join(living)}")
+        raise Failure(Exit.FAILURE, f"there is no volume {name}; there are: {', '.join(living)}")
     return living[name]
 
 
-async def _free_place(session: Session, path: str | None) -> tuple[int, bytes]:
+async def _free_entry(session: Session, path: str | None) -> tuple[int, bytes]:
     """Return the parent inode and the entry name for a path, which must not exist yet."""
     if path is None:
         return 0, b""
@@ -123,10 +123,10 @@ async def _free_place(session: Session, path: str | None) -> tuple[int, bytes]:
     parent = await _inode(session, above)
     if not parent:
         raise Failure(
-            Exit.WRONG, f"there is no directory {above} in the file system: create it first"
+            Exit.FAILURE, f"there is no directory {above} in the file system: create it first"
         )
     if await _inode(session, path):
-        raise Failure(Exit.WRONG, f"{path} already exists: choose another path, or move it away")
+        raise Failure(Exit.FAILURE, f"{path} already exists: choose another path, or move it away")
     return parent, os.fsencode(name)
 
 

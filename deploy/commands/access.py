@@ -19,13 +19,13 @@ from ...fs.messages.names import GetNames
 from ...fs.messages.volumes import ListVolumes
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..admin.identities import issue_identities
-from ..admin.letting_in import ask, check_closed, let_in, reached_at
+from ..admin.letting_in import authorise, check_secured, public_source, with_leader
 from ..admin.paths import NO_SUCH_PATH, directory_path, inode_at
 from ..admin.rpc_client import run_with_client
 from ..admin.session import Session
-from ..admin.target import Target, observer_of, way_to
+from ..admin.target import Target, connection_settings_of, observer_of
 from ..admin.volumes import named
-from ..console import count, on_one_line, say, table
+from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.cluster import Cluster, open_cluster
@@ -77,7 +77,7 @@ def enable(directory: Path, address: str) -> None:
     directory = open_cluster(directory).directory
     if address:
         files.check_own_address(address)
-    with locked(directory, say):
+    with locked(directory, echo):
         cluster = open_cluster(directory)
         wanted = address or cluster.file.address
         if wanted != cluster.file.address and cluster.has_remote():
@@ -89,7 +89,7 @@ def enable(directory: Path, address: str) -> None:
         if cluster.file.secured and wanted == cluster.file.address:
             click.echo(f"{directory}: already secured; only enrolled machines can connect")
         else:
-            changed = files.close(directory, cluster.file, wanted)
+            changed = files.secure(directory, cluster.file, wanted)
             _start_again(cluster, Cluster(directory, changed))
             click.echo(f"{directory}: secured; only enrolled machines can connect")
     if wanted:
@@ -108,12 +108,13 @@ def _start_again(before: Cluster, after: Cluster) -> None:
         for member in after.file.of(role):
             if member.name not in running:
                 continue
-            say(f"restarting {member.name} ...")
-            before.stop(say, only=[member.name])
-            after.start(say, only=[member.name])
+            echo(f"restarting {member.name} ...")
+            before.stop(echo, only=[member.name])
+            after.start(echo, only=[member.name])
             if role == METASERVER:
                 run_with_client(
-                    way_to(after), lambda client: observer_of(after, client).wait_leader()
+                    connection_settings_of(after),
+                    lambda client: observer_of(after, client).wait_leader(),
                 )
 
 
@@ -186,7 +187,7 @@ def add(
     if path == "":
         raise click.UsageError("--path is empty: give a directory, such as /projects/web")
     target = Target(source)
-    reached_at(target)
+    public_source(target)
     until_s = 0 if duration is None else int(time.time()) + _seconds(duration)
     uid, groups = (ANY_USER, []) if user is None else _user(user)
 
@@ -201,28 +202,31 @@ def add(
             uid=uid,
             groups=groups,
         )
-        return await let_in(session, target, access)
+        return await authorise(session, target, access)
 
-    invitation = ask(target, work)
+    invitation = with_leader(target, work)
     click.echo(f"on {name}, once:  tidefs mount {invitation} MOUNTPOINT")
     click.echo(f"later:  tidefs mount {invitation.partition('@')[2]} MOUNTPOINT")
 
 
 async def _directory_at(session: Session, path: str) -> int:
     """Return the inode of the directory to which an access is to be limited."""
-    await session.ask(GetNames([]))  # fails until the metaservers can enforce the limit
+    await session.call(GetNames([]))  # fails until the metaservers can enforce the limit
     try:
         inode = await inode_at(session, path)
     except TideError as error:
         if error.code not in NO_SUCH_PATH:
             raise
         raise Failure(
-            Exit.WRONG, f"{path}: no such directory; give the path from the root of the file system"
+            Exit.FAILURE,
+            f"{path}: no such directory; give the path from the root of the file system",
         ) from None
     if is_in_snapshot(inode):
-        raise Failure(Exit.WRONG, f"{path} is in a snapshot or in the trash: give a live directory")
-    if (await session.ask(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
-        raise Failure(Exit.WRONG, f"{path} is not a directory; symbolic links are not followed")
+        raise Failure(
+            Exit.FAILURE, f"{path} is in a snapshot or in the trash: give a live directory"
+        )
+    if (await session.call(GetAttributes(inode))).attributes.kind is not Kind.DIRECTORY:
+        raise Failure(Exit.FAILURE, f"{path} is not a directory; symbolic links are not followed")
     return inode
 
 
@@ -241,7 +245,9 @@ def _user(name: str) -> tuple[int, list[int]]:
         return uid, sorted(set(gids))
     with suppress(KeyError):
         return _ids_of(pwd.getpwuid(uid))
-    say(f"user {uid} has no account here, so its only group is {uid}; for others: --user {uid}:GID")
+    echo(
+        f"user {uid} has no account here, so its only group is {uid}; for others: --user {uid}:GID"
+    )
     return uid, [uid]
 
 
@@ -270,22 +276,22 @@ def list_all(source: str) -> None:
             f" `tidefs access enable {target.name}`"
         )
         return
-    check_closed(target)
-    rows = ask(target, _rows)
+    check_secured(target)
+    rows = with_leader(target, _rows)
     click.echo("\n".join(table(rows)) if rows else "no other machine has access")
 
 
 async def _rows(session: Session) -> list[list[str]]:
-    names = {one.root: one.name for one in (await session.ask(ListVolumes())).volumes}
+    names = {one.root: one.name for one in (await session.call(ListVolumes())).volumes}
     rows = []
-    for one in (await session.ask(ListAccess())).accesses:
+    for one in (await session.call(ListAccess())).accesses:
         path = await directory_path(session, one.directory) if one.directory else ""
         rows.append([one.name, _described(one), _limits(one, names, path)])
     return rows
 
 
 def _all(target: Target) -> list[Access]:
-    return ask(target, lambda session: session.ask(ListAccess())).accesses
+    return with_leader(target, lambda session: session.call(ListAccess())).accesses
 
 
 def _described(access: Access) -> str:
@@ -298,19 +304,19 @@ def _described(access: Access) -> str:
 
 def _limits(access: Access, volumes: dict[int, str], path: str) -> str:
     """Describe the restrictions of an access. ``path``: the directory to which it is limited."""
-    words = []
+    parts = []
     if access.directory:
-        words.append(f"directory {on_one_line(path) or 'that was removed or is not mounted'}")
+        parts.append(f"directory {on_one_line(path) or 'that was removed or is not mounted'}")
     elif access.volume:
-        words.append(f"volume {volumes.get(access.volume, 'that was removed')}")
+        parts.append(f"volume {volumes.get(access.volume, 'that was removed')}")
     if access.uid != ANY_USER:
-        words.append(f"as user {access.uid}")
+        parts.append(f"as user {access.uid}")
     if access.read_only:
-        words.append("read-only")
+        parts.append("read-only")
     if access.servers:
         roles = dict.fromkeys(role for role, _ in access.servers)
-        words.append(f"everything, and runs a {' and a '.join(roles)}")
-    return ", ".join(words) or "everything"
+        parts.append(f"everything, and runs a {' and a '.join(roles)}")
+    return ", ".join(parts) or "everything"
 
 
 @access.command()
@@ -324,9 +330,9 @@ def remove(source: str, names: tuple[str, ...]) -> None:
     connections too.
     """
     target = Target(source)
-    check_closed(target)
+    check_secured(target)
     owners = [one.name for one in _all(target) if one.is_owner and not one.token]
-    missing = ask(target, lambda session: _remove(session, names))
+    missing = with_leader(target, lambda session: _remove(session, names))
     removed = len(names) - len(missing)
     if removed:
         click.echo(f"{count(removed, 'machine has', 'machines have')} no access any more")
@@ -336,8 +342,10 @@ def remove(source: str, names: tuple[str, ...]) -> None:
             f" `tidefs access replace-authority {target.name}`"
         )
     if missing:
-        there = ", ".join(access.name for access in _all(target)) or "none"
-        raise Failure(Exit.WRONG, f"{', '.join(missing)}: no such machine; there are: {there}")
+        available = ", ".join(access.name for access in _all(target)) or "none"
+        raise Failure(
+            Exit.FAILURE, f"{', '.join(missing)}: no such machine; there are: {available}"
+        )
 
 
 async def _remove(session: Session, names: Sequence[str]) -> list[str]:
@@ -345,7 +353,7 @@ async def _remove(session: Session, names: Sequence[str]) -> list[str]:
     missing = []
     for name in names:
         try:
-            await session.ask(RemoveAccess(name))
+            await session.call(RemoveAccess(name))
         except TideError as error:
             if error.code is not Code.NO_ENTRY:
                 raise

@@ -7,7 +7,7 @@ import click
 from ...fs.errors import Code, TideError
 from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ..admin.authority_replacement import describe, explained, finish, survey
-from ..admin.letting_in import ask, check_closed
+from ..admin.letting_in import check_secured, with_leader
 from ..admin.target import Target
 from ..confirmation import confirm
 from ..console import count, on_one_line, table
@@ -31,7 +31,7 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
     command to see the progress.
     """
     target = Target(source)
-    check_closed(target)
+    check_secured(target)
     found = survey(target, force=force)
     approved = b""
     if not found.phase:
@@ -85,12 +85,12 @@ def readmit(source: str, code: str) -> None:
     if parts is None:
         raise Failure(Exit.USAGE, f"{code!r} is not a code: copy it from the refused machine")
     target = Target(source)
-    check_closed(target)
+    check_secured(target)
     request = Readmit(parts[1], int(parts[2], 16), bytes.fromhex(parts[3]))
     try:
-        ask(target, lambda session: session.ask(request))
+        with_leader(target, lambda session: session.call(request))
     except TideError as error:
         if error.code in (Code.NO_ENTRY, Code.INVALID):
-            raise Failure(Exit.WRONG, error.detail) from None
+            raise Failure(Exit.FAILURE, error.detail) from None
         raise explained(error) from None
     click.echo(f"the key is recorded: the {request.role} renews its certificate when it connects")

@@ -116,7 +116,8 @@ def accept(source: str, yes: bool) -> None:
     """
     target = Target(source)
     status = run_with_client(
-        target.way, lambda client: LeaderClient(target.observer(client)).ask(GetStatus())
+        target.connection_settings,
+        lambda client: LeaderClient(target.observer(client)).call(GetStatus()),
     )
     hold = next((alert for alert in status.alerts if alert.name == RECOVERY_HOLD), None)
     if hold is None:
@@ -133,6 +134,7 @@ def accept(source: str, yes: bool) -> None:
         )
     confirm(lines, yes=yes)
     run_with_client(
-        target.way, lambda client: LeaderClient(target.observer(client)).ask(AcceptRecovery())
+        target.connection_settings,
+        lambda client: LeaderClient(target.observer(client)).call(AcceptRecovery()),
     )
     click.echo(f"{target.name}: garbage collection has resumed")

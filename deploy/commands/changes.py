@@ -8,10 +8,10 @@ import click
 
 from ...fs.messages.snapshots import Snapshot
 from ..admin import snapshots
-from ..admin.changes import PathChange, What, find_changes, to_copy
+from ..admin.changes import ChangeKind, PathChange, find_changes, to_copy
 from ..admin.paths import shown
 from ..admin.session import Session
-from ..console import on_one_line, say
+from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 
 
@@ -42,56 +42,58 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
     (host:port, comma-separated) stand for the root of the file system. Paths are printed relative
     to that directory. The tree is not walked, so the command is fast on large trees too.
     """
-    place = snapshots.place_of_source(source)
-    if place.is_relayed:
+    subject = snapshots.directory_of_source(source)
+    if subject.is_relayed:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             "only root and the user who mounted can list changes: ask them, or compare with"
-            f" `diff -r {place.within(since)} {source}`",
+            f" `diff -r {subject.within(since)} {source}`",
         )
-    _number(place, since)  # fail before creating a temporary snapshot
+    _number(subject, since)  # fail before creating a temporary snapshot
     name = until or f"changes-{snapshots.new_name()}-{os.getpid()}"
     if until is None:
-        snapshots.create(place, name)
+        snapshots.create(subject, name)
     try:
-        numbers = _number(place, since), _number(place, name)
+        numbers = _number(subject, since), _number(subject, name)
 
         async def work(session: Session) -> tuple[list[PathChange], list[bytes]]:
-            found = await find_changes(session, place.inode, *numbers)
+            found = await find_changes(session, subject.inode, *numbers)
             return found, await to_copy(session, numbers[1], found) if files0 else []
 
-        found, paths = place.ask(work)
+        found, paths = subject.call(work)
     finally:
         if until is None:
-            snapshots.remove(place, [name])
+            snapshots.remove(subject, [name])
     if files0:
         sys.stdout.buffer.write(b"".join(path[1:] + b"\0" for path in paths))
     elif as_json:
         click.echo(json.dumps({"changes": [_row(one) for one in found]}, indent=2))
     elif found:
-        click.echo("\n".join(f"{one.what.value:8} {_words(one)}" for one in found))
+        click.echo("\n".join(f"{one.what.value:8} {_describe(one)}" for one in found))
     else:
-        say(f"nothing below {source} has changed since {since}")
+        echo(f"nothing below {source} has changed since {since}")
 
 
-def _number(place: snapshots.Place, name: str) -> int:
-    found: list[Snapshot] = snapshots.listed(place).snapshots
+def _number(subject: snapshots.SnapshotDirectory, name: str) -> int:
+    found: list[Snapshot] = snapshots.listed(subject).snapshots
     for one in found:
         if one.name == os.fsencode(name):
             return one.number
-    there = ", ".join(shown(one.name) for one in found)
-    raise Failure(Exit.WRONG, f"{place.path} has no snapshot {name}; there are: {there or 'none'}")
+    available = ", ".join(shown(one.name) for one in found)
+    raise Failure(
+        Exit.FAILURE, f"{subject.path} has no snapshot {name}; there are: {available or 'none'}"
+    )
 
 
 def _row(one: PathChange) -> dict[str, object]:
     row = {"what": one.what.value, "path": shown(one.path[1:]), "directory": one.is_directory}
-    return row | ({"before": shown(one.before[1:])} if one.what is What.RENAMED else {})
+    return row | ({"before": shown(one.before[1:])} if one.what is ChangeKind.RENAMED else {})
 
 
-def _words(one: PathChange) -> str:
+def _describe(one: PathChange) -> str:
     """Format the path of a change; a directory ends with a slash."""
     end = "/" if one.is_directory else ""
     path = on_one_line(shown(one.path[1:])) + end
-    if one.what is not What.RENAMED:
+    if one.what is not ChangeKind.RENAMED:
         return path
     return f"{on_one_line(shown(one.before[1:]))}{end} -> {path}"

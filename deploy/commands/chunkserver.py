@@ -78,7 +78,7 @@ def add(source: str, number: int, labels: tuple[str, ...]) -> None:
             "give a cluster directory on this machine; on another machine, `tidefs invite` and"
             " `tidefs join` add a chunkserver",
         )
-    _tell(commands.add(target, target.cluster, number, labels))
+    _print_lines(commands.add(target, target.cluster, number, labels))
 
 
 @chunkserver.command("drain", short_help="Move all replicas off chunkservers")
@@ -100,7 +100,7 @@ def drain(source: str, servers: tuple[str, ...], undo: bool) -> None:
     If the command is interrupted, the drain continues. Repeat the command to wait again.
     """
     target = Target(source)
-    _tell((commands.undo_drain if undo else commands.drain)(target, servers))
+    _print_lines((commands.undo_drain if undo else commands.drain)(target, servers))
 
 
 @chunkserver.command("remove", short_help="Stop and remove drained or lost chunkservers")
@@ -115,10 +115,10 @@ def remove(source: str, servers: tuple[str, ...]) -> None:
 
     The command fails if one of the chunkservers may hold the last replica of a chunk.
     """
-    _tell(commands.remove(Target(source), servers))
+    _print_lines(commands.remove(Target(source), servers))
 
 
-def _tell(sentences: list[str]) -> None:
+def _print_lines(sentences: list[str]) -> None:
     click.echo("\n".join(sentences))
 
 

@@ -15,7 +15,7 @@ from ..admin.rpc_client import run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..confirmation import confirm
-from ..console import count, on_one_line, say, table
+from ..console import count, echo, on_one_line, table
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ def list_all(source: str, as_json: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
     """
-    sessions = _ask(Target(source), list_sessions)
+    sessions = _query(Target(source), list_sessions)
     if as_json:
         rows = [{**msgspec.structs.asdict(one), "state": _state(one)} for one in sessions]
         click.echo(json.dumps({"clients": rows}, indent=2))
@@ -59,11 +59,11 @@ def evict(source: str, client: str, yes: bool) -> None:
     a machine out, use `tidefs access remove`.
     """
     target = Target(source)
-    chosen = sessions_named(_ask(target, list_sessions), client)
+    chosen = sessions_named(_query(target, list_sessions), client)
     if not yes:
         question = f"Evict {count(len(chosen), 'session')}?"
         confirm([_table(chosen), _LOSS], yes=False, question=question)
-    _ask(target, lambda leader: evict_sessions(leader, [one.session for one in chosen], say))
+    _query(target, lambda leader: evict_sessions(leader, [one.session for one in chosen], echo))
     for one in chosen:
         click.echo(
             f"evicted session {one.session} of {on_one_line(one.host)} (pid {one.pid}): released"
@@ -75,8 +75,10 @@ def evict(source: str, client: str, yes: bool) -> None:
     )
 
 
-def _ask(target: Target, work: Callable[[LeaderClient], Awaitable[T]]) -> T:
-    return run_with_client(target.way, lambda client: work(LeaderClient(target.observer(client))))
+def _query(target: Target, work: Callable[[LeaderClient], Awaitable[T]]) -> T:
+    return run_with_client(
+        target.connection_settings, lambda client: work(LeaderClient(target.observer(client)))
+    )
 
 
 def _table(sessions: Sequence[ClientSession]) -> str:

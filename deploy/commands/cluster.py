@@ -81,7 +81,8 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     target = Target(source)
     now_ns = RealClock().wall_ns()
     report = run_with_client(
-        target.way, lambda client: fetch_report(target, client, verify=verify, now_ns=now_ns)
+        target.connection_settings,
+        lambda client: fetch_report(target, client, verify=verify, now_ns=now_ns),
     )
     if as_json:
         click.echo(json.dumps(report.as_builtins(), indent=2))
@@ -89,7 +90,7 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
         click.echo("\n".join(_lines(report)))
     if not report.reachable:
         context.exit(Exit.UNREACHABLE)
-    context.exit(Exit.OK if report.healthy else Exit.WRONG)
+    context.exit(Exit.OK if report.healthy else Exit.FAILURE)
 
 
 @_command("add", "Add metaservers: tidefs cluster add DIR")
@@ -129,7 +130,7 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
                 "--count starts new metaservers in a cluster directory, --address adds running"
                 " ones: use one of the two"
             )
-        _tell(membership_commands.add_running(target, addresses, timeout_ms))
+        _print_lines(membership_commands.add_running(target, addresses, timeout_ms))
     elif target.cluster is None:
         raise Failure(
             Exit.USAGE,
@@ -138,7 +139,9 @@ def add(source: str, number: int | None, addresses: tuple[str, ...], timeout_ms:
         )
     else:
         chosen = 2 if number is None else number
-        _tell(membership_commands.add_here(target, target.cluster, chosen, timeout_ms))
+        _print_lines(
+            membership_commands.add_local_members(target, target.cluster, chosen, timeout_ms)
+        )
 
 
 @_command("remove", "Remove metaservers permanently")
@@ -155,7 +158,7 @@ def remove(source: str, members: tuple[str, ...], timeout_ms: int) -> None:
     The remaining number of members must be odd. Metaservers in the cluster directory SOURCE are
     stopped, and their data directories are preserved under another name.
     """
-    _tell(membership_commands.remove(Target(source), members, timeout_ms))
+    _print_lines(membership_commands.remove(Target(source), members, timeout_ms))
 
 
 @_command("replace", "Replace a metaserver whose disk or machine is lost")
@@ -181,11 +184,13 @@ def replace(source: str, member: str, address: str | None, timeout_ms: int) -> N
     """
     target = Target(source)
     if address is not None:
-        _tell(membership_commands.replace_running(target, member, address, timeout_ms))
+        _print_lines(membership_commands.replace_running(target, member, address, timeout_ms))
     elif target.cluster is None:
         raise Failure(Exit.USAGE, "give the --address of the new metaserver")
     else:
-        _tell(membership_commands.replace_here(target, target.cluster, member, timeout_ms))
+        _print_lines(
+            membership_commands.replace_local_member(target, target.cluster, member, timeout_ms)
+        )
 
 
 @_command("prepare", "Start a metaserver on this machine that waits to join the group")
@@ -199,7 +204,7 @@ def prepare(source: str) -> None:
     target = Target(source)
     if target.cluster is None:
         raise Failure(Exit.USAGE, "give the cluster directory of this machine")
-    _tell(membership_commands.prepare(target, target.cluster))
+    _print_lines(membership_commands.prepare(target, target.cluster))
 
 
 @_command("readdress", "Change the address of this machine, or of all machines")
@@ -219,8 +224,8 @@ def readdress(
     Exit code 8: this machine is done, but there is no leader yet.
     """
     sentences, is_recorded = readdressing.readdress(Target(source), changes, timeout_ms)
-    _tell(sentences)
-    context.exit(Exit.OK if is_recorded else Exit.PARTLY)
+    _print_lines(sentences)
+    context.exit(Exit.OK if is_recorded else Exit.PARTIAL)
 
 
 @_command("transfer", "Transfer the leadership to another metaserver")
@@ -234,14 +239,14 @@ def transfer(source: str, member: str | None, timeout_ms: int) -> None:
     selects a metaserver by name (meta-1, or HOST:meta-1 on another machine), host, id, or id prefix
     of at least 4 digits. Default: the running follower with the most up-to-date log.
     """
-    _tell(membership_commands.transfer(Target(source), member, timeout_ms))
+    _print_lines(membership_commands.transfer(Target(source), member, timeout_ms))
 
 
 for _subcommand in (recover, rejoin, reinvite):
     cluster.add_command(_subcommand)
 
 
-def _tell(sentences: list[str]) -> None:
+def _print_lines(sentences: list[str]) -> None:
     click.echo("\n".join(sentences))
 
 

@@ -4,10 +4,10 @@ import click
 
 from ...fs.limits import REPLICAS_MAX
 from ...fs.messages.replica_count import ReplicaCountSet, SetReplicaCount
-from ..admin.chunkserver_view import ask
+from ..admin.chunkserver_view import call_leader
 from ..admin.target import Target
 from ..confirmation import confirm
-from ..console import count, say
+from ..console import count, echo
 
 
 @click.command("set", short_help="Set the cluster's replica count: set SOURCE --replicas 3")
@@ -33,12 +33,12 @@ def set_(source: str, replicas: int, yes: bool) -> None:
     existing data are added or deleted in the background.
     """
     target = Target(source)
-    plan = ask(target, SetReplicaCount(replicas, check_only=True))
+    plan = call_leader(target, SetReplicaCount(replicas, check_only=True))
     for warning in plan.warnings:
-        say(f"warning: {warning}")
+        echo(f"warning: {warning}")
     if replicas < plan.before:
         _confirm_lowering(plan, replicas, yes=yes)
-    ask(target, SetReplicaCount(replicas))
+    call_leader(target, SetReplicaCount(replicas))
     if replicas == plan.before:
         click.echo(f"the replica count stays {replicas}")
         return

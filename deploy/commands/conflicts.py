@@ -91,10 +91,10 @@ def show(mount_point: str, number: int, as_json: bool) -> None:
     lines += [("note", change) for change in changes]
     can_redo = state is not None and state.refused is not None
     has_ours = one.ours or can_redo or (one.file and one.path != "/")
-    ways = f"{OURS}|{THEIRS}|{BOTH}" if has_ours or one.kind == Kind.REMOVE_UPDATE else THEIRS
+    choices = f"{OURS}|{THEIRS}|{BOTH}" if has_ours or one.kind == Kind.REMOVE_UPDATE else THEIRS
     if one.kind == Kind.MOVED:
         lines.append(("note", "to move it elsewhere, use mv before or after resolving"))
-    lines.append(("resolve", f"tidefs conflicts resolve {mount_point} {number} {ways}"))
+    lines.append(("resolve", f"tidefs conflicts resolve {mount_point} {number} {choices}"))
     click.echo(f"conflict {one.number}: {on_one_line(one.path)} ({one.kind})")
     for label, text in lines:
         click.echo(on_one_line(shown(f"  {label:<14}{text}")))
@@ -133,10 +133,12 @@ def diff(mount_point: str, number: int) -> None:
         return
     ours, theirs = resolution.two_files()
     if shutil.which("diff") is None:
-        raise Failure(Exit.LACKING, shown(f"diff is not installed; compare {theirs} with {ours}"))
+        raise Failure(
+            Exit.MISSING_PREREQUISITE, shown(f"diff is not installed; compare {theirs} with {ours}")
+        )
     done = subprocess.run(["diff", "-u", "--", theirs, ours], check=False)
     if done.returncode > 1:
-        raise Failure(Exit.WRONG, shown(f"{theirs} and {ours} could not be compared"))
+        raise Failure(Exit.FAILURE, shown(f"{theirs} and {ours} could not be compared"))
     if not done.returncode:
         click.echo("both versions are the same")
 
@@ -176,9 +178,9 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
     version. It must write the result to the first path and exit with 0; otherwise nothing is
     changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
     """
-    numbers, way = (which, "") if program is not None else (which[:-1], which[-1])
-    way = ALIASES.get(way, way)
-    if program is None and (way not in (OURS, THEIRS, BOTH) or not numbers):
+    numbers, choice = (which, "") if program is not None else (which[:-1], which[-1])
+    choice = ALIASES.get(choice, choice)
+    if program is None and (choice not in (OURS, THEIRS, BOTH) or not numbers):
         raise Failure(
             Exit.USAGE,
             f"give conflict numbers or all, and then {OURS}, {THEIRS}, {BOTH}, or --with COMMAND",
@@ -192,7 +194,7 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
     failures: list[Failure] = []
     for one in _chosen(mount_point, numbers):
         try:
-            done = Resolution(ConflictFiles(mount_point), one, force=force).resolve(way, program)
+            done = Resolution(ConflictFiles(mount_point), one, force=force).resolve(choice, program)
         except Failure as failure:
             failures.append(failure)
             continue
@@ -212,13 +214,13 @@ def _find(mount_point: str, number: int) -> ConflictEntry:
     return _chosen(mount_point, [str(number)])[0]
 
 
-def _chosen(mount_point: str, words: Iterable[str]) -> list[ConflictEntry]:
+def _chosen(mount_point: str, selectors: Iterable[str]) -> list[ConflictEntry]:
     """Return the conflicts with the given numbers, or all conflicts for ``all``."""
     known = {str(one.number): one for one in _all(mount_point)}
-    if list(words) == [ALL]:
+    if list(selectors) == [ALL]:
         return list(known.values())
-    for word in words:
-        if word not in known:
-            there = f"there are: {', '.join(known)}" if known else "none is unresolved"
-            raise Failure(Exit.WRONG, f"there is no conflict {word}; {there}")
-    return [known[word] for word in dict.fromkeys(words)]
+    for selector in selectors:
+        if selector not in known:
+            available = f"there are: {', '.join(known)}" if known else "none is unresolved"
+            raise Failure(Exit.FAILURE, f"there is no conflict {selector}; {available}")
+    return [known[selector] for selector in dict.fromkeys(selectors)]

@@ -19,10 +19,10 @@ from ...fs.messages.mount import (
 from ...fs.process.quantities import format_size
 from ..admin import unsent_work
 from ..admin.conflict_list import conflict_lines, conflicts_after
-from ..admin.connection_words import in_words
+from ..admin.connection_words import describe_connection
 from ..admin.mount_client import MountClient, with_mount
 from ..admin.sending import send_all
-from ..console import count, on_one_line, say
+from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
@@ -50,13 +50,13 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     order = Order.WEAK if weak else Order.DISCONNECT
 
     async def work(mount: MountClient) -> ConnectionStatus:
-        return await mount.ask(OrderConnection(order.value))
+        return await mount.call(OrderConnection(order.value))
 
     status = with_mount(mount_point, work)
     if as_json:
         click.echo(json.dumps(asdict(status), indent=2))
         return
-    click.echo(f"{mount_point}: {in_words(status)}")
+    click.echo(f"{mount_point}: {describe_connection(status)}")
     click.echo(f"connect it again with: tidefs reconnect {mount_point}")
 
 
@@ -90,7 +90,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     except Failure as failure:
         if failure.exit_code == Exit.UNREACHABLE:
             for line in unsent_work.notices(unsent_work.caches()):
-                say(line)
+                echo(line)
         raise
     caches = unsent_work.caches()
     others = [one for one in caches if not (one.is_mounted and one.point == outcome.point)]
@@ -99,19 +99,19 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
         one for one in others if one.cluster in clusters and one.has_unsent and not one.is_mounted
     ]
     if as_json:
-        told = {
+        fields = {
             **asdict(outcome.status),
             "new_conflicts": [asdict(one) for one in outcome.listed if one.number > outcome.known],
             "unresolved": [asdict(one) for one in outcome.listed],
             "other_caches": unsent_work.as_json(others),
         }
-        click.echo(json.dumps(told, indent=2))
+        click.echo(json.dumps(fields, indent=2))
     else:
         click.echo(
             "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
         )
     if outcome.refused or stranded:
-        click.get_current_context().exit(Exit.PARTLY)
+        click.get_current_context().exit(Exit.PARTIAL)
 
 
 class _Outcome(NamedTuple):
@@ -131,7 +131,7 @@ class _Outcome(NamedTuple):
 
 async def _reconnect(mount: MountClient) -> _Outcome:
     known = max((one.number for one in await conflicts_after(mount, 0)), default=0)
-    waited = (await mount.ask(OrderConnection(Order.NONE.value))).changes
+    waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
     status = await send_all(mount)
     return _Outcome(mount.point, waited, status, await conflicts_after(mount, 0), known)
 
@@ -167,7 +167,7 @@ def _table(point: str, listed: list[ConflictEntry]) -> list[str]:
 async def _plan(mount: MountClient) -> list[PlannedChange]:
     planned: list[PlannedChange] = []
     while True:
-        part = await mount.ask(GetPlan(len(planned)))
+        part = await mount.call(GetPlan(len(planned)))
         planned += part.changes
         if part.end:
             return planned

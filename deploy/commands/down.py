@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import open_cluster
 from ..local_cluster.cluster_directory import locked
@@ -26,7 +26,7 @@ def down(directory: Path, force: bool) -> None:
     DIR is the cluster directory. All data is preserved.
     """
     cluster = open_cluster(directory)
-    with locked(cluster.directory, say):
+    with locked(cluster.directory, echo):
         mounts = [ref.mount_point for ref in live_refs(cluster.directory)]
         if mounts and not force:
             raise Failure(
@@ -34,7 +34,7 @@ def down(directory: Path, force: bool) -> None:
                 f"{cluster.directory} is mounted on {', '.join(mounts)}; unmount it first (`tidefs"
                 f" umount {mounts[0]}`), or use --force: programs then wait until `tidefs up`",
             )
-        stopped = cluster.stop(say, kill=force)
+        stopped = cluster.stop(echo, kill=force)
         clear_keep_running(cluster.directory)
     click.echo(f"stopped {', '.join(stopped)}" if stopped else "nothing was running")
     if supervisor := supervisor_of(cluster.directory):

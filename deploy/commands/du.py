@@ -12,7 +12,7 @@ import click
 from ...fs.attributes import SECTOR_BYTES
 from ...fs.process.quantities import format_size
 from ..admin.mount_call import mount_of
-from ..console import on_one_line, say, table
+from ..console import echo, on_one_line, table
 from ..exits import Exit, Failure
 
 SUMMARY = "user.tidefs.du"
@@ -64,7 +64,7 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
         heading = ["SPACE", "SIZE", "FILES", "DIRECTORIES", "PATH"]
         click.echo("\n".join(table([heading, *(_row(one, in_bytes) for one in found)])))
         if not all(one.exact for one in found):
-            say("the latest changes may be missing from these totals: try again in a few seconds")
+            echo("the latest changes may be missing from these totals: try again in a few seconds")
     failures = [one for one in results if isinstance(one, Failure)]
     for failure in failures[:-1]:
         failure.show()
@@ -87,7 +87,7 @@ def _measure(path: str, depth: int) -> Iterator[Usage | Failure]:
             if depth:
                 pending += [(one, depth - 1) for one in sorted(_subdirectories(path), reverse=True)]
         except OSError as error:
-            yield Failure(Exit.WRONG, f"{path}: {error.strerror}")
+            yield Failure(Exit.FAILURE, f"{path}: {error.strerror}")
         except Failure as failure:
             yield failure
 
@@ -100,7 +100,7 @@ def _usage_of_directory(path: str) -> Usage:
             raise
         values = {"error": "its mount runs a release before 0.3: unmount it and mount it again"}
     if "error" in values:
-        raise Failure(Exit.WRONG, f"{path}: {values['error']}")
+        raise Failure(Exit.FAILURE, f"{path}: {values['error']}")
     return Usage(path, *(values[field] for field in Usage._fields[1:]))
 
 

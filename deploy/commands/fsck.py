@@ -10,7 +10,7 @@ from ...fs.process.quantities import format_size
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..fsck.report import Report
 from ..fsck.run import Options, Run
@@ -46,13 +46,13 @@ def fsck(context: click.Context, source: str, read: bool, repair: bool, as_json:
     report = Report(target.name)
 
     async def check(client: RpcClient) -> None:
-        await Run(target.observer(client), report, Options(read, repair), say).run()
+        await Run(target.observer(client), report, Options(read, repair), echo).run()
 
     try:
-        run_with_client(target.way, check)
+        run_with_client(target.connection_settings, check)
     except TideError as error:
         if error.code is Code.UNKNOWN_METHOD:
-            raise Failure(Exit.WRONG, EARLIER_RELEASE) from None
+            raise Failure(Exit.FAILURE, EARLIER_RELEASE) from None
         raise
     exit_code = report.close()
     _name_servers(report, target)

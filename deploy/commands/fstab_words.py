@@ -28,15 +28,17 @@ def own_options(texts: Iterable[str], *, sloppy: bool = False) -> tuple[list[str
 
     ``sloppy``: ignore unknown options.
     """
-    words = split_words(texts)
-    refused = {word: REFUSED[word] for word in words if word in REFUSED}
+    options = split_words(texts)
+    refused = {option: REFUSED[option] for option in options if option in REFUSED}
     kept = [
-        word
-        for word in words
-        if word not in NOT_OURS and word not in refused and not word.startswith(PREFIXES)
+        option
+        for option in options
+        if option not in NOT_OURS and option not in refused and not option.startswith(PREFIXES)
     ]
-    if any(word.startswith("snapshot=") for word in kept):
-        kept = [word for word in kept if word != "rw"]  # mount(8) adds "rw" unless "ro" is given
+    if any(option.startswith("snapshot=") for option in kept):
+        kept = [
+            option for option in kept if option != "rw"
+        ]  # mount(8) adds "rw" unless "ro" is given
     if sloppy:
-        kept = [word for word in kept if word.partition("=")[0] in (*OPTIONS, "remount")]
+        kept = [option for option in kept if option.partition("=")[0] in (*OPTIONS, "remount")]
     return kept, refused

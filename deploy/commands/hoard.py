@@ -22,7 +22,7 @@ from ...fs.process.quantities import format_size
 from ..admin.connection_words import duration
 from ..admin.mount_call import mount_of
 from ..admin.mount_client import MountClient, with_mount
-from ..console import count, say, table
+from ..console import count, echo, table
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
 
@@ -67,7 +67,7 @@ def add(path: str, recursive: bool, priority: int) -> None:
     point, inside = mount_of(path)
 
     async def work(mount: MountClient) -> None:
-        await mount.ask(AddToHoard(inside, priority, recursive))
+        await mount.call(AddToHoard(inside, priority, recursive))
 
     with_mount(point, work)
     what = "everything below it" if recursive else "nothing below it"
@@ -86,7 +86,7 @@ def remove(path: str) -> None:
     point, inside = mount_of(path)
 
     async def work(mount: MountClient) -> None:
-        await mount.ask(RemoveFromHoard(inside))
+        await mount.call(RemoveFromHoard(inside))
 
     try:
         with_mount(point, work)
@@ -94,7 +94,7 @@ def remove(path: str) -> None:
         if error.code is not Code.NO_ENTRY:
             raise
         raise Failure(
-            Exit.WRONG, f"{path} is not in the hoard: see tidefs hoard list {point}"
+            Exit.FAILURE, f"{path} is not in the hoard: see tidefs hoard list {point}"
         ) from None
     click.echo(f"{path} was removed from the hoard")
 
@@ -111,7 +111,7 @@ def list_all(mount_point: str, as_json: bool) -> None:
     async def work(mount: MountClient) -> list[HoardLine]:
         found: list[HoardLine] = []
         while True:
-            part = await mount.ask(ListHoard(len(found)))
+            part = await mount.call(ListHoard(len(found)))
             found += part.lines
             if part.end:
                 return found
@@ -162,7 +162,7 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
 
     found, missing = with_mount(mount_point, work)
     if found.trouble:
-        raise Failure(Exit.WRONG, f"{mount_point}: {found.trouble}")
+        raise Failure(Exit.FAILURE, f"{mount_point}: {found.trouble}")
     if as_json:
         click.echo(json.dumps({**asdict(found), "missing": missing}, indent=2))
     else:
@@ -173,22 +173,22 @@ def _finish(mount_point: str, *, fetch: bool, as_json: bool) -> None:
         click.echo(_freshness(found, mount_point))
         if missing and not fetch:
             click.echo(f"fetch them with: tidefs hoard walk {mount_point}")
-    click.get_current_context().exit(Exit.WRONG if missing else Exit.OK)
+    click.get_current_context().exit(Exit.FAILURE if missing else Exit.OK)
 
 
 async def _walk(mount: MountClient, *, fetch: bool) -> tuple[Walk, list[str]]:
-    found, polls = await mount.ask(StartWalk(fetch)), 0
+    found, polls = await mount.call(StartWalk(fetch)), 0
     while found.running:
         await trio.sleep(POLL_S)
-        found = await mount.ask(GetWalk())
+        found = await mount.call(GetWalk())
         polls += 1
         if polls % REPORT_EACH == 0:
             size = format_size(found.fetched_bytes)
             fetched = f"{count(found.fetched, 'file')} fetched so far ({size})"
-            say(f"{fetched} ..." if fetch else f"{found.objects:,} checked so far ...")
+            echo(f"{fetched} ..." if fetch else f"{found.objects:,} checked so far ...")
     missing: list[str] = []
     while True:
-        part = await mount.ask(ListMissing(len(missing)))
+        part = await mount.call(ListMissing(len(missing)))
         missing += part.paths
         if part.end:
             return found, missing

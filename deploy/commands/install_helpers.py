@@ -77,7 +77,7 @@ def _change_links(directory: Path, *, undo: bool) -> None:
         _check_ours(directory / name, program)
         if not undo and not (programs / program).exists():
             raise Failure(
-                Exit.LACKING,
+                Exit.MISSING_PREREQUISITE,
                 f"{programs / program} is missing: reinstall this version of TideFS",
             )
     for name, program in LINKS.items():
@@ -91,8 +91,8 @@ def _change_links(directory: Path, *, undo: bool) -> None:
 def _check_ours(link: Path, program: str) -> None:
     """Failure(BUSY) if the path exists and is not a link to a TideFS helper."""
     with os_failures(link.parent):
-        there = link.is_symlink() or link.exists()
-        if there and not (link.is_symlink() and link.readlink().name == program):
+        exists = link.is_symlink() or link.exists()
+        if exists and not (link.is_symlink() and link.readlink().name == program):
             raise Failure(Exit.BUSY, f"{link} was not created by TideFS: move it away")
 
 

@@ -8,12 +8,12 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..admin.joining import join_servers, split_token
-from ..admin.letting_in import UPGRADE_FIRST, ask, let_in, lost_members, reached_at
+from ..admin.letting_in import UPGRADE_FIRST, authorise, lost_members, public_source, with_leader
 from ..admin.membership_commands import how_to_add
 from ..admin.session import Session
 from ..admin.sources import parse_directory, parse_source
 from ..admin.target import Target
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address
 from ..local_cluster.cluster import make_directory
@@ -54,7 +54,7 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
             "give the servers that the machine will run: --metaserver, --chunkserver, or both"
         )
     target = Target(source)
-    reached_at(target)
+    public_source(target)
     servers = [(role, new_server_id()) for role in roles]
     number = new_server_id()
     name = name or f"server-{number:016x}"
@@ -63,13 +63,15 @@ def invite(source: str, name: str, has_metaserver: bool, has_chunkserver: bool) 
         lost = await lost_members(session, name) if has_metaserver else []
         replaced = [(METASERVER, server) for server in lost]
         try:
-            return await let_in(session, target, Access(number, name, servers=replaced + servers))
+            return await authorise(
+                session, target, Access(number, name, servers=replaced + servers)
+            )
         except TideError as error:
             if lost and error.code is Code.IN_USE:
-                raise Failure(Exit.WRONG, UPGRADE_FIRST) from None
+                raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
             raise
 
-    click.echo(f"on {name}, once:  tidefs join {ask(target, work)} DIR")
+    click.echo(f"on {name}, once:  tidefs join {with_leader(target, work)} DIR")
 
 
 @click.command()
@@ -102,11 +104,11 @@ def join(source_text: str, directory: Path, address: str) -> None:
     if address:
         check_own_address(address)
     directory = make_directory(directory)
-    with locked(directory, say):
+    with locked(directory, echo):
         cluster = join_servers(token, source.addresses, directory, address)
         keep_running(directory)
-        for trouble in cluster.start(say).failures.values():
-            raise trouble
+        for failure in cluster.start(echo).failures.values():
+            raise failure
     servers = cluster.file.members
     click.echo(f"{directory}: {count(len(servers), 'server runs', 'servers run')} for the cluster")
     for member in cluster.file.of(METASERVER):

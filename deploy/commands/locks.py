@@ -17,7 +17,7 @@ from ..admin.target import Target
 from ..console import table
 from ..exits import Exit, Failure
 
-LOCKS_PER_QUESTION = 1_000
+LOCKS_PER_REQUEST = 1_000
 
 KIND_NAMES = {LockKind.RANGE: "fcntl", LockKind.WHOLE: "flock", LockKind.APPEND: "append"}
 
@@ -28,7 +28,7 @@ class LockReport(msgspec.Struct):
     ``kind``: flock, fcntl, or append (the append lock for O_APPEND). ``end`` is exclusive; null:
     the lock extends to any future end of the file. ``pid`` is the process on ``host`` that
     requested the lock. ``token`` is the fencing token for writes (docs/semantics.md). It is 0 while
-    the request waits; ``place`` is then the position in the file's wait queue, counted from 1.
+    the request waits; ``position`` is then the position in the file's wait queue, counted from 1.
     """
 
     paths: list[str]
@@ -63,14 +63,14 @@ def locks(source: str, path: str | None, as_json: bool) -> None:
     """Print the locks. The exit code is 0 whether or not there are any."""
     target = Target(source)
 
-    async def ask(client: RpcClient) -> _Found:
+    async def query(client: RpcClient) -> _Found:
         return await _find(LeaderClient(target.observer(client)), path)
 
     try:
-        reports = lock_reports(*run_with_client(target.way, ask))
+        reports = lock_reports(*run_with_client(target.connection_settings, query))
     except TideError as error:
         if error.code in NO_SUCH_PATH:
-            raise Failure(Exit.WRONG, str(error)) from None
+            raise Failure(Exit.FAILURE, str(error)) from None
         raise
     if as_json:
         click.echo(json.dumps({"locks": msgspec.to_builtins(reports)}, indent=2))
@@ -83,7 +83,7 @@ async def _find(leader_client: LeaderClient, path: str | None) -> _Found:
     found: list[Lock] = []
     after, end = 0, False
     while not end:
-        piece = await leader_client.ask(ListLocks(inode, after, LOCKS_PER_QUESTION))
+        piece = await leader_client.call(ListLocks(inode, after, LOCKS_PER_REQUEST))
         found += piece.locks
         after = piece.locks[-1].inode if piece.locks else after
         end = piece.end or not piece.locks
@@ -97,14 +97,14 @@ def lock_reports(found: list[Lock], paths: dict[int, list[str]]) -> list[LockRep
     waiting: dict[tuple[int, LockKind], int] = {}
     reports = []
     for lock in found:
-        place = 0
+        position = 0
         if not lock.token:
-            place = waiting[lock.inode, lock.kind] = waiting.get((lock.inode, lock.kind), 0) + 1
-        reports.append(_report(lock, paths.get(lock.inode, []), place))
+            position = waiting[lock.inode, lock.kind] = waiting.get((lock.inode, lock.kind), 0) + 1
+        reports.append(_report(lock, paths.get(lock.inode, []), position))
     return sorted(reports, key=lambda one: (not one.paths, one.paths, one.inode))
 
 
-def _report(lock: Lock, paths: list[str], place: int) -> LockReport:
+def _report(lock: Lock, paths: list[str], position: int) -> LockReport:
     return LockReport(
         paths=paths,
         inode=lock.inode,
@@ -113,7 +113,7 @@ def _report(lock: Lock, paths: list[str], place: int) -> LockReport:
         start=lock.start,
         end=None if lock.end >= LOCK_END else lock.end,
         state="held" if lock.token else "waiting",
-        place=place,
+        place=position,
         host=lock.host,
         pid=lock.pid,
         session=lock.session,

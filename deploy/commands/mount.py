@@ -25,11 +25,11 @@ from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
 from ...client.mount.status_file import runtime_directory
 from ...client.options import MountOptions, help_text, parse_options, split_words
-from ...fs.access.keyring import Keyring, own_directory
+from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
-from ..admin.connection_words import unresolved, waiting
+from ..admin.connection_words import describe_backlog, unresolved
 from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
@@ -37,7 +37,7 @@ from ..admin.remount import REMOUNT, remount
 from ..admin.sources import HELP, Source, parse_source
 from ..admin.target import Target
 from ..admin.unsent_work import caches, notices
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import open_cluster, resolved
 from ..local_cluster.cluster_directory import is_cluster, os_failures
@@ -45,7 +45,7 @@ from ..local_cluster.metrics_ports import unusable_warning
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
-WAIT_SAY_MS = 3_000
+PROGRESS_AFTER_MS = 3_000
 
 log = logging.getLogger(__name__)
 
@@ -113,13 +113,13 @@ def mount(
     source = parse_source(source_text)
     if token is not None:
         join(token, source)
-    limits = Keyring(own_directory()).limits(source.addresses)
+    limits = Keyring(keyring_directory()).limits(source.addresses)
     if limits.read_only:
         options = options._replace(read_only=True)
     if source.directory is not None:
         source = Source(resolved(source.directory), [])
     if options.snapshot:
-        check_made(source)
+        check_exists(source)
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
@@ -148,7 +148,7 @@ def mount(
             only = ", read-only, as this machine has read-only access" * is_limited
             click.echo(f"mounted {name} on {point} ({_shown(options)}{only})")
             if chosen.mode.disconnects:
-                _say_what_waits(point)
+                _report_offline_state(point)
             for line in notices(caches(), except_mounted=[point]):
                 click.echo(line)
             click.echo(f"unmount with: tidefs umount {point}")
@@ -161,7 +161,7 @@ def _shown(options: MountOptions) -> str:
     return options.mode.name
 
 
-def check_made(source: Source) -> None:
+def check_exists(source: Source) -> None:
     """Failure(FOREIGN) when the source is a directory without a cluster."""
     if source.directory is not None and not is_cluster(source.directory):
         raise Failure(
@@ -182,17 +182,19 @@ def _options(
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     if warning := fallback_warning(options):
-        say(warning)
+        echo(warning)
     if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
-        say(warning)
+        echo(warning)
     for command in options.on_conflict[:1]:
         # The mount runs the command in the root directory.
         if shutil.which(os.path.join("/", command) if "/" in command else command) is None:
-            say(f"warning: on_conflict: {click.format_filename(command)} is not an executable file")
+            echo(
+                f"warning: on_conflict: {click.format_filename(command)} is not an executable file"
+            )
     return options
 
 
-def _say_what_waits(point: str) -> None:
+def _report_offline_state(point: str) -> None:
     """Report the connection state, unsent changes and unresolved conflicts of a new mount."""
     mount = mount_at(point)
     status = None if mount is None else connection_of(mount)
@@ -200,13 +202,17 @@ def _say_what_waits(point: str) -> None:
         return
     if status.order != Order.NONE.value:
         click.echo(
-            f"{status.order}, as requested with `tidefs disconnect`; {waiting(status)}. Connect it"
-            f" with: tidefs reconnect {point}"
+            f"{status.order}, as requested with `tidefs disconnect`; {describe_backlog(status)}."
+            f" Connect it with: tidefs reconnect {point}"
         )
     elif status.state == State.DISCONNECTED.value:
-        click.echo(f"no server answers: cached files are available offline; {waiting(status)}")
+        click.echo(
+            f"no server answers: cached files are available offline; {describe_backlog(status)}"
+        )
     elif status.changes:
-        click.echo(f"{waiting(status)}; `tidefs reconnect {point}` shows how they are sent")
+        click.echo(
+            f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent"
+        )
     if status.conflicts:
         click.echo(
             f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list {point}` shows"
@@ -242,10 +248,10 @@ def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Pa
     """Yield the metaserver addresses, the name of the mount and the identity directory. Holds a
     reference to a local cluster meanwhile."""
     if source.directory is None:
-        identity = Keyring(own_directory()).directory_for(source.addresses)
+        identity = Keyring(keyring_directory()).directory_for(source.addresses)
         yield source.addresses, ",".join(source.addresses), identity
         return
-    with use_cluster(source.directory, Path(point), say) as cluster:
+    with use_cluster(source.directory, Path(point), echo) as cluster:
         yield cluster.metaserver_addresses(), str(cluster.directory), cluster.identity
 
 
@@ -270,7 +276,7 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
 
     def on_ready() -> None:
         if ready_descriptor is None:
-            say(f"mounted {request.name} on {request.point} ({_shown(options)})")
+            echo(f"mounted {request.name} on {request.point} ({_shown(options)})")
         else:
             os.write(ready_descriptor, b"mounted\n")
             os.close(ready_descriptor)
@@ -300,20 +306,20 @@ def _serve_in_background(arguments: list[str], log: Path) -> None:
         finally:
             os.close(writer)
         try:
-            _await_word(reader)
+            _wait_readable(reader)
             mounted = bool(os.read(reader, 1))
         except KeyboardInterrupt:
-            stop_processes({"the client": process.pid}, say)
+            stop_processes({"the client": process.pid}, echo)
             raise
         if not mounted:
             reason = last_log_line(log, log_start_bytes)
             raise Failure(exit_code_of(process.wait()), f"{reason} (log: {log})")
 
 
-def _await_word(reader: int) -> None:
+def _wait_readable(reader: int) -> None:
     """Wait until the client process writes to the pipe or exits."""
     poll = select.poll()
     poll.register(reader, select.POLLIN)
-    if not poll.poll(WAIT_SAY_MS):
-        say("waiting for the metaserver ...")
+    if not poll.poll(PROGRESS_AFTER_MS):
+        echo("waiting for the metaserver ...")
         poll.poll()

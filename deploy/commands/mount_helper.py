@@ -27,10 +27,10 @@ from ...fs.errors import TideError
 from ..admin.remount import REMOUNT, remount
 from ..admin.sources import Source, parse_source
 from ..cli import tidefs
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from .fstab_words import own_options
-from .mount import check_made
+from .mount import check_exists
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32
 """mount(8), exit status."""
@@ -81,11 +81,11 @@ def mount(
             click.echo(remount(mount_point, kept, check_only=fake))
         return
     source = parse_source(source_text)
-    check_made(source)
+    check_exists(source)
     snapshot = _parsed(kept).snapshot
     if _stays_mounted(source, mount_point):
         _check_shown(mount_point, snapshot)
-        say(f"tidefs: {source_text} is mounted on {mount_point} already")
+        echo(f"tidefs: {source_text} is mounted on {mount_point} already")
         return
     if fake:
         check_machine()
@@ -142,7 +142,7 @@ def _check_shown(mount_point: str, snapshot: str) -> None:
     shown = snapshot_shown(mount_point) or ""
     if shown != snapshot:
         what = f"the snapshot {shown}" if shown else "the live files"
-        raise Failure(Exit.WRONG, f"{mount_point} shows {what}: unmount it first")
+        raise Failure(Exit.FAILURE, f"{mount_point} shows {what}: unmount it first")
 
 
 def _refuse_namespace(namespace: str | None) -> None:
@@ -164,7 +164,7 @@ def _stays_mounted(source: Source, mount_point: str) -> bool:
 
 
 def _is_served_from(source: Source, mount: mountinfo.Mount) -> bool:
-    if not mount.ours or status_file.status_of(mount) is None:
+    if not mount.is_tidefs or status_file.status_of(mount) is None:
         return False
     name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
     if source.directory is not None:
@@ -208,6 +208,6 @@ def _run(command: click.Command) -> NoReturn:
         failure_of(error).show()
         sys.exit(FAILED)
     except Exception as error:
-        say(f"tidefs: internal error, please report it: {type(error).__name__}: {error}")
+        echo(f"tidefs: internal error, please report it: {type(error).__name__}: {error}")
         sys.exit(INTERNAL)
     sys.exit(0)

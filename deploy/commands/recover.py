@@ -12,7 +12,7 @@ from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
 from ..admin.joining import split_token
-from ..admin.letting_in import ask, let_in, reached_at
+from ..admin.letting_in import authorise, public_source, with_leader
 from ..admin.sources import parse_addresses
 from ..admin.target import Target
 from ..local_cluster.cluster_file import new_server_id
@@ -113,7 +113,7 @@ def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool)
     if not servers:
         raise click.UsageError("give the IDs of its chunkservers, --metaserver, or both")
     target = Target(source)
-    reached_at(target)
+    public_source(target)
     access = Access(new_server_id(), name, servers=servers)
-    invitation = ask(target, lambda session: let_in(session, target, access))
+    invitation = with_leader(target, lambda session: authorise(session, target, access))
     click.echo(f"on {name}, once:  tidefs cluster rejoin DIR {invitation}")

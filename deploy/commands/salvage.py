@@ -14,7 +14,7 @@ from ...client.wholefile.cache_dir import all_directories, directories_in, is_ca
 from ...fs.process.quantities import format_size
 from ..admin import unsent_work
 from ..admin.cache_export import FILES, LIST, Export
-from ..console import count, on_one_line, say, table
+from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
 REPORT_S = 2
@@ -45,7 +45,7 @@ def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
         _print_list(found, as_json=as_json)
         return
     if not found:
-        raise Failure(Exit.WRONG, f"{cache} has no unsent work: nothing was exported")
+        raise Failure(Exit.FAILURE, f"{cache} has no unsent work: nothing was exported")
     if len(found) > 1:
         names = ", ".join(on_one_line(str(one.directory)) for one in found)
         raise Failure(Exit.USAGE, f"{cache} has several caches: name one of {names}")
@@ -58,11 +58,11 @@ def _directories(text: str) -> list[Path]:
     point, mount = mountinfo.find(text)
     if directories := [one.directory for one in survey(all_directories()) if one.point == point]:
         return directories
-    if mount is None or not mount.ours:
+    if mount is None or not mount.is_tidefs:
         directories = [Path(point)] if is_cache(Path(point)) else directories_in(Path(point))
     if not directories:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{text} is neither a readable cache nor the mount point of one: `tidefs salvage`"
             " lists the caches of this user",
         )
@@ -77,7 +77,7 @@ def _print_list(found: list[Cache], *, as_json: bool) -> None:
         click.echo("no cache has unsent work, conflicts or preserved files")
         return
     rows = [
-        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.words), str(one.directory)]
+        [one.point, "yes" if one.is_mounted else "no", ", ".join(one.phrases), str(one.directory)]
         for one in found
     ]
     heading = ["MOUNT POINT", "MOUNTED", "CONTENT", "CACHE"]
@@ -92,11 +92,12 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         export.run()
     except OSError as error:
         raise Failure(
-            Exit.LACKING, f"{destination}: {error.strerror}; choose another destination"
+            Exit.MISSING_PREREQUISITE,
+            f"{destination}: {error.strerror}; choose another destination",
         ) from None
     if as_json:
-        told = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
-        click.echo(json.dumps({"cache": str(cache.directory), **told}, indent=2))
+        fields = {"files": export.files, "bytes": export.size_bytes, "problems": export.problems}
+        click.echo(json.dumps({"cache": str(cache.directory), **fields}, indent=2))
     else:
         click.echo(
             f"exported {count(export.files, 'file')} ({format_size(export.size_bytes)}) to"
@@ -105,7 +106,7 @@ def _export(cache: Cache, destination: Path, *, as_json: bool) -> None:
         )
     if export.problems:
         problems = "".join(f"\n  {on_one_line(one)}" for one in export.problems)
-        raise Failure(Exit.PARTLY, f"the export may be incomplete:{problems}")
+        raise Failure(Exit.PARTIAL, f"the export may be incomplete:{problems}")
 
 
 def _prepare(cache: Cache, destination: Path) -> None:
@@ -119,7 +120,7 @@ def _prepare(cache: Cache, destination: Path) -> None:
         )
     real.mkdir(mode=0o700, parents=True, exist_ok=True)
     if any(real.iterdir()):
-        raise Failure(Exit.WRONG, f"{destination} is not empty: name a new or empty directory")
+        raise Failure(Exit.FAILURE, f"{destination} is not empty: name a new or empty directory")
 
 
 def _progress() -> Callable[[str], None]:
@@ -131,6 +132,6 @@ def _progress() -> Callable[[str], None]:
         files += 1
         if time.monotonic() - reported_at >= REPORT_S:
             reported_at = time.monotonic()
-            say(f"file {files:,}: {on_one_line(path)} ...")
+            echo(f"file {files:,}: {on_one_line(path)} ...")
 
     return report

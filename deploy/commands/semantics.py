@@ -17,7 +17,7 @@ from ..admin.group_view import STATUS_TIMEOUT_MS
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
@@ -41,7 +41,7 @@ NAME = "tidefs-semantics"
 _clock = RealClock()
 
 
-class Wanted(NamedTuple):
+class Selection(NamedTuple):
     """The tests to run. ``judge``: the mode whose guarantees apply; None: each mode is checked
     against its own."""
 
@@ -121,7 +121,7 @@ def semantics(
 ) -> None:
     """Run the tests. Arguments are validated before anything is mounted."""
     tests = [test for name, test in CATALOGUE.items() if not only or name in only]
-    wanted = _checked(Wanted(tests, _modes(modes), rounds, as_if))
+    wanted = _checked(Selection(tests, _modes(modes), rounds, as_if))
     target = Target(source)
     if kill_leader and target.cluster is None:
         raise Failure(
@@ -129,21 +129,21 @@ def semantics(
         )
     check_machine()
     if report is not None:
-        _check_place(report)
+        _check_writable(report)
     directory = None if target.cluster is None else target.cluster.directory
     with (
         interruption.caught(),
-        use_cluster(directory, Path(NAME), say) if directory else nullcontext(),
+        use_cluster(directory, Path(NAME), echo) if directory else nullcontext(),
     ):
-        _check_led(target)
+        _check_has_leader(target)
         results = run_all(target, wanted, kill_leader=kill_leader)
     _show(results, in_json=in_json, steps=steps)
     if report is not None:
         when = datetime.fromtimestamp(_clock.wall_ns() // 10**9, UTC).strftime("%Y-%m-%d %H:%M UTC")
         write_safely(report.absolute(), page(Heading(target.name, when, rounds), results))
-        say(f"the report is in {report}")
+        echo(f"the report is in {report}")
     if any(result.forbidden for result in results):
-        raise SystemExit(Exit.WRONG)
+        raise SystemExit(Exit.FAILURE)
 
 
 def _modes(text: str | None) -> list[str]:
@@ -154,12 +154,14 @@ def _modes(text: str | None) -> list[str]:
     names = [name.strip() for name in text.split(",")]
     for name in names:
         if name not in known:
-            there = ", ".join(known)
-            raise Failure(Exit.USAGE, f"--modes: there is no mode {name!r}; choose from {there}")
+            available = ", ".join(known)
+            raise Failure(
+                Exit.USAGE, f"--modes: there is no mode {name!r}; choose from {available}"
+            )
     return [name for name in known if name in names]
 
 
-def _checked(wanted: Wanted) -> Wanted:
+def _checked(wanted: Selection) -> Selection:
     """Drop the modes to which no selected test applies. Failure if no mode remains."""
     modes = [mode for mode in wanted.modes if wanted.tests_in(mode)]
     if modes:
@@ -172,61 +174,64 @@ def _checked(wanted: Wanted) -> Wanted:
     )
 
 
-def _check_place(report: Path) -> None:
+def _check_writable(report: Path) -> None:
     """Check that the report can be written, before any time is spent on tests."""
     directory = report.absolute().parent
     if not directory.is_dir():
         raise Failure(
-            Exit.LACKING, f"--report: the directory {directory} does not exist; create it first"
+            Exit.MISSING_PREREQUISITE,
+            f"--report: the directory {directory} does not exist; create it first",
         )
     if not os.access(directory, os.W_OK):
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"--report: no permission to write to {directory}; choose another directory",
         )
 
 
-def _check_led(target: Target) -> None:
+def _check_has_leader(target: Target) -> None:
     """Raise NOT_LEADER or DISCONNECTED if there is no leader; a mount would block instead."""
 
-    async def ask(client: RpcClient) -> None:
+    async def query(client: RpcClient) -> None:
         await target.observer(client).wait_leader(STATUS_TIMEOUT_MS)
 
-    run_with_client(target.way, ask)
+    run_with_client(target.connection_settings, query)
 
 
-def run_all(target: Target, wanted: Wanted, *, kill_leader: bool) -> list[Result]:
+def run_all(target: Target, wanted: Selection, *, kill_leader: bool) -> list[Result]:
     """Run every test in every mode; the results are in the order of the tests."""
     if not kill_leader:
         return _in_all_modes(target, wanted, NoKills(), kills=False)
     assert target.cluster is not None
-    faults = LeaderKills(target.cluster, _clock, say)
+    faults = LeaderKills(target.cluster, _clock, echo)
     try:
         results = _in_all_modes(target, wanted, faults, kills=True)
     finally:
         faults.wait()
-    say(f"the leader was killed {count(faults.count, 'time')}")
+    echo(f"the leader was killed {count(faults.count, 'time')}")
     return results
 
 
-def _in_all_modes(target: Target, wanted: Wanted, faults: Faults, *, kills: bool) -> list[Result]:
+def _in_all_modes(
+    target: Target, wanted: Selection, faults: Faults, *, kills: bool
+) -> list[Result]:
     done = [one for mode in wanted.modes for one in _in_mode(target, mode, wanted, faults, kills)]
     return [result for test in wanted.tests for result in done if result.test is test]
 
 
 def _in_mode(
-    target: Target, mode: str, wanted: Wanted, faults: Faults, kills: bool
+    target: Target, mode: str, wanted: Selection, faults: Faults, kills: bool
 ) -> Iterator[Result]:
     tests = wanted.tests_in(mode)
     mounts_needed = max(test.mounts for test in tests)
-    say(f"{mode}: mounting {target.name} {count(mounts_needed, 'time')} ...")
-    with mounted(_source_of(target), mode, mounts_needed, say) as mounts:
+    echo(f"{mode}: mounting {target.name} {count(mounts_needed, 'time')} ...")
+    with mounted(_source_of(target), mode, mounts_needed, echo) as mounts:
         runner = Runner(mounts, _clock, faults)
         for number, test in enumerate(tests, 1):
             result = _tried(runner, test, mode, wanted, kills)
-            said = result.skipped or observed(result)
+            outcomes = result.skipped or observed(result)
             wrong = " FORBIDDEN" if result.forbidden else ""
-            say(f"{mode}: {number}/{len(tests)} {test.name}: {said}{wrong}")
+            echo(f"{mode}: {number}/{len(tests)} {test.name}: {outcomes}{wrong}")
             yield result
         runner.close()
 
@@ -235,7 +240,7 @@ def _source_of(target: Target) -> str:
     return ",".join(target.addresses) if target.cluster is None else str(target.cluster.directory)
 
 
-def _tried(runner: Runner, test: Litmus, mode: str, wanted: Wanted, kills: bool) -> Result:
+def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bool) -> Result:
     judge = wanted.judge or mode
     if test.kills and not kills:
         return Result(test, mode, judge, [], "not tried: give --kill-leader")

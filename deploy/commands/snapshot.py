@@ -15,9 +15,9 @@ from ..admin import snapshots
 from ..admin.mount_call import check_connected
 from ..admin.paths import shown
 from ..admin.restore_checks import RestoreChecks
-from ..admin.restoring import Restoring, snapshot_in
+from ..admin.restoring import SnapshotRestore, snapshot_in
 from ..admin.snapshot_lists import Listing, of_cluster
-from ..console import count, on_one_line, say, table
+from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
@@ -50,9 +50,9 @@ def create(path: Path, name: str | None) -> None:
     PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
     YYYY-MM-DDTHH.MM.SS).
     """
-    place, name = snapshots.place_of(path), name or snapshots.new_name()
-    snapshots.create(place, name)
-    click.echo(f"see {place.within(name)}")
+    subject, name = snapshots.directory_at(path), name or snapshots.new_name()
+    snapshots.create(subject, name)
+    click.echo(f"see {subject.within(name)}")
 
 
 @snapshot.command("list")
@@ -67,11 +67,11 @@ def list_(source: str, as_json: bool) -> None:
     The column SPACE is the size of the data in a snapshot that is in neither the live files nor a
     newer snapshot.
     """
-    place = snapshots.place_of_source(source)
-    if place.mount is not None:
-        _list_directory(place.path, snapshots.with_space(place), as_json)
+    subject = snapshots.directory_of_source(source)
+    if subject.mount is not None:
+        _list_directory(subject.path, snapshots.with_space(subject), as_json)
         return
-    _list_cluster(*place.ask(of_cluster), as_json)
+    _list_cluster(*subject.call(of_cluster), as_json)
 
 
 def _list_directory(path: Path, found: Listing, as_json: bool) -> None:
@@ -97,7 +97,7 @@ def _list_cluster(found: Listing, paths: dict[int, str], as_json: bool) -> None:
     listed = sorted(found.snapshots, key=lambda one: path(one.snapshot.directory))
     schedules = sorted(found.schedules, key=lambda one: path(one.directory))
     if as_json:
-        told = {
+        fields = {
             "snapshots": [
                 {"path": path(one.snapshot.directory), **_snapshot_json(one)} for one in listed
             ],
@@ -105,7 +105,7 @@ def _list_cluster(found: Listing, paths: dict[int, str], as_json: bool) -> None:
                 {"path": path(one.directory), **_schedule_json(one)} for one in schedules
             ],
         }
-        click.echo(json.dumps(told, indent=2))
+        click.echo(json.dumps(fields, indent=2))
         return
     if listed:
         rows = [[on_one_line(path(one.snapshot.directory)), *_cells(one)] for one in listed]
@@ -157,15 +157,15 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     """
     if hourly is None and daily is None:
         hourly = daily = 0
-    done = snapshots.keep(snapshots.place_of(path), hourly, daily)
+    done = snapshots.keep(snapshots.directory_at(path), hourly, daily)
     click.echo(f"{path}: {_schedule(done.schedule)}")
     if done.deleted:
         click.echo(f"this deletes {count(done.deleted, 'older scheduled snapshot')}")
     if done.is_pending:
-        say(f"the schedule has not run yet: `tidefs snapshot list {path}` shows the outcome")
+        echo(f"the schedule has not run yet: `tidefs snapshot list {path}` shows the outcome")
     elif done.schedule.problem:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"the schedule of {path} is set, but cannot run: {done.schedule.problem}. The"
             " metaservers keep trying",
         )
@@ -181,11 +181,11 @@ def restore(path: Path, name: str) -> None:
     saved in another snapshot, whose name is printed. Do not change files below PATH during the
     restore. Other volumes below PATH are not affected. If the command is interrupted, repeat it.
     """
-    place = snapshots.place_of(path)
+    subject = snapshots.directory_at(path)
     check_connected(path)
-    snapshots.check_owner(place)
-    source, volumes = snapshot_in(path, name), snapshots.other_volumes(place)
-    work = Restoring(source, path, volumes, Progress(say, "restored"))
+    snapshots.check_owner(subject)
+    source, volumes = snapshot_in(path, name), snapshots.other_volumes(subject)
+    work = SnapshotRestore(source, path, volumes, Progress(echo, "restored"))
     try:
         found = work.differences()
         if not found:
@@ -194,30 +194,30 @@ def restore(path: Path, name: str) -> None:
         RestoreChecks(source, path, volumes).check(found)
     except OSError as error:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{error.filename or path}: {error.strerror}; nothing was changed: repeat the command"
             " as a user who can read the whole tree",
         ) from None
-    before = _unused_name(place, f"before-restore-{snapshots.new_name()}")
-    snapshots.create(place, before)
+    before = _unused_name(subject, f"before-restore-{snapshots.new_name()}")
+    snapshots.create(subject, before)
     try:
         work.restore(found)
         snapshots.sync(path)
     except OSError as error:
         remedy = _REMEDIES.get(error.errno or 0, "remove the cause")
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{error.filename or path}: {error.strerror}; the restore is incomplete, and the"
-            f" previous state is in {place.within(before)}: {remedy} and repeat the command, or"
+            f" previous state is in {subject.within(before)}: {remedy} and repeat the command, or"
             f" undo it with `tidefs snapshot restore {path} {before}`",
         ) from None
-    click.echo(f"{path} is as it was at {name}; the previous state is in {place.within(before)}")
+    click.echo(f"{path} is as it was at {name}; the previous state is in {subject.within(before)}")
 
 
-def _unused_name(place: snapshots.Place, wanted: str) -> str:
+def _unused_name(subject: snapshots.SnapshotDirectory, wanted: str) -> str:
     """Append a number to a snapshot name that is taken: two commands may run in the same second."""
     name, number = wanted, 1
-    while place.within(name).exists():
+    while subject.within(name).exists():
         number += 1
         name = f"{wanted}-{number}"
     return name
@@ -233,7 +233,7 @@ def remove(path: Path, names: tuple[str, ...]) -> None:
     the background.
     """
     distinct = list(dict.fromkeys(names))
-    snapshots.remove(snapshots.place_of(path), distinct)
+    snapshots.remove(snapshots.directory_at(path), distinct)
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
 
 
@@ -252,12 +252,12 @@ def _date(time_ns: int) -> str:
 class Progress:
     """Reports the numbers of files and bytes done, once a second."""
 
-    def __init__(self, tell: Callable[[str], None], what: str) -> None:
-        self._tell = tell
+    def __init__(self, echo: Callable[[str], None], what: str) -> None:
+        self._echo = echo
         self._what = what
         self._next_s = time.monotonic() + 1
 
     def __call__(self, files: int, done_bytes: int) -> None:
         if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + 1
-            self._tell(f"{self._what} {count(files, 'file')}, {format_size(done_bytes)} ...")
+            self._echo(f"{self._what} {count(files, 'file')}, {format_size(done_bytes)} ...")

@@ -88,16 +88,16 @@ def _part(asked: int, waited: int) -> str:
     return f"{100 * (asked - waited) / asked:.1f} %" if asked else "-"
 
 
-async def _watch(look: Callable[[], Statistics], every_s: float) -> None:
+async def _watch(sample: Callable[[], Statistics], every_s: float) -> None:
     """Print one line per interval until interrupted."""
-    before = look()
+    before = sample()
     for number in itertools.count():
         if number % LINES_PER_HEADING == 0:
             click.echo(
                 f"{'ASKED':>10}{'FROM MEMORY':>13}{'ROUND TRIPS':>13}{'RECALLS':>9}{'DIRTY':>14}"
             )
         await trio.sleep(every_s)
-        now = look()
+        now = sample()
         click.echo(line(before, now))
         before = now
 

@@ -19,7 +19,7 @@ from ..admin.cluster_report import (
     report_of,
     report_without_leader,
 )
-from ..admin.connection_words import in_words
+from ..admin.connection_words import describe_connection
 from ..admin.group_view import GroupView, leader_status
 from ..admin.letting_in import authority_of
 from ..admin.overview import name_servers
@@ -51,13 +51,13 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     target = Target(source)
     if as_metrics:
         context.exit(_print_metrics(target))
-    report, exit_code = look(target)
+    report, exit_code = build_report(target)
     caches = unsent_work.caches()
     if as_json:
-        told = {**report.as_builtins(), "caches": unsent_work.as_json(caches)}
-        click.echo(json.dumps(told, indent=2))
+        fields = {**report.as_builtins(), "caches": unsent_work.as_json(caches)}
+        click.echo(json.dumps(fields, indent=2))
     else:
-        access = _access(target, answers=exit_code in (Exit.OK, Exit.WRONG))
+        access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
         shown = [one.mount_point for one in report.mounts if one.connection]
         notices = unsent_work.notices(caches, except_mounted=shown)
         click.echo("\n".join(_lines(report, access, notices)))
@@ -66,7 +66,9 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
 
 def _print_metrics(target: Target) -> Exit:
     """Print the metrics, which also report the members that do not answer."""
-    members = run_with_client(target.way, lambda client: metrics.collect(target, client))
+    members = run_with_client(
+        target.connection_settings, lambda client: metrics.collect(target, client)
+    )
     click.echo(metrics.prometheus_text(members), nl=False)
     for warning in filter(None, (one.warning for one in members)):
         click.echo(warning, err=True)
@@ -74,13 +76,13 @@ def _print_metrics(target: Target) -> Exit:
     return Exit.OK if answered else Exit.UNREACHABLE
 
 
-def look(target: Target) -> tuple[Report, Exit]:
+def build_report(target: Target) -> tuple[Report, Exit]:
     """Query a cluster, and return its report and the exit code."""
 
-    async def ask(client: RpcClient) -> tuple[Status | TideError, GroupView]:
+    async def query(client: RpcClient) -> tuple[Status | TideError, GroupView]:
         return await leader_status(target.observer(client))
 
-    status, view = run_with_client(target.way, ask)
+    status, view = run_with_client(target.connection_settings, query)
     if isinstance(status, TideError):
         failure = failure_of(status)
         report = report_without_leader(target.name, failure.message, view)
@@ -96,7 +98,7 @@ def look(target: Target) -> tuple[Report, Exit]:
         add_mounts(report, target.addresses)
     name_servers(report, target)
     if exit_code is Exit.OK and not report.healthy:
-        exit_code = Exit.WRONG
+        exit_code = Exit.FAILURE
     return report, exit_code
 
 
@@ -126,7 +128,7 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
         lines += ["", f"cluster  {report.cluster}"]
     if report.reachable:
         missing = report.chunks_missing_copies
-        copies = f"{missing:,} under-replicated" if missing else "all fully replicated"
+        replication = f"{missing:,} under-replicated" if missing else "all fully replicated"
         each = f", at {count(report.replicas, 'replica')} of each chunk"
         space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
         lines += [
@@ -134,7 +136,8 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
             f"files    {count(report.inodes, 'inode')}, {format_size(report.stored_bytes)} stored",
             f"held     {format_size(report.snapshot_bytes)} in snapshots,"
             f" {format_size(report.trash_bytes)} in the trash",
-            f"chunks   {count(report.chunks, 'chunk')}" + (f", {copies}" if report.chunks else ""),
+            f"chunks   {count(report.chunks, 'chunk')}"
+            + (f", {replication}" if report.chunks else ""),
             f"users    {count(report.sessions, 'session')}",
             *([f"access   {access}"] if access else []),
         ]
@@ -159,7 +162,7 @@ def _findings(report: Report) -> list[str]:
 
 def _mount_line(mount: MountReport) -> str:
     driver = f", {mount.driver} driver" if mount.driver else ""
-    connection = f": {in_words(mount.connection)}" if mount.connection else ""
+    connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
     return f"mount    {mount.mount_point} (pid {mount.pid}{driver}){connection}"
 
 

@@ -19,7 +19,7 @@ from ..admin.leader_client import LeaderClient
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP
 from ..admin.target import Target
-from ..console import count, on_one_line, say, table
+from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
 INTERVAL_MIN_MS = 100
@@ -75,7 +75,10 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
             click.echo("\n".join([*lines(target.name, measured), ""]))
 
     try:
-        run_with_client(target.way, lambda client: _watch(target, client, seconds, reports, show))
+        run_with_client(
+            target.connection_settings,
+            lambda client: _watch(target, client, seconds, reports, show),
+        )
     except KeyboardInterrupt:
         if reports is not None:
             raise
@@ -105,11 +108,11 @@ async def _watch(
     without a leader."""
     leader, is_patient = LeaderClient(target.observer(client)), False
 
-    async def ask() -> Activity:
+    async def query() -> Activity:
         nonlocal is_patient
         while True:
             try:
-                activity = await leader.ask(GetActivity())
+                activity = await leader.call(GetActivity())
             except TideError as error:
                 if error.code is Code.UNKNOWN_METHOD:
                     raise TideError(
@@ -118,13 +121,13 @@ async def _watch(
                     ) from None
                 if not is_patient or error.code not in RETRYABLE:
                     raise
-                say(f"waiting for a leader: {error.detail}")
+                echo(f"waiting for a leader: {error.detail}")
                 await trio.sleep(seconds)
             else:
                 is_patient = reports is None
                 return activity
 
-    watch = ActivityWatch(ask)
+    watch = ActivityWatch(query)
     for _ in itertools.islice(itertools.count(), reports):
         show(await watch.measure(seconds))
 

@@ -14,8 +14,8 @@ import click
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.trash import Found, Item, resolved, search
-from ..admin.trash_restoring import TreeRestoring, create_real_trash, select
-from ..console import count, on_one_line, say, table
+from ..admin.trash_restoring import TreeRestore, create_real_trash, select
+from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
 PATHS_SHOWN = 10
@@ -57,7 +57,7 @@ def list_(path: Path, as_json: bool) -> None:
         heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
         click.echo("\n".join(table([heading, *(_cells(*one) for one in statuses)])))
     else:
-        say(f"the trash has nothing from {path}")
+        echo(f"the trash has nothing from {path}")
 
 
 @trash.command()
@@ -100,12 +100,12 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
             chosen = select(found.items, path, within_s=within_s)
     if not chosen:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"the trash has nothing to restore at {path}: give the original path of the files, as"
             " `tidefs trash list` shows it",
         )
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
-        work = TreeRestoring(found.items, chosen, path, target, _progress("restored"))
+        work = TreeRestore(found.items, chosen, path, target, _progress("restored"))
         work.run()
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
     if work.copies:
@@ -119,16 +119,16 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
             f" see `tidefs trash list {path}`, and the option --within"
         )
     if work.refused:
-        say(f"permission denied: {_some(work.refused)}")
+        echo(f"permission denied: {_some(work.refused)}")
     if work.conflicts:
         raise Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{count(len(work.conflicts), 'name exists', 'names exist')}, and the deleted versions"
             f" stay in the trash: {_some(work.conflicts)}; rename the existing ones and repeat the"
             " command, or restore with --to",
         )
     if found.denied or work.refused:
-        raise Failure(Exit.PARTLY, "some names stay in the trash: repeat the command as root")
+        raise Failure(Exit.PARTIAL, "some names stay in the trash: repeat the command as root")
 
 
 @trash.command()
@@ -152,7 +152,7 @@ def empty(path: Path) -> None:
     click.echo(f"purged {count(purged, 'name')} from the trash")
     if kept or found.denied:
         raise Failure(
-            Exit.PARTLY,
+            Exit.PARTIAL,
             f"{count(kept + len(found.denied), 'name stays', 'names stay')} in the trash: repeat"
             " the command as the owner or as root, on a mount that may write",
         )
@@ -162,9 +162,9 @@ def _search(path: Path) -> Found:
     """Search the trash, and report the parts that could not be searched."""
     found = search(path, _progress("found"))
     for directory in found.denied:
-        say(f"{on_one_line(str(directory))}: permission denied")
+        echo(f"{on_one_line(str(directory))}: permission denied")
     for older in found.unindexed:
-        say(f"{on_one_line(str(older))} is from release 0.2, and is left out: use ls, mv and rm")
+        echo(f"{on_one_line(str(older))} is from release 0.2, and is left out: use ls, mv and rm")
     return found
 
 
@@ -218,7 +218,7 @@ def _progress(verb: str) -> Callable[[int], None]:
         nonlocal next_s
         if time.monotonic() >= next_s:
             next_s = time.monotonic() + 1
-            say(f"{verb} {count(names, 'name')} ...")
+            echo(f"{verb} {count(names, 'name')} ...")
 
     return show
 
@@ -229,4 +229,4 @@ def _os_errors(consequence: str) -> Iterator[None]:
         yield
     except OSError as error:
         name = on_one_line(str(error.filename2 or error.filename or ""))
-        raise Failure(Exit.WRONG, f"{name}: {error.strerror or error}; {consequence}") from None
+        raise Failure(Exit.FAILURE, f"{name}: {error.strerror or error}; {consequence}") from None

@@ -11,7 +11,7 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import Code, TideError
 from ..admin.connection_words import unresolved
 from ..admin.unsent_work import caches, notices
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_directory import is_cluster, locked
@@ -37,29 +37,29 @@ def umount(mount_point: str, lazy: bool) -> None:
         if any(backlog := Backlog(status.kept_changes, status.conflicts, status.refused)):
             reported.append(backlog)
         if changes := status.kept_changes:
-            say(
+            echo(
                 f"{count(changes, 'change')} that no server has yet"
                 f" {'is' if changes == 1 else 'are'} safe on this machine, and will be sent when"
                 f" the same file system is mounted on {point} again with --mode coda;"
                 f" `tidefs salvage {point} DESTINATION` exports the files"
             )
         if status.conflicts:
-            say(
+            echo(
                 f"{unresolved(status.conflicts, status.refused)}: mount it again with --mode coda,"
                 f" and see `tidefs conflicts list {point}`"
             )
 
     try:
-        others = unmount(point, lazy=lazy, report=lambda text: say(f"{text} ..."), kept=kept)
+        others = unmount(point, lazy=lazy, report=lambda text: echo(f"{text} ..."), kept=kept)
     except TideError as error:
         if error.code is Code.INVALID:
-            raise Failure(Exit.WRONG, error.detail) from None
+            raise Failure(Exit.FAILURE, error.detail) from None
         raise
     unreported = [one for one in caches() if one.point != point or one.backlog not in reported]
     for line in notices(unreported):
-        say(line)
+        echo(line)
     if others:
-        say(
+        echo(
             f"tidefs: {point} is unmounted. The same file system is still mounted on"
             f" {', '.join(map(str, others))}, and its process runs until these are unmounted"
         )
@@ -71,5 +71,5 @@ def _stop_abandoned(source: str) -> None:
     """Stop a cluster whose last client was killed and could not stop it."""
     directory = Path(source)
     if directory.is_absolute() and is_cluster(directory):
-        with locked(directory, say):
-            stop_if_unused(Cluster(directory, read(directory)), say)
+        with locked(directory, echo):
+            stop_if_unused(Cluster(directory, read(directory)), echo)

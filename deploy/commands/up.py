@@ -13,10 +13,10 @@ from ..admin.overview import summary
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import parse_directory
 from ..admin.supervision import supervise, waiting_for
-from ..admin.target import observer_of, way_to
-from ..console import say
+from ..admin.target import connection_settings_of, observer_of
+from ..console import echo
 from ..exits import Exit, Failure
-from ..local_cluster.access import check_own_address, close
+from ..local_cluster.access import check_own_address, secure
 from ..local_cluster.cluster import Cluster, Started, make_directory, open_or_create
 from ..local_cluster.cluster_directory import is_cluster, locked
 from ..local_cluster.cluster_file import Shape, check_shape
@@ -94,12 +94,12 @@ def up(
     if address:
         check_own_address(address)
     path = make_directory(path)
-    with locked(path, say):
+    with locked(path, echo):
         cluster, made = open_or_create(path, _shape(*wanted))
         if not made:
             _check_same(cluster, *wanted)
         if address and made:
-            cluster = Cluster(path, close(path, cluster.file, address))
+            cluster = Cluster(path, secure(path, cluster.file, address))
         elif address and cluster.file.address not in ("", address):
             raise Failure(
                 Exit.USAGE,
@@ -117,12 +117,12 @@ def up(
             keep_running(path)
         if not foreground:
             cluster.check_address()  # even if all servers are running
-        started = Started([], {}) if foreground else cluster.start(say)
+        started = Started([], {}) if foreground else cluster.start(echo)
     if lock is not None:
         supervise(cluster, lock)
         return
-    _tell(cluster, started)
-    context.exit(Exit.PARTLY if started.failures else Exit.OK)
+    _print_summary(cluster, started)
+    context.exit(Exit.PARTIAL if started.failures else Exit.OK)
 
 
 def _shape(metaservers: int | None, chunkservers: int | None, replicas: int | None) -> Shape:
@@ -154,30 +154,30 @@ def _check_same(
         "--replicas": f"omit the option; `tidefs cluster set {cluster.directory} --replicas N`"
         " changes the count",
     }
-    for option, (wanted, there) in found.items():
-        if wanted is not None and wanted != there:
+    for option, (wanted, actual) in found.items():
+        if wanted is not None and wanted != actual:
             remedy = remedies.get(option, "omit the option, or use another directory")
             raise Failure(
                 Exit.USAGE,
-                f"{option} {wanted}: the cluster in {cluster.directory} was created with {there};"
+                f"{option} {wanted}: the cluster in {cluster.directory} was created with {actual};"
                 f" {remedy}",
             )
 
 
-def _tell(cluster: Cluster, started: Started) -> None:
+def _print_summary(cluster: Cluster, started: Started) -> None:
     metaservers = cluster.file.of(METASERVER)
     click.echo(f"{cluster.directory}: {summary(cluster)}")
     names = started.names
     nothing = "nothing was started" if started.failures else "everything was running already"
     click.echo(f"started {', '.join(names)}" if names else nothing)
-    for trouble in started.failures.values():
-        say(f"tidefs: {trouble.message}")
+    for failure in started.failures.values():
+        echo(f"tidefs: {failure.message}")
     leader = _leader(cluster)
     if len(metaservers) > 1:
         click.echo(leader)
     for member in metaservers:
         if member.joining:
-            say(cluster.joining_message(member))
+            echo(cluster.joining_message(member))
     click.echo(f"mount it:  tidefs mount {cluster.directory} MOUNTPOINT")
     if cluster.file.secured:
         click.echo(f"share it:  tidefs access add {cluster.directory} NAME")
@@ -186,7 +186,9 @@ def _tell(cluster: Cluster, started: Started) -> None:
 
 def _leader(cluster: Cluster) -> str:
     """Wait for a leader, which makes the file system usable, and return a line that names it."""
-    leader = run_with_client(way_to(cluster), lambda client: _wait_leader(cluster, client)).leader
+    leader = run_with_client(
+        connection_settings_of(cluster), lambda client: _wait_leader(cluster, client)
+    ).leader
     assert leader is not None, "wait_leader returns when there is one"
     assert leader.status is not None
     names = {member.server: member.name for member in cluster.file.of(METASERVER)}
@@ -202,7 +204,7 @@ async def _wait_leader(cluster: Cluster, client: RpcClient) -> GroupView:
     _check_not_fenced(cluster)
     view = await observer.observe()
     if view.leader is None:
-        say(f"{waiting_for(view)} ...")
+        echo(f"{waiting_for(view)} ...")
     try:
         return await observer.wait_leader()
     except TideError as error:

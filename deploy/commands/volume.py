@@ -148,10 +148,10 @@ def create(source: str, name: str, path: str | None, nowhere: bool, **chosen: An
     By default, the volume has no quota, and uses the replica count of the cluster and the default
     consistency mode.
     """
-    place = _place(path, nowhere) if path is not None or nowhere else f"/{name}"
+    location = _location(path, nowhere) if path is not None or nowhere else f"/{name}"
     settings = _chosen(**chosen)
     made = in_session(
-        Target(source), lambda session: volumes.create(session, name, place, settings)
+        Target(source), lambda session: volumes.create(session, name, location, settings)
     )
     click.echo(f"created {_sentence(made)}")
 
@@ -232,8 +232,8 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). PATH
     starts at the root of the file system, and must not exist yet. Give either PATH or --detached.
     """
-    place = _place(path, nowhere)
-    moved = in_session(Target(source), lambda session: volumes.mount(session, name, place))
+    location = _location(path, nowhere)
+    moved = in_session(Target(source), lambda session: volumes.mount(session, name, location))
     click.echo(_sentence(moved))
 
 
@@ -256,7 +256,7 @@ def remove(source: str, name: str, force: bool) -> None:
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
 
 
-def _place(path: str | None, nowhere: bool) -> str | None:
+def _location(path: str | None, nowhere: bool) -> str | None:
     if nowhere == (path is not None):
         raise Failure(Exit.USAGE, "give either a PATH in the file system or --detached")
     return path

@@ -31,11 +31,11 @@ def lines(path: str, found: dict[str, Any]) -> list[str]:
         f"  bytes       {_bytes(found['bytes'])}",
         f"  locks       {'held by this mount' if found['locked'] else 'none of this mount'}",
         f"  fresh       {mode_named(found['mode']).fresh}",
-        *_without_servers(path, found.get("without_servers")),
+        *_offline_lines(path, found.get("without_servers")),
     ]
 
 
-def _without_servers(path: str, values: dict[str, Any] | None) -> list[str]:
+def _offline_lines(path: str, values: dict[str, Any] | None) -> list[str]:
     """Describe whether the file is available offline, if the mode supports offline work."""
     if values is None:
         return []

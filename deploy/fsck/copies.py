@@ -8,44 +8,44 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from ...fs.messages.check import CheckCopies, CopiesFound
+from ...fs.messages.check import CheckCopies, ChunkReplicas
 from ..admin.leader_client import LeaderClient
 from ..console import count
 from .progress import Progress
 
-LACKING_S = 15.0
+UNDER_REPLICATED_S = 15.0
 """How long a replica may be missing while a write continues without it."""
 GARBAGE_S = 60.0
 """Garbage is deleted incrementally, after a grace period of 24 s."""
-LOOK_AGAIN_S = 1.0
-ASKED_AT_ONCE = 500
+RECHECK_S = 1.0
+BATCH_SIZE = 500
 REMEMBERED_MAX = 10_000
 
 
-def lacks(one: CopiesFound) -> bool:
+def is_under_replicated(one: ChunkReplicas) -> bool:
     """Whether a chunk is under-replicated even if all servers are up."""
     return one.good + one.away < one.wanted
 
 
-class CopyCheck:
+class ReplicaCheck:
     """The state of the replica check."""
 
     def __init__(self, leader: LeaderClient) -> None:
         self._leader = leader
         self.chunks = 0
-        self.suspects: dict[int, CopiesFound] = {}
+        self.suspects: dict[int, ChunkReplicas] = {}
         """The chunks that appear wrong, by handle."""
         self.rewritten: set[int] = set()
         """The inodes of files whose chunks are newer than the recovered metadata."""
         self.is_complete = True
         """False if the scan stopped because there were too many suspects."""
 
-    async def look(self, chunks: int, say: Callable[[str], None]) -> None:
+    async def scan(self, chunks: int, echo: Callable[[str], None]) -> None:
         """Scan all chunks once. ``chunks`` is their approximate number, for progress messages."""
-        progress = Progress("comparing replicas", lambda done: count(done, "chunk"), say)
+        progress = Progress("comparing replicas", lambda done: count(done, "chunk"), echo)
         after, is_over = 0, False
         while not is_over:
-            part = await self._leader.ask(CheckCopies(after, []))
+            part = await self._leader.call(CheckCopies(after, []))
             after, is_over = part.after, part.is_over
             self.chunks += part.chunks
             self.rewritten.update(part.rewritten)
@@ -63,25 +63,25 @@ class CopyCheck:
             waiting = [
                 one
                 for one in self.suspects.values()
-                if passed_s < (LACKING_S if lacks(one) else GARBAGE_S)
+                if passed_s < (UNDER_REPLICATED_S if is_under_replicated(one) else GARBAGE_S)
             ]
             if not waiting:
                 return
-            await trio.sleep(LOOK_AGAIN_S)
-            await self.look_again(self.suspects)
+            await trio.sleep(RECHECK_S)
+            await self.recheck(self.suspects)
 
-    async def look_again(self, handles: Iterable[int]) -> None:
+    async def recheck(self, handles: Iterable[int]) -> None:
         """Recheck the given chunks, and update the suspects to their current state."""
         some = list(handles)
-        for start in range(0, len(some), ASKED_AT_ONCE):
-            asked = some[start : start + ASKED_AT_ONCE]
-            part = await self._leader.ask(CheckCopies(0, asked))
+        for start in range(0, len(some), BATCH_SIZE):
+            asked = some[start : start + BATCH_SIZE]
+            part = await self._leader.call(CheckCopies(0, asked))
             for handle in asked:
                 self.suspects.pop(handle, None)
             self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
 
 
-def _is_suspect(one: CopiesFound) -> bool:
+def _is_suspect(one: ChunkReplicas) -> bool:
     """Whether a chunk has missing, useless or excess replicas. Replicas on servers that are down
     may be good, so those servers are reported instead."""
-    return lacks(one) or bool(one.useless) or one.good > one.wanted
+    return is_under_replicated(one) or bool(one.useless) or one.good > one.wanted

@@ -6,15 +6,15 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.check import CopiesFound, ListDamage, ReadCopies
+from ...fs.messages.check import ChunkReplicas, ListDamage, ReadCopies
 from ...fs.process.quantities import format_size
 from ..admin.leader_client import LeaderClient
 from .progress import Progress
 
 READ_TIMEOUT_MS = 60_000
-TOLD_WITHIN_S = 10.0
+REPORTED_WITHIN_S = 10.0
 """A chunkserver reports damage to the leader only after it has read the whole chunk."""
-ASK_AGAIN_S = 0.2
+POLL_S = 0.2
 
 
 class Replica(NamedTuple):
@@ -24,7 +24,7 @@ class Replica(NamedTuple):
     handle: int
 
 
-class Reading:
+class ChecksumCheck:
     """The state of the checksum verification."""
 
     def __init__(self, leader: LeaderClient) -> None:
@@ -48,10 +48,10 @@ class Reading:
     async def begin(self) -> None:
         """Fetch the damage that was detected since the last report. It counts too, because a
         replica may be replaced before this check reads it."""
-        now = await self._leader.ask(ListDamage(-1))
+        now = await self._leader.call(ListDamage(-1))
         at = now.reported
         while at < now.number:
-            part = await self._leader.ask(ListDamage(at))
+            part = await self._leader.call(ListDamage(at))
             for server, handle, offset, inode in part.blocks:
                 if inode:  # 0: the file has been deleted
                     self.earlier.setdefault(Replica(server, handle), set()).add(offset)
@@ -64,7 +64,7 @@ class Reading:
         blocks."""
         is_new = False
         while not is_new:
-            news = await self._leader.ask(ListDamage(self._known, reported=True))
+            news = await self._leader.call(ListDamage(self._known, reported=True))
             is_new = any(
                 offset not in self.damaged.get(Replica(server, handle), ())
                 for server, handle, offset, _ in news.blocks
@@ -73,16 +73,16 @@ class Reading:
                 return
             self._known = news.number
 
-    async def read(self, servers: Sequence[int], say: Callable[[str], None]) -> None:
+    async def read(self, servers: Sequence[int], echo: Callable[[str], None]) -> None:
         """Make the given servers read all their chunks, in parallel."""
-        progress = Progress("reading all replicas", format_size, say)
+        progress = Progress("reading all replicas", format_size, echo)
         done, stored = dict.fromkeys(servers, 0), dict.fromkeys(servers, 0)
 
         async def read_one(server: int) -> None:
             after, is_over = 0, False
             while not is_over:
                 try:
-                    found = await self._leader.ask(
+                    found = await self._leader.call(
                         ReadCopies(server, after), timeout_ms=READ_TIMEOUT_MS
                     )
                 except TideError as error:
@@ -104,17 +104,17 @@ class Reading:
         for replica, offsets in self.damaged.items():
             self.earlier.get(replica, set()).difference_update(offsets)
 
-    def is_lost(self, copies: CopiesFound) -> bool:
+    def is_lost(self, found: ChunkReplicas) -> bool:
         """Whether the same block is damaged in all replicas of a chunk."""
-        if copies.good or copies.away or not copies.useless:
+        if found.good or found.away or not found.useless:
             return False
-        replicas = [Replica(server, copies.handle) for server in copies.useless]
+        replicas = [Replica(server, found.handle) for server in found.useless]
         return bool(set.intersection(*(self.damaged.get(one, set()) for one in replicas)))
 
     async def is_good(self, replica: Replica) -> bool:
         """Read a replica again, and return whether it is intact."""
         request = ReadCopies(replica.server, 0, (replica.handle,))
-        found = await self._leader.ask(request, timeout_ms=READ_TIMEOUT_MS)
+        found = await self._leader.call(request, timeout_ms=READ_TIMEOUT_MS)
         return not (found.damaged or found.unread)
 
     def _note(self, server: int, blocks: Iterable[tuple[int, int, int]]) -> None:
@@ -124,19 +124,19 @@ class Reading:
     async def _learn_from_leader(self) -> None:
         """Wait until the leader knows all damage that this check found. The wait is bounded,
         because a new leader never receives the reports."""
-        told: set[Replica] = set()
-        with trio.move_on_after(TOLD_WITHIN_S):
+        reported: set[Replica] = set()
+        with trio.move_on_after(REPORTED_WITHIN_S):
             while True:
-                news = await self._leader.ask(ListDamage(self._known))
+                news = await self._leader.call(ListDamage(self._known))
                 self._known = news.number
                 for server, handle, offset, inode in news.blocks:
-                    told.add(Replica(server, handle))
+                    reported.add(Replica(server, handle))
                     self.inodes[handle] = inode
                     self._note(server, [(handle, 0, offset)])
                 if not news.blocks:
-                    if told >= self.damaged.keys():
+                    if reported >= self.damaged.keys():
                         return
-                    await trio.sleep(ASK_AGAIN_S)
+                    await trio.sleep(POLL_S)
 
 
 def why_not_read(error: TideError) -> str:

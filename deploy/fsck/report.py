@@ -22,8 +22,8 @@ class Finding(msgspec.Struct):
 
     def sentence(self) -> str:
         """Format the finding as a message."""
-        words = f"{self.thing}: {self.reason}"
-        return f"{words}; repaired" if self.repaired else f"{words}. {self.remedy}"
+        message = f"{self.thing}: {self.reason}"
+        return f"{message}; repaired" if self.repaired else f"{message}. {self.remedy}"
 
 
 class Skipped(msgspec.Struct):
@@ -58,5 +58,5 @@ class Report(msgspec.Struct):
         self.repaired_blocks = sum(one.count for one in blocks if one.repaired)
         self.healthy = not self.skipped and all(one.repaired for one in self.findings)
         if not all(one.repaired for one in self.findings):
-            return Exit.WRONG
-        return Exit.PARTLY if self.skipped else Exit.OK
+            return Exit.FAILURE
+        return Exit.PARTIAL if self.skipped else Exit.OK

@@ -6,7 +6,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.check import CheckCopies, CopiesFound
+from ...fs.messages.check import CheckCopies, ChunkReplicas
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import GetStatus, ServerStatus
 from ..admin.group_view import GroupObserver, MemberView
@@ -14,8 +14,8 @@ from ..admin.leader_client import LeaderClient
 from ..admin.paths import paths_of
 from ..console import count
 from . import words
-from .copies import LOOK_AGAIN_S, CopyCheck
-from .reading import Reading, Replica, why_not_read
+from .copies import RECHECK_S, ReplicaCheck
+from .reading import ChecksumCheck, Replica, why_not_read
 from .report import Finding, Report, Skipped
 from .state import StateCheck
 
@@ -37,16 +37,16 @@ class Run:
     """One check of a cluster, whose phases run in sequence."""
 
     def __init__(
-        self, observer: GroupObserver, report: Report, options: Options, say: Callable[[str], None]
+        self, observer: GroupObserver, report: Report, options: Options, echo: Callable[[str], None]
     ) -> None:
         self._leader = leader = LeaderClient(observer)
-        self._state = StateCheck(observer, say)
+        self._state = StateCheck(observer, echo)
         self._report = report
         self._options = options
-        self._say = say
-        self._reading = Reading(leader)
-        self._copies = CopyCheck(leader)
-        self._wrong: dict[int, CopiesFound] = {}
+        self._echo = echo
+        self._checksums = ChecksumCheck(leader)
+        self._replicas = ReplicaCheck(leader)
+        self._wrong: dict[int, ChunkReplicas] = {}
         """The chunks whose replicas were wrong before any repair."""
         self._damaged: list[Replica] = []
         self._lost: set[int] = set()
@@ -55,22 +55,22 @@ class Run:
     async def run(self) -> None:
         """Fill in the report. TideError if there is no leader, or the leader refuses."""
         await self._check_state()
-        await self._leader.ask(CheckCopies(0, []))  # a new leader first waits for its chunkservers
-        status = await self._leader.ask(GetStatus())
+        await self._leader.call(CheckCopies(0, []))  # a new leader first waits for its chunkservers
+        status = await self._leader.call(GetStatus())
         servers = [server for server in status.servers if server.role == CHUNKSERVER]
         if self._options.read:
             await self._read(servers)
         await self._compare(status.chunks)
         if self._options.repair and (self._wrong or self._damaged):
             await self._repair()
-        for server in (await self._leader.ask(GetStatus())).servers:
+        for server in (await self._leader.call(GetStatus())).servers:
             if server.role == CHUNKSERVER:
                 self._skip_if_missed(server)
         await self._describe()
 
     def _skip_if_missed(self, server: ServerStatus) -> None:
         name = words.chunkserver(server.server)
-        asked = {*self._reading.complete, *self._reading.failed}
+        asked = {*self._checksums.complete, *self._checksums.failed}
         if server.state != "up":
             why = "it is down, so its replicas cannot be checked: start it, and check again"
             self._skip(name, why)
@@ -86,12 +86,12 @@ class Run:
         """Check the metadata. The leader is checked first, because its repairs are replicated to
         all members."""
         try:
-            first, last = await self._state.of_leader(repair=self._options.repair)
+            first, last = await self._state.check_leader(repair=self._options.repair)
         except TideError as error:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
             self._skip("the repair of the metadata", error.detail)
-            first, last = await self._state.of_leader(repair=False)
+            first, last = await self._state.check_leader(repair=False)
         self._report.records = last.rows
         left = {one.thing for one in last.findings}
         for one in first.findings:
@@ -117,11 +117,11 @@ class Run:
                 self._add(words.of_follower(name, one), is_repaired=False)
 
     async def _read(self, servers: Sequence[ServerStatus]) -> None:
-        reading = self._reading
+        reading = self._checksums
         await reading.begin()
         up = [one.server for one in servers if one.state == "up"]
-        self._say(f"{count(len(up), 'chunkserver')} read all their chunks")
-        await reading.read(up, self._say)
+        self._echo(f"{count(len(up), 'chunkserver')} read all their chunks")
+        await reading.read(up, self._echo)
         self._damaged = list(reading.damaged)
         self._report.read_bytes = reading.read_bytes
         for server, error in reading.failed.items():
@@ -131,20 +131,20 @@ class Run:
             self._skip(name, f"it could not be read: {why}")
 
     async def _compare(self, chunks: int) -> None:
-        copies = self._copies
-        await copies.look(chunks, self._say)
-        if not copies.is_complete:
+        replica_check = self._replicas
+        await replica_check.scan(chunks, self._echo)
+        if not replica_check.is_complete:
             self._skip(
-                f"the replicas of {count(max(0, chunks - copies.chunks), 'chunk')}",
+                f"the replicas of {count(max(0, chunks - replica_check.chunks), 'chunk')}",
                 "too many other chunks have errors: repair those, and check again",
             )
-        for handle in {replica.handle for replica in self._damaged} & copies.suspects.keys():
+        for handle in {replica.handle for replica in self._damaged} & replica_check.suspects.keys():
             # The damage is reported as a separate finding.
-            if self._reading.is_lost(copies.suspects.pop(handle)):
+            if self._checksums.is_lost(replica_check.suspects.pop(handle)):
                 self._lost.add(handle)
-        await copies.confirm()
-        self._report.chunks = copies.chunks
-        self._wrong = dict(copies.suspects)
+        await replica_check.confirm()
+        self._report.chunks = replica_check.chunks
+        self._wrong = dict(replica_check.suspects)
 
     # --- repair --------------------------------------------------------------------------------
 
@@ -156,8 +156,8 @@ class Run:
         handles = {*self._wrong, *(replica.handle for replica in left)}
         if not handles:
             return
-        blocks = sum(len(self._reading.damaged[replica]) for replica in left)
-        self._say(
+        blocks = sum(len(self._checksums.damaged[replica]) for replica in left)
+        self._echo(
             f"repairing {count(blocks, 'damaged block')} and {count(len(self._wrong), 'chunk')}"
             " with replica errors"
         )
@@ -170,11 +170,12 @@ class Run:
 
     async def _wait_repaired(self, handles: set[int]) -> bool:
         """Wait until the chunks have the right replicas. Returns False if the repair stalls."""
-        copies, least, since_s = self._copies, None, trio.current_time()
+        replica_check, least, since_s = self._replicas, None, trio.current_time()
         while True:
-            await copies.look_again(handles)
+            await replica_check.recheck(handles)
             missing = sum(
-                abs(one.wanted - one.good) + len(one.useless) for one in copies.suspects.values()
+                abs(one.wanted - one.good) + len(one.useless)
+                for one in replica_check.suspects.values()
             )
             if not missing:
                 return True
@@ -182,16 +183,16 @@ class Run:
                 least, since_s = missing, trio.current_time()
             elif trio.current_time() - since_s > STUCK_S:
                 return False
-            await trio.sleep(LOOK_AGAIN_S)
+            await trio.sleep(RECHECK_S)
 
     async def _is_good(self, replica: Replica) -> bool:
         """Whether a replica is intact. False also if its server fails; that server is not queried
         again."""
-        failed = self._reading.failed
+        failed = self._checksums.failed
         if replica.server in failed:
             return False
         try:
-            return await self._reading.is_good(replica)
+            return await self._checksums.is_good(replica)
         except TideError as error:
             failed[replica.server] = error
             self._skip(f"the data on {words.chunkserver(replica.server)}", why_not_read(error))
@@ -200,15 +201,15 @@ class Run:
     # --- the findings --------------------------------------------------------------------------
 
     async def _describe(self) -> None:
-        reading = self._reading
+        reading = self._checksums
         inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
-        paths = await paths_of(self._leader, (inodes | self._copies.rewritten) - {0})
-        for inode in sorted(self._copies.rewritten):
+        paths = await paths_of(self._leader, (inodes | self._replicas.rewritten) - {0})
+        for inode in sorted(self._replicas.rewritten):
             self._add(words.of_rewritten(inode, paths.get(inode, ())), is_repaired=False)
-        still_wrong = self._copies.suspects
+        still_wrong = self._replicas.suspects
         for handle, one in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong
-            self._add(words.of_copies(still_wrong.get(handle, one), paths), is_repaired)
+            self._add(words.of_replicas(still_wrong.get(handle, one), paths), is_repaired)
         for replica, offsets in reading.damaged.items():
             its = paths.get(reading.inodes.get(replica.handle, 0), ())
             finding = words.of_bytes(

@@ -42,9 +42,9 @@ class Checked(NamedTuple):
 class StateCheck:
     """Requests state checks from members, and repairs from the leader."""
 
-    def __init__(self, observer: GroupObserver, say: Callable[[str], None]) -> None:
+    def __init__(self, observer: GroupObserver, echo: Callable[[str], None]) -> None:
         self._observer = observer
-        self._say = say
+        self._echo = echo
 
     async def members(self) -> list[MemberView]:
         """Return the members, leader first. NOT_LEADER if there is no leader."""
@@ -57,13 +57,13 @@ class StateCheck:
         answer."""
         run = SystemRandom().randrange(1, RUN_END)
         progress = Progress(
-            "checking names and counters", lambda rows: count(rows, "record"), self._say
+            "checking names and counters", lambda rows: count(rows, "record"), self._echo
         )
         findings: list[StateFinding] = []
         began = trio.current_time()
         while True:
             try:
-                told = await self._observer.client.ask(
+                reply = await self._observer.client.call(
                     member.addresses, CheckState(run, len(findings)), timeout_ms=REPLY_TIMEOUT_MS
                 )
             except TideError as error:
@@ -71,12 +71,12 @@ class StateCheck:
                     raise
                 await trio.sleep(1)
                 continue
-            findings += told.findings
-            progress.at(told.rows, told.total)
-            if told.is_over:
-                return Checked(run, findings, told.rows, told.is_complete)
+            findings += reply.findings
+            progress.at(reply.rows, reply.total)
+            if reply.is_over:
+                return Checked(run, findings, reply.rows, reply.is_complete)
 
-    async def of_leader(self, *, repair: bool) -> tuple[Checked, Checked]:
+    async def check_leader(self, *, repair: bool) -> tuple[Checked, Checked]:
         """Check the leader's state, and return the findings before and after any repair. Restarts
         if the leader changes."""
         began = trio.current_time()
@@ -96,9 +96,11 @@ class StateCheck:
         for _ in range(ROUNDS_MAX):
             if not any(one.repairable for one in last.findings):
                 break
-            self._say(f"correcting {count(len(last.findings), 'finding')} in names and counters")
+            self._echo(f"correcting {count(len(last.findings), 'finding')} in names and counters")
             request = RepairState(last.run)
-            await self._observer.client.ask(leader.addresses, request, timeout_ms=REPAIR_TIMEOUT_MS)
+            await self._observer.client.call(
+                leader.addresses, request, timeout_ms=REPAIR_TIMEOUT_MS
+            )
             last = await self.check(leader)
         return first, last
 

@@ -3,9 +3,9 @@
 from collections.abc import Mapping, Sequence
 
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.check import CopiesFound, StateFinding
+from ...fs.messages.check import ChunkReplicas, StateFinding
 from ..console import count
-from .copies import lacks
+from .copies import is_under_replicated
 from .reading import Replica
 from .report import BYTES, COPIES, STATE, Finding
 
@@ -38,7 +38,7 @@ def of_follower(name: str, one: StateFinding) -> Finding:
     return Finding(STATE, f"{one.thing} on {name}", one.reason, remedy)
 
 
-def of_copies(one: CopiesFound, paths: Mapping[int, Sequence[str]]) -> Finding:
+def of_replicas(one: ChunkReplicas, paths: Mapping[int, Sequence[str]]) -> Finding:
     """Build the finding for a chunk with missing, useless or excess replicas."""
     name = chunk(one.handle, paths.get(one.inode, ()))
     servers = ", ".join(map(chunkserver, one.useless))
@@ -53,7 +53,7 @@ def of_copies(one: CopiesFound, paths: Mapping[int, Sequence[str]]) -> Finding:
             "`--repair` reassembles a replica from them. If that fails, restore the file from a"
             " backup, write it again, or delete it"
         )
-    elif lacks(one):
+    elif is_under_replicated(one):
         reason = f"it has {one.good + one.away} of {count(one.wanted, 'replica')}"
         remedy = (
             "The cluster creates new replicas if chunkservers have space, and `--repair` waits for"

@@ -22,11 +22,18 @@ from ...fs.messages.hello import CLIENT
 from ...fs.ports import Ports
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
-from ...fs.ports.network import Speaker
+from ...fs.ports.network import Principal
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
 from ...fs.ports.replace_file import replace_file
-from ...fs.tls.certificates import Authority, holder_of, issue, new_authority, new_key, public_half
+from ...fs.tls.certificates import (
+    Authority,
+    holder_of,
+    issue,
+    new_authority,
+    new_key,
+    public_key_of,
+)
 from ...fs.tls.network import Credentials
 from ...fs.tls.signatures import is_key_of
 from ..exits import Exit, Failure
@@ -40,7 +47,7 @@ def authority(directory: Path) -> str:
     return _files(directory).text(AUTHORITY)
 
 
-def make_authority(directory: Path, cluster: str) -> None:
+def create_authority(directory: Path, cluster: str) -> None:
     """Create the certificate authority of a cluster, unless it exists."""
     if not authority(directory):
         made = new_authority(cluster)
@@ -52,10 +59,10 @@ def make_authority(directory: Path, cluster: str) -> None:
 def is_own_address(host: str) -> bool:
     """Whether local servers can listen on an address, and be reached at it."""
     try:
-        family, kind, _, _, place = socket.getaddrinfo(host.strip("[]"), 0)[0]
+        family, kind, _, _, socket_address = socket.getaddrinfo(host.strip("[]"), 0)[0]
         with socket.socket(family, kind) as probe:
-            probe.bind(place)
-        return not ip_address(place[0]).is_unspecified
+            probe.bind(socket_address)
+        return not ip_address(socket_address[0]).is_unspecified
     except (OSError, UnicodeError):
         return False
 
@@ -70,11 +77,11 @@ def check_own_address(host: str, what: str = "--address") -> None:
         )
 
 
-def close(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
+def secure(directory: Path, file: ClusterFile, address: str) -> ClusterFile:
     """Secure the cluster: from their next start, its servers listen on ``address`` and require
     TLS."""
     changed = replace(file, secured=True, address=address)
-    make_authority(directory, changed.cluster)
+    create_authority(directory, changed.cluster)
     write(directory, changed)
     return changed
 
@@ -83,12 +90,12 @@ def identify(directory: Path, cluster: str, member: Member) -> None:
     """Issue an identity for a server, unless it has a valid one; an existing identity may belong to
     a lost server of the same name. On a machine without the authority's key, nothing is issued: the
     server received its identity when the machine joined."""
-    speaker = Speaker(cluster, member.role, member.server)
+    principal = Principal(cluster, member.role, member.server)
     own = _needed(
-        directory, speaker, IdentityFiles(directory / member.name / IDENTITY, directory / ACCESS)
+        directory, principal, IdentityFiles(directory / member.name / IDENTITY, directory / ACCESS)
     )
     if own is not None:
-        keep_identity(directory / member.name, *own)
+        store_identity(directory / member.name, *own)
 
 
 def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
@@ -97,29 +104,31 @@ def identify_owner(directory: Path, cluster: str, sockets: Path) -> None:
     joined, identity_directory = directory / ACCESS / cluster, sockets / IDENTITY
     own = _needed(
         directory,
-        Speaker(cluster, CLIENT, OWNER),
+        Principal(cluster, CLIENT, OWNER),
         IdentityFiles(identity_directory, directory / ACCESS),
     )
     if own is None and joined.exists():
         own = (joined / CERTIFICATE).read_bytes(), (joined / KEY).read_bytes()
     if own is not None:
-        keep_identity(sockets, *own)
+        store_identity(sockets, *own)
     write_secrets(identity_directory, [(AUTHORITY, authority(directory).encode())])
     listed = b"\0".join([os.fsencode(cluster), os.fsencode(identity_directory.absolute())])
     write_secrets(directory / ACCESS, [(COMMAND_IDENTITIES, listed)])
 
 
-def _needed(directory: Path, speaker: Speaker, files: IdentityFiles) -> tuple[bytes, bytes] | None:
+def _needed(
+    directory: Path, principal: Principal, files: IdentityFiles
+) -> tuple[bytes, bytes] | None:
     """Issue a certificate and key to replace ``files``; None if they are valid or nothing can be
     issued. The key is reused if possible, because the cluster has recorded it."""
     try:
         standing, key = files.read(), (files.directory / KEY).read_bytes()
     except (TideError, OSError):
-        return issued(directory, speaker)
+        return issued(directory, principal)
     own = standing.own()
-    if own.speaker != speaker or not is_key_of(standing.certificate, key):
-        return issued(directory, speaker)
-    return None if own.issuer else issued(directory, speaker, key)
+    if own.principal != principal or not is_key_of(standing.certificate, key):
+        return issued(directory, principal)
+    return None if own.issuer else issued(directory, principal, key)
 
 
 def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Sequence[str]) -> None:
@@ -141,7 +150,7 @@ def fetch_identity(directory: Path, cluster: str, member: Member, addresses: Seq
             f"{member.name} has no certificate, and the metaservers gave it none ({error}): start a"
             f" majority of them, then repeat `tidefs up {directory}`",
         ) from None
-    keep_identity(directory / member.name, *made)
+    store_identity(directory / member.name, *made)
 
 
 def machine_number(directory: Path, cluster: str) -> int | None:
@@ -158,12 +167,12 @@ def real_ports() -> Ports:
     return Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
 
 
-def keep_identity(directory: Path, certificate: bytes, key: bytes) -> None:
+def store_identity(directory: Path, certificate: bytes, key: bytes) -> None:
     """Write an identity to the identity subdirectory of ``directory``."""
     write_secrets(directory / IDENTITY, [(KEY, key), (CERTIFICATE, certificate)])
 
 
-def take_over(directory: Path, cluster: str) -> Credentials:
+def adopt_authority(directory: Path, cluster: str) -> Credentials:
     """Adopt the authority of the identity that this machine received on joining, and return that
     identity."""
     joined = credentials_in(directory / ACCESS / cluster)
@@ -171,7 +180,7 @@ def take_over(directory: Path, cluster: str) -> Credentials:
     return joined
 
 
-def issued(directory: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, bytes] | None:
+def issued(directory: Path, principal: Principal, key: bytes = b"") -> tuple[bytes, bytes] | None:
     """Issue a certificate for ``key`` (default: a new key), and return both. None if the key of the
     current authority is not in the directory."""
     files = _files(directory)
@@ -179,7 +188,7 @@ def issued(directory: Path, speaker: Speaker, key: bytes = b"") -> tuple[bytes, 
     if not is_key_of(*signer):
         return None
     key = key or new_key()
-    return issue(signer, speaker, public_half(key)), key
+    return issue(signer, principal, public_key_of(key)), key
 
 
 def _files(directory: Path) -> AuthorityFiles:

@@ -16,11 +16,11 @@ from .member_slots import Allow
 
 def check_number(cluster: Cluster, number: int) -> None:
     """Failure(USAGE) unless ``number`` more chunkservers can be added."""
-    there = len(cluster.file.of(CHUNKSERVER))
-    if not 1 <= number <= CHUNKSERVERS_MAX - there:
+    actual = len(cluster.file.of(CHUNKSERVER))
+    if not 1 <= number <= CHUNKSERVERS_MAX - actual:
         raise Failure(
             Exit.USAGE,
-            f"--count {number}: {cluster.directory} has {there} chunkservers, and can have"
+            f"--count {number}: {cluster.directory} has {actual} chunkservers, and can have"
             f" {CHUNKSERVERS_MAX} at most",
         )
 
@@ -32,7 +32,7 @@ def add_chunkservers(
     they first start."""
     file = cluster.file
     taken = {member.name for member in file.members}
-    free = (name for place in count(1) if (name := f"chunk-{place}") not in taken)
+    free = (name for number_in_name in count(1) if (name := f"chunk-{number_in_name}") not in taken)
     tcp = bool(file.address) or any(one.port for one in file.members)
     ports = free_ports(number) if tcp else [0] * number
     new = [
@@ -41,7 +41,7 @@ def add_chunkservers(
     ]
     allow(new)
     for member in new:
-        data_directories.set_aside(cluster.directory, member.name)  # left by an interrupted removal
+        data_directories.retire(cluster.directory, member.name)  # left by an interrupted removal
     cluster.file = file.with_members([*file.members, *new])
     write(cluster.directory, cluster.file)
     return new
@@ -53,7 +53,7 @@ def remove_chunkservers(cluster: Cluster, servers: Collection[int]) -> dict[str,
     file = cluster.file
     names = [member.name for member in file.members if member.server in servers]
     left = file.with_members([one for one in file.members if one.server not in servers])
-    copies = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
-    cluster.file = msgspec.structs.replace(left, replicas=copies)
+    replicas = max(1, min(left.replicas, len(left.of(CHUNKSERVER))))
+    cluster.file = msgspec.structs.replace(left, replicas=replicas)
     write(cluster.directory, cluster.file)
-    return {name: data_directories.set_aside(cluster.directory, name) for name in names}
+    return {name: data_directories.retire(cluster.directory, name) for name in names}

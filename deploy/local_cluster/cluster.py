@@ -14,14 +14,14 @@ import msgspec
 
 from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
-from ...fs.discovery.remembered import remembered_in
+from ...fs.discovery.remembered import read_known_members
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.messages.places import ServerPlace
-from ...fs.messages.remembered import Remembered
+from ...fs.messages.places import ServerAddress
+from ...fs.messages.remembered import KnownMembers
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
 from . import access, data_directories
-from .cluster_directory import Say, find_cluster, os_failures, write_safely
+from .cluster_directory import Echo, find_cluster, os_failures, write_safely
 from .cluster_file import ClusterFile, Member, Shape, compose, read, toml_lines, write
 from .metrics_ports import metrics_addresses, unusable_warning
 from .processes import (
@@ -77,8 +77,8 @@ class Cluster:
     def metaserver_addresses(self) -> list[str]:
         """Return the addresses of all known metaservers, local ones first."""
         members = self.file.of(METASERVER)
-        here = [address for member in members for address in self.addresses(member)]
-        return here + self.remote_addresses()
+        local = [address for member in members for address in self.addresses(member)]
+        return local + self.remote_addresses()
 
     @property
     def memory_directory(self) -> Path | None:
@@ -87,24 +87,32 @@ class Cluster:
         address."""
         return self.directory / access.ACCESS if self.file.secured else None
 
-    def remembered(self) -> Remembered:
+    def remembered(self) -> KnownMembers:
         """The members that the servers, mounts and commands of this machine have learned."""
         if self.memory_directory is None:
-            return Remembered()
+            return KnownMembers()
         data = [
             self.member_directory(one) / data_directories.DATA for one in self.file.of(CHUNKSERVER)
         ]
-        return remembered_in([*data, self.memory_directory])
+        return read_known_members([*data, self.memory_directory])
 
-    def remote_members(self) -> list[ServerPlace]:
+    def remote_members(self) -> list[ServerAddress]:
         """The remembered metaservers that are not in this directory."""
         local = {one for member in self.file.members for one in (member.server, *member.replaces)}
-        return [place for place in self.remembered().places if place.server not in local]
+        return [
+            server_address
+            for server_address in self.remembered().places
+            if server_address.server not in local
+        ]
 
     def remote_addresses(self) -> list[str]:
         """Return the possible addresses of the metaservers on other machines."""
         remembered = self.remembered()
-        learned = [one for place in self.remote_members() for one in remembered.addresses_of(place)]
+        learned = [
+            one
+            for server_address in self.remote_members()
+            for one in remembered.addresses_of(server_address)
+        ]
         return list(dict.fromkeys([*learned, *self.file.elsewhere]))
 
     def has_remote(self) -> bool:
@@ -134,9 +142,9 @@ class Cluster:
         write(self.directory, file)
         self.file = file
 
-    def place(self, member: Member) -> ServerPlace:
+    def address_of(self, member: Member) -> ServerAddress:
         """The id, host and addresses of a member, as other servers need them."""
-        return ServerPlace(member.server, os.uname().nodename, self.addresses(member))
+        return ServerAddress(member.server, os.uname().nodename, self.addresses(member))
 
     def running(self) -> dict[str, int]:
         """The process ids of the running members by name."""
@@ -154,18 +162,18 @@ class Cluster:
         data_directories.remove_unused(self.directory, [])
         founders = self.file.of(METASERVER)
         servers = [member.server for member in founders]
-        places = [self.place(member) for member in founders]
-        data_directories.format_new(self.directory, self.file.cluster, servers, places)
+        server_addresses = [self.address_of(member) for member in founders]
+        data_directories.format_new(self.directory, self.file.cluster, servers, server_addresses)
         write(self.directory, self.file)
-        data_directories.move_into_place(self.directory, founders)
+        data_directories.rename_new(self.directory, founders)
 
-    def start(self, say: Say, only: Collection[str] | None = None) -> Started:
+    def start(self, echo: Echo, only: Collection[str] | None = None) -> Started:
         """Start the stopped members, or those in ``only``, and wait until they are ready.
 
         If a metaserver fails to start and the others form a majority, the failure is returned in
         the result. Any other failure is raised.
         """
-        data_directories.move_into_place(self.directory, self.file.of(METASERVER))
+        data_directories.rename_new(self.directory, self.file.of(METASERVER))
         running = self.running()
         missing = [
             member
@@ -181,8 +189,8 @@ class Cluster:
         endpoints = metrics_addresses(self.directory, self.file)
         for name in (member.name for member in missing if member.name in endpoints):
             if warning := unusable_warning(name, endpoints[name]):
-                say(warning)
-        failures |= wait_ready(self.launch(missing), say)
+                echo(warning)
+        failures |= wait_ready(self.launch(missing), echo)
         names = [member.name for member in missing if member.name not in failures]
         self._check_majority(failures, [*running, *names])
         return Started(names, failures)
@@ -286,7 +294,7 @@ class Cluster:
                 raise failure
 
     def stop(
-        self, say: Say, *, kill: bool = False, only: Collection[str] | None = None
+        self, echo: Echo, *, kill: bool = False, only: Collection[str] | None = None
     ) -> list[str]:
         """Stop the running members, or those in ``only``, and wait. Returns their names."""
         running = {
@@ -295,7 +303,7 @@ class Cluster:
         roles = {member.name: member.role for member in self.file.members}
         stop_processes(
             running,
-            say,
+            echo,
             kill=kill,
             still_running=lambda name, pid: is_server_process(
                 pid, roles[name], self.directory_of(name)
@@ -395,7 +403,11 @@ class Cluster:
         lines += toml_lines(values)
         if member.role == METASERVER:
             for one in self.file.of(METASERVER):
-                lines += ["", "[[members]]", *toml_lines(msgspec.structs.asdict(self.place(one)))]
+                lines += [
+                    "",
+                    "[[members]]",
+                    *toml_lines(msgspec.structs.asdict(self.address_of(one))),
+                ]
         return "\n".join(lines) + "\n"
 
 

@@ -40,7 +40,7 @@ MEMBERS_LOCK_FILE = "lock.members"
 NEW_DIRECTORY = re.compile("new-[0-9a-f]{16}")
 """The directory of a metaserver that is not in the cluster yet."""
 
-Say = Callable[[str], None]
+Echo = Callable[[str], None]
 """Prints a progress message."""
 
 
@@ -51,7 +51,7 @@ def os_failures(directory: Path) -> Iterator[None]:
         yield
     except OSError as error:
         name = error.filename if error.filename is not None else directory
-        raise Failure(Exit.LACKING, f"{name}: {error.strerror or error}") from None
+        raise Failure(Exit.MISSING_PREREQUISITE, f"{name}: {error.strerror or error}") from None
 
 
 def is_cluster(directory: Path) -> bool:
@@ -77,7 +77,7 @@ def find_cluster(directory: Path) -> bool:
             raise Failure(
                 Exit.FOREIGN, f"{directory} is not a directory; give a directory, or a new name"
             )
-        found = _strangers(directory)
+        found = _foreign_entries(directory)
     if is_cluster(directory):  # another command created it meanwhile
         return True
     if found:
@@ -89,7 +89,7 @@ def find_cluster(directory: Path) -> bool:
     return False
 
 
-def _strangers(directory: Path) -> list[str]:
+def _foreign_entries(directory: Path) -> list[str]:
     """Return the entries of the directory, except the leftovers of an interrupted cluster
     creation."""
     ours = {LOCK_FILE, temporary_path(CLUSTER_FILE)}
@@ -98,7 +98,7 @@ def _strangers(directory: Path) -> list[str]:
 
 
 @contextmanager
-def locked(directory: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
+def locked(directory: Path, echo: Echo, file: str = LOCK_FILE) -> Iterator[None]:
     """Lock the cluster against other commands; the directory must exist."""
     with os_failures(directory):
         lock = os.open(directory / file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -106,7 +106,7 @@ def locked(directory: Path, say: Say, file: str = LOCK_FILE) -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(f"waiting for another tidefs command on {directory} ...")
+            echo(f"waiting for another tidefs command on {directory} ...")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
     finally:
@@ -135,4 +135,4 @@ def write_safely(path: Path, text: str) -> None:
     try:
         trio.run(replace_file, disk, path.name, [text.encode()])
     except TideError as error:
-        raise Failure(Exit.LACKING, error.detail) from None
+        raise Failure(Exit.MISSING_PREREQUISITE, error.detail) from None

@@ -16,7 +16,7 @@ import trio
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.identity import IDENTITY
 from ...fs.rpc.handshake import Identity
@@ -29,7 +29,7 @@ DATA = "data"
 
 
 def format_new(
-    directory: Path, cluster: str, servers: Sequence[int], founders: list[ServerPlace]
+    directory: Path, cluster: str, servers: Sequence[int], founders: list[ServerAddress]
 ) -> None:
     """Format a new data directory for each server. Without ``founders``, the servers will join an
     existing group."""
@@ -45,7 +45,7 @@ def format_new(
 
 
 async def _format(
-    cluster: str, new_directories: dict[int, Path], founders: list[ServerPlace]
+    cluster: str, new_directories: dict[int, Path], founders: list[ServerAddress]
 ) -> None:
     for server, new_directory in new_directories.items():
         data = str(new_directory / DATA)
@@ -56,10 +56,10 @@ async def _format(
 def format_joining(directory: Path, cluster: str, members: Sequence[Member]) -> None:
     """Format the data directories of metaservers that are to join another machine's group."""
     with os_failures(directory):
-        places = {member.server: directory / member.name for member in members}
-        for place in places.values():
-            (place / DATA).mkdir(mode=0o700, parents=True)
-        trio.run(_format, cluster, places, [])
+        member_directories = {member.server: directory / member.name for member in members}
+        for member_directory in member_directories.values():
+            (member_directory / DATA).mkdir(mode=0o700, parents=True)
+        trio.run(_format, cluster, member_directories, [])
 
 
 def make_new(directory: Path, server: int) -> Path:
@@ -73,7 +73,7 @@ def make_new(directory: Path, server: int) -> Path:
     return new_directory / DATA
 
 
-def move_into_place(directory: Path, members: Sequence[Member]) -> None:
+def rename_new(directory: Path, members: Sequence[Member]) -> None:
     """Rename the new directories of members to the names of the members."""
     with os_failures(directory):
         for member in members:
@@ -91,14 +91,14 @@ def remove_unused(directory: Path, members: Sequence[Member]) -> None:
                 shutil.rmtree(directory / name)
 
 
-def set_aside(directory: Path, name: str) -> Path | None:
+def retire(directory: Path, name: str) -> Path | None:
     """Rename the directory of a former member to preserve it. Returns the new path; None if it is
     missing."""
     number = 1
     with os_failures(directory):
         if not (directory / name).exists():
             return None
-        while (target := directory / _aside_name(name, number)).exists():
+        while (target := directory / _retired_name(name, number)).exists():
             number += 1
         (directory / name).rename(target)
         _sync(directory)
@@ -116,7 +116,7 @@ def is_fenced(member_directory: Path) -> bool:
     return os.path.exists(member_directory / DATA / fence_mark.PATH)
 
 
-def _aside_name(name: str, number: int) -> str:
+def _retired_name(name: str, number: int) -> str:
     return f"removed-{name}" + (f"-{number}" if number > 1 else "")
 
 

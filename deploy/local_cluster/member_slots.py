@@ -13,7 +13,7 @@ import msgspec
 from ...fs.messages.hello import METASERVER
 from . import data_directories
 from .cluster import Cluster, free_ports
-from .cluster_directory import Say
+from .cluster_directory import Echo
 from .cluster_file import Member, new_server_id
 
 Allow = Callable[[Sequence[Member]], object]
@@ -39,7 +39,7 @@ def add_members(
         cluster.directory, file.cluster, [member.server for member in new], []
     )
     for member in new:
-        data_directories.set_aside(cluster.directory, member.name)  # left by an interrupted removal
+        data_directories.retire(cluster.directory, member.name)  # left by an interrupted removal
     _rewrite(cluster, [*file.members, *new])
     return new
 
@@ -56,14 +56,14 @@ def replace_member(
         old, server=new_server_id(), joining=True, replaces=list(replaces)
     )
     allow([new])
-    aside = data_directories.set_aside(cluster.directory, old.name)
+    retired = data_directories.retire(cluster.directory, old.name)
     data_directories.remove_unused(cluster.directory, cluster.file.members)
     data_directories.format_new(cluster.directory, cluster.file.cluster, [new.server], [])
     _rewrite(cluster, [new if one is old else one for one in cluster.file.members])
-    return new, aside
+    return new, retired
 
 
-def let_replace(cluster: Cluster, waiting: Member, old: int) -> Member:
+def mark_as_replacement(cluster: Cluster, waiting: Member, old: int) -> Member:
     """Record that a waiting metaserver will replace the member ``old``."""
     new = msgspec.structs.replace(waiting, joining=True, replaces=[old])
     _rewrite(cluster, [new if one.server == new.server else one for one in cluster.file.members])
@@ -83,16 +83,18 @@ def confirm_members(cluster: Cluster, servers: Collection[int]) -> None:
     )
 
 
-def remove_members(cluster: Cluster, servers: Collection[int], say: Say) -> dict[str, Path | None]:
+def remove_members(
+    cluster: Cluster, servers: Collection[int], echo: Echo
+) -> dict[str, Path | None]:
     """Stop servers that are no longer members; returns the new paths of their directories by
     name."""
     leaving = [one for one in cluster.file.of(METASERVER) if one.server in servers]
     names = [one.name for one in leaving]
-    cluster.stop(say, kill=True, only=names)
+    cluster.stop(echo, kill=True, only=names)
     _rewrite(cluster, [one for one in cluster.file.members if one.server not in servers])
-    return {name: data_directories.set_aside(cluster.directory, name) for name in names}
+    return {name: data_directories.retire(cluster.directory, name) for name in names}
 
 
 def _rewrite(cluster: Cluster, members: Sequence[Member]) -> None:
     cluster.save(members)
-    data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))
+    data_directories.rename_new(cluster.directory, cluster.file.of(METASERVER))

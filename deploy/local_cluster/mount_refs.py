@@ -14,7 +14,7 @@ import msgspec
 
 from ...client.mount.status_file import began
 from .cluster import Cluster, make_directory, open_cluster, open_or_create
-from .cluster_directory import Say, locked, os_failures, write_safely
+from .cluster_directory import Echo, locked, os_failures, write_safely
 from .cluster_file import EMBEDDED
 
 KEEP_FILE = "keep"
@@ -61,52 +61,52 @@ def keeps_running(directory: Path) -> bool:
         return (directory / KEEP_FILE).exists()
 
 
-def stop_if_unused(cluster: Cluster, say: Say) -> None:
+def stop_if_unused(cluster: Cluster, echo: Echo) -> None:
     """Stop the cluster if it is unused and `tidefs up` did not start it. The caller must hold the
     lock."""
     if not keeps_running(cluster.directory) and not live_refs(cluster.directory):
-        cluster.stop(say)
+        cluster.stop(echo)
 
 
 @contextmanager
-def started(directory: Path, say: Say) -> Iterator[None]:
+def started(directory: Path, echo: Echo) -> Iterator[None]:
     """Start the servers of an existing cluster, if needed, for the duration of a command."""
-    with locked(directory, say):
+    with locked(directory, echo):
         cluster = open_cluster(directory)
         if not cluster.running():
-            cluster.start(say)
+            cluster.start(echo)
     try:
         yield
     finally:
-        with locked(directory, say):
-            stop_if_unused(open_cluster(directory), say)
+        with locked(directory, echo):
+            stop_if_unused(open_cluster(directory), echo)
 
 
 @contextmanager
-def use_cluster(directory: Path, mount_point: Path, say: Say) -> Iterator[Cluster]:
+def use_cluster(directory: Path, mount_point: Path, echo: Echo) -> Iterator[Cluster]:
     """Hold a reference to the cluster in a directory, creating or starting it if necessary.
 
     On exit the cluster is stopped, unless other processes use it or `tidefs up` started it.
     """
     directory = make_directory(directory)
     record = directory / REFS_DIRECTORY / f"{os.getpid()}.json"
-    with locked(directory, say):
+    with locked(directory, echo):
         cluster, made = open_or_create(directory, EMBEDDED)
         if made:
-            say(f"created a new file system in {directory}")
+            echo(f"created a new file system in {directory}")
         try:
-            for trouble in cluster.start(say).failures.values():
-                say(f"continuing without one metaserver: {trouble.message}")
+            for failure in cluster.start(echo).failures.values():
+                echo(f"continuing without one metaserver: {failure.message}")
             _register(record, mount_point)
         except BaseException:
-            stop_if_unused(cluster, say)
+            stop_if_unused(cluster, echo)
             raise
     try:
         yield cluster
     finally:
-        with locked(directory, say):
+        with locked(directory, echo):
             record.unlink(missing_ok=True)
-            stop_if_unused(cluster, say)
+            stop_if_unused(cluster, echo)
 
 
 def _register(record: Path, mount_point: Path) -> None:

@@ -17,11 +17,11 @@ from typing import NamedTuple
 from ...fs import linux
 from ...fs.ports.clock import RealClock
 from ..exits import Exit, Failure
-from .cluster_directory import CLUSTER_FILE, Say, os_failures
+from .cluster_directory import CLUSTER_FILE, Echo, os_failures
 
 START_TIMEOUT_MS = 60_000
 STOP_TIMEOUT_MS = 60_000
-SAY_AFTER_MS = 2_000
+PROGRESS_AFTER_MS = 2_000
 POLL_MS = 20
 EXEC_TIMEOUT_MS = 1_000
 LOG_TAIL_BYTES = 64 << 10
@@ -88,7 +88,7 @@ def pid_of_server(role: str, directory: Path) -> int | None:
     except (FileNotFoundError, NotADirectoryError, ValueError):
         return None
     except OSError as error:
-        raise Failure(Exit.LACKING, f"{error.filename}: {error.strerror}") from None
+        raise Failure(Exit.MISSING_PREREQUISITE, f"{error.filename}: {error.strerror}") from None
     return pid if is_server_process(pid, role, directory) else None
 
 
@@ -131,16 +131,16 @@ def is_server_process(pid: int, role: str, directory: Path) -> bool:
     """Whether ``pid`` is the server with this role that runs in ``directory``."""
     proc = Path(f"/proc/{pid}")
     try:
-        words = (proc / "cmdline").read_bytes().split(b"\0")
+        arguments = (proc / "cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
-    if b"tidefs.deploy" not in words or role.encode() not in words:
+    if b"tidefs.deploy" not in arguments or role.encode() not in arguments:
         return False
     try:
         return (proc / "cwd").samefile(directory)
     except PermissionError:
         # Only the command line of another user's process is visible.
-        return os.fsencode(directory / "config.toml") in words
+        return os.fsencode(directory / "config.toml") in arguments
     except OSError:
         return False
 
@@ -148,10 +148,10 @@ def is_server_process(pid: int, role: str, directory: Path) -> bool:
 def serves(pid: int, role: str, config: Path) -> bool:
     """Whether ``pid`` was started as a server with this role and configuration."""
     try:
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
-    return {b"tidefs.deploy", role.encode(), os.fsencode(config)} <= set(words)
+    return {b"tidefs.deploy", role.encode(), os.fsencode(config)} <= set(arguments)
 
 
 def pids_serving(role: str, config: Path) -> list[int]:
@@ -170,10 +170,10 @@ def now_ns() -> int:
     return _clock.monotonic_ns()
 
 
-def wait_ready(starting: list[Spawned], say: Say) -> dict[str, Failure]:
+def wait_ready(starting: list[Spawned], echo: Echo) -> dict[str, Failure]:
     """Wait until each process is ready, has ended, or timed out; the failures by name."""
     began = now_ns()
-    said = False
+    has_reported = False
     failures: dict[str, Failure] = {}
     while waiting := [
         one for one in starting if one.name not in failures and not one.ready.exists()
@@ -181,9 +181,9 @@ def wait_ready(starting: list[Spawned], say: Say) -> dict[str, Failure]:
         for one in waiting:
             if failure := _failure_of(one, elapsed_ms(began)):
                 failures[one.name] = failure
-        if not said and elapsed_ms(began) > SAY_AFTER_MS:
-            said = True
-            say(f"waiting for {', '.join(one.name for one in waiting)} to be ready ...")
+        if not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
+            has_reported = True
+            echo(f"waiting for {', '.join(one.name for one in waiting)} to be ready ...")
         alive = [one.process.pid for one in waiting if one.name not in failures]
         wait_for_end(alive, POLL_MS)
     return failures
@@ -197,7 +197,7 @@ def _failure_of(one: Spawned, waited_ms: int) -> Failure | None:
         )
     if waited_ms > START_TIMEOUT_MS:
         return Failure(
-            Exit.WRONG,
+            Exit.FAILURE,
             f"{one.name} (pid {one.process.pid}) is not ready after {START_TIMEOUT_MS // 1000} s:"
             f" {_reason(one)}",
         )
@@ -207,7 +207,7 @@ def _failure_of(one: Spawned, waited_ms: int) -> Failure | None:
 def exit_code_of(returncode: int) -> Exit:
     """The exit code for this command when a ``tidefs`` process that it needs has failed."""
     failed = returncode in set(Exit) - {Exit.OK}
-    return Exit(returncode) if failed else Exit.WRONG
+    return Exit(returncode) if failed else Exit.FAILURE
 
 
 def _reason(one: Spawned) -> str:
@@ -239,8 +239,8 @@ def last_log_line(log: Path, start_bytes: int) -> str:
             lines = file.read().decode(errors="replace").splitlines()
     except OSError as error:
         return f"its log cannot be read ({error.strerror})"
-    said = [line.strip(" |+-^~") for line in lines if any(map(str.isalpha, line))]
-    return said[-1].removeprefix("tidefs: ") if said else "it printed nothing"
+    text_lines = [line.strip(" |+-^~") for line in lines if any(map(str.isalpha, line))]
+    return text_lines[-1].removeprefix("tidefs: ") if text_lines else "it printed nothing"
 
 
 def wait_for_end(pids: Iterable[int], timeout_ms: int) -> None:
@@ -259,7 +259,7 @@ def wait_for_end(pids: Iterable[int], timeout_ms: int) -> None:
 
 def stop_processes(
     running: dict[str, int],
-    say: Say,
+    echo: Echo,
     *,
     kill: bool = False,
     still_running: Callable[[str, int], bool] = lambda name, pid: True,
@@ -281,12 +281,12 @@ def stop_processes(
             if still_running(name, pid):
                 _send(name, pid, descriptor, signal.SIGTERM)
                 held[name] = descriptor
-        alive = _wait_all(held, say)
+        alive = _wait_all(held, echo)
         if alive and kill:
             for name in alive:
-                say(f"killing {name} (pid {running[name]}): it did not stop")
+                echo(f"killing {name} (pid {running[name]}): it did not stop")
                 _send(name, running[name], held[name], signal.SIGKILL)
-            alive = _wait_all({name: held[name] for name in alive}, say)
+            alive = _wait_all({name: held[name] for name in alive}, echo)
         if alive:
             names = ", ".join(f"{name} (pid {running[name]})" for name in alive)
             raise Failure(
@@ -303,23 +303,23 @@ def _send(name: str, pid: int, descriptor: int, number: signal.Signals) -> None:
         return
     except PermissionError:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{name} (pid {pid}) belongs to another user: stop it as that user, or as root",
         ) from None
 
 
-def _wait_all(held: dict[str, int], say: Say) -> list[str]:
+def _wait_all(held: dict[str, int], echo: Echo) -> list[str]:
     """Wait for processes to exit, and return the names of those still running at the timeout."""
     began = now_ns()
-    said = False
+    has_reported = False
     alive = dict(held)
     while alive and elapsed_ms(began) < STOP_TIMEOUT_MS:
         poll = select.poll()
         for descriptor in alive.values():
             poll.register(descriptor, select.POLLIN)
-        ended = {descriptor for descriptor, _ in poll.poll(SAY_AFTER_MS)}
+        ended = {descriptor for descriptor, _ in poll.poll(PROGRESS_AFTER_MS)}
         alive = {name: one for name, one in alive.items() if one not in ended}
-        if alive and not said and elapsed_ms(began) > SAY_AFTER_MS:
-            said = True
-            say(f"waiting for {', '.join(alive)} to stop ...")
+        if alive and not has_reported and elapsed_ms(began) > PROGRESS_AFTER_MS:
+            has_reported = True
+            echo(f"waiting for {', '.join(alive)} to stop ...")
     return list(alive)

@@ -24,7 +24,7 @@ from ...fs.ports.clock import Clock
 from ..exits import Exit, Failure
 from . import data_directories
 from .cluster import Cluster, open_cluster
-from .cluster_directory import LOCK_FILE, Say, locked, locked_if_free, os_failures
+from .cluster_directory import LOCK_FILE, Echo, locked, locked_if_free, os_failures
 from .cluster_file import Member
 from .mount_refs import clear_keep_running, keeps_running
 from .processes import START_TIMEOUT_MS, Spawned, adopt_server, cause_of_end, has_pid_file
@@ -71,11 +71,11 @@ class _Server:
 class Supervisor:
     """Supervises the members of one directory. ``check`` never waits for a server or a command."""
 
-    def __init__(self, cluster: Cluster, clock: Clock, say: Say) -> None:
+    def __init__(self, cluster: Cluster, clock: Clock, echo: Echo) -> None:
         self.cluster = cluster
         self._directory = cluster.directory
         self._clock = clock
-        self._say = say
+        self._echo = echo
         self._servers: dict[int, _Server] = {}
         """By server id: a replacement has the name of its predecessor, but not its failures."""
         self._errors: dict[str, str] = {}
@@ -100,10 +100,10 @@ class Supervisor:
 
     def stop(self) -> list[str]:
         """Stop all servers, as `tidefs down --force` does; returns their names."""
-        with locked(self._directory, self._say):
+        with locked(self._directory, self._echo):
             with self._tolerating("the configuration cannot be read"):
                 self.cluster = open_cluster(self._directory)
-            stopped = self.cluster.stop(self._say, kill=True)
+            stopped = self.cluster.stop(self._echo, kill=True)
             clear_keep_running(self._directory)
         remove_state(self._directory)
         return stopped
@@ -139,11 +139,11 @@ class Supervisor:
         servers = {member.name: self._server(member) for member in self.cluster.file.members}
         ready = sum(one.ready_ms is not None for one in servers.values())
         failing = [name for name, one in servers.items() if one.failures and one.ready_ms is None]
-        words = f"{ready} of {len(servers)} local servers run"
+        message = f"{ready} of {len(servers)} local servers run"
         if failing:
-            words += f"; restarting {', '.join(failing)}"
+            message += f"; restarting {', '.join(failing)}"
         fenced = filter(self._is_fenced, self.cluster.file.members)
-        return "; ".join([words, *map(self.cluster.fenced_message, fenced)])
+        return "; ".join([message, *map(self.cluster.fenced_message, fenced)])
 
     def _is_fenced(self, member: Member) -> bool:
         return data_directories.is_fenced(self.cluster.member_directory(member))
@@ -174,7 +174,7 @@ class Supervisor:
     def _note_running(self, member: Member, pid: int) -> None:
         server, now_ms = self._server(member), self._now_ms()
         if server.pid != pid:
-            self._say(f"adopted {member.name} (pid {pid})")
+            self._echo(f"adopted {member.name} (pid {pid})")
             server.pid, server.child, server.started_ms, server.ready_ms = pid, None, now_ms, None
         if server.ready_ms is None and (self.cluster.member_directory(member) / "ready").exists():
             server.ready_ms = now_ms
@@ -217,17 +217,17 @@ class Supervisor:
         child = server.child
         server.pid, server.child, server.ready_ms = 0, None, None
         if self._is_fenced(member):
-            self._say(self.cluster.fenced_message(member))
+            self._echo(self.cluster.fenced_message(member))
         elif has_pid_file(directory):
             self._note_failure(member, cause_of_end(directory, child))
         else:
-            self._say(f"{member.name} was stopped by a command")
+            self._echo(f"{member.name} was stopped by a command")
             server.failures, server.retry_ms = None, 0
 
     def _start(self, member: Member) -> None:
         cluster, server = self.cluster, self._server(member)
         try:
-            data_directories.move_into_place(self._directory, cluster.file.of(METASERVER))
+            data_directories.rename_new(self._directory, cluster.file.of(METASERVER))
             if pid := adopt_server(member.role, cluster.member_directory(member)):
                 self._note_running(member, pid)
                 return
@@ -239,7 +239,7 @@ class Supervisor:
             self._note_failure(member, str(error))
         else:
             server.pid, server.started_ms = server.child.process.pid, self._now_ms()
-            self._say(f"started {member.name} (pid {server.pid})")
+            self._echo(f"started {member.name} (pid {server.pid})")
 
     def _note_failure(self, member: Member, cause: str) -> None:
         server = self._server(member)
@@ -247,7 +247,7 @@ class Supervisor:
         server.failures, server.has_settled = Failures(count, cause), True
         server.retry_ms = self._now_ms() + backoff_ms(count)
         delay_s = math.ceil(backoff_ms(count) / 1000)
-        self._say(f"{member.name} has failed, next start within {delay_s} s: {cause}")
+        self._echo(f"{member.name} has failed, next start within {delay_s} s: {cause}")
 
     # --- reporting ---------------------------------------------------------------------------
 
@@ -270,7 +270,7 @@ class Supervisor:
         except (Failure, OSError) as error:
             if self._errors.get(consequence) != str(error):
                 self._errors[consequence] = str(error)
-                self._say(f"{consequence}: {error}")
+                self._echo(f"{consequence}: {error}")
         else:
             self._errors.pop(consequence, None)
 

@@ -24,7 +24,7 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
     _check_ours(path)
     if not can_execute(sys.executable):
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"systemd cannot run {sys.executable!r}: install TideFS in a path without quotes,"
             " backslashes and control characters",
         )
@@ -33,7 +33,7 @@ def install_service(directory: Path, unit_directory: Path) -> list[str]:
         write_safely(path, unit_text(directory, sys.executable, user, group))
     except Failure as failure:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{path} cannot be written ({failure.message}): run this command as root, or give"
             " another --unit-directory",
         ) from None
@@ -82,7 +82,7 @@ def _owner(directory: Path) -> tuple[str, str]:
         account = pwd.getpwuid(uid)
     except KeyError:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"{directory} belongs to user {uid}, who has no account: create one with"
             f" `useradd --system --uid {uid} NAME`",
         ) from None

@@ -10,9 +10,9 @@ from ...fs.access.authority_files import AUTHORITY, AUTHORITY_KEY
 from ...fs.access.identity_files import CERTIFICATE, KEY, PINS
 from ...fs.access.trust import succession_statement
 from ...fs.messages.authority import Phase, Succession
-from ...fs.ports.network import Speaker
+from ...fs.ports.network import Principal
 from ...fs.ports.randomness import RealRandomness
-from ...fs.tls.certificates import Authority, fingerprint, issue, new_authority, public_half
+from ...fs.tls.certificates import Authority, fingerprint, issue, new_authority, public_key_of
 from ...fs.tls.signatures import certificates_in, has_signed, is_key_of, sign
 from ...metaserver.state.new_authority import AuthorityChoice
 from ...metaserver.state.tables.catalog import Tables
@@ -120,8 +120,8 @@ class Keys(NamedTuple):
                 # Each server keeps its key, which other machines may have pinned. One without a
                 # usable key gets an identity when it starts.
                 with suppress(FileNotFoundError, ValueError):
-                    key = public_half((identity / KEY).read_bytes())
-                    certificate = issue(signer, Speaker(self.cluster, *server), key)
+                    key = public_key_of((identity / KEY).read_bytes())
+                    certificate = issue(signer, Principal(self.cluster, *server), key)
                     write_secrets(identity, [(CERTIFICATE, certificate)])
             if (invited := self.access / self.cluster).exists():
                 shutil.rmtree(invited)

@@ -25,7 +25,7 @@ from ..admin.group_view import RETRYABLE, GroupObserver
 from ..admin.leader_client import LeaderClient
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.target import Target
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure, failure_of
 from ..fsck.progress import Progress
 from ..local_cluster.cluster_directory import os_failures
@@ -33,7 +33,7 @@ from ..local_cluster.cluster_directory import os_failures
 ATTEMPTS = 5
 RETRY_S = 1
 PIECE_TIMEOUT_MS = 20_000
-SAY_EVERY_S = 5
+PROGRESS_EVERY_S = 5
 _SUMMARY_KEYS = frozenset({keys.TOTALS, keys.GROUP, keys.AUTHORITY, keys.ROTATION})
 
 
@@ -82,7 +82,7 @@ async def verify(path: Path) -> Backup:
     summary = MemoryKeyValue()
     with reading(path) as reader:
         header, size_bytes = await reader.header(), reader.size_bytes
-        progress = Progress("verifying the backup", format_size, say)
+        progress = Progress("verifying the backup", format_size, echo)
         async for pairs in reader.pieces():
             for key, value in pairs:
                 if key in _SUMMARY_KEYS:
@@ -106,7 +106,7 @@ def create(target: Target, path: Path) -> Backup:
 
     async def work(client: RpcClient) -> Backup:
         observer = target.observer(client)
-        await _write_patiently(observer, file)
+        await _write_with_retries(observer, file)
         backup = await verify(partial)
         disk = RealDisk(str(path.parent))
         disk.rename(partial.name, path.name)
@@ -115,11 +115,11 @@ def create(target: Target, path: Path) -> Backup:
         return backup._replace(path=path)
 
     try:
-        return run_with_client(target.way, work)
+        return run_with_client(target.connection_settings, work)
     except TideError as error:
         if error.code is Code.WRONG_ROLE:
             raise Failure(
-                Exit.LACKING,
+                Exit.MISSING_PREREQUISITE,
                 "a backup contains the key of the cluster's authority: run this command on a"
                 " machine that has a metaserver, with the directory of the cluster as SOURCE",
             ) from None
@@ -144,7 +144,7 @@ def _check_replaceable(path: Path) -> None:
     raise Failure(Exit.USAGE, f"{path} exists and is not a backup: give the name of a new file")
 
 
-async def _write_patiently(observer: GroupObserver, file: RealFile) -> None:
+async def _write_with_retries(observer: GroupObserver, file: RealFile) -> None:
     for attempts_left in reversed(range(ATTEMPTS)):
         leader = (await observer.wait_leader()).leader
         assert leader is not None
@@ -156,7 +156,7 @@ async def _write_patiently(observer: GroupObserver, file: RealFile) -> None:
         except TideError as error:
             if not attempts_left or error.code not in {*RETRYABLE, Code.STALE_SEQUENCE}:
                 raise
-            say(f"starting again: {failure_of(error).message}")
+            echo(f"starting again: {failure_of(error).message}")
         await trio.sleep(RETRY_S)
     return None
 
@@ -166,20 +166,20 @@ async def _write(
 ) -> None:
     file.truncate(0)
     writer, run = BackupWriter(file, header), RealRandomness().below(1 << 63)
-    number, records, said_s = 0, 0, trio.current_time()
+    number, records, reported_s = 0, 0, trio.current_time()
     while pairs := (
-        await client.ask(addresses, ReadBackup(run, number), timeout_ms=PIECE_TIMEOUT_MS)
+        await client.call(addresses, ReadBackup(run, number), timeout_ms=PIECE_TIMEOUT_MS)
     ).pairs:
         writer.add(pairs)
         number, records = number + 1, records + len(pairs)
-        if trio.current_time() - said_s >= SAY_EVERY_S:
-            said_s = trio.current_time()
-            say(f"saving the metadata: {count(records, 'record')}, {format_size(writer.length)}")
+        if trio.current_time() - reported_s >= PROGRESS_EVERY_S:
+            reported_s = trio.current_time()
+            echo(f"saving the metadata: {count(records, 'record')}, {format_size(writer.length)}")
     await writer.finish()
 
 
 async def _record(observer: GroupObserver) -> None:
     try:
-        await LeaderClient(observer).ask(RecordBackup())
+        await LeaderClient(observer).call(RecordBackup())
     except TideError as error:
-        say(f"the backup is complete, but the cluster has not recorded its time: {error}")
+        echo(f"the backup is complete, but the cluster has not recorded its time: {error}")

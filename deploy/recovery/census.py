@@ -11,22 +11,22 @@ import trio
 
 from ...fs.access.authority_files import AUTHORITY
 from ...fs.access.keyring import IDENTITY
-from ...fs.access.one_request import ask_once
+from ...fs.access.one_request import request_once
 from ...fs.discovery.members import LEADER, UNIX
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.access import OWNER, GetAuthority
 from ...fs.messages.hello import CLIENT
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember
 from ...fs.messages.recovery import GetLogEnd, LogEnd
-from ...fs.ports.network import Speaker
-from ...fs.tls.certificates import Authority, issue, new_key, public_half
+from ...fs.ports.network import Principal
+from ...fs.tls.certificates import Authority, issue, new_key, public_key_of
 from ...fs.tls.network import Credentials, TlsNetwork
 from ..admin.group_view import NOT_IN_GROUP
-from ..admin.rpc_client import ASK_TIMEOUT_MS, RpcClient, Way, run_with_client
+from ..admin.rpc_client import REQUEST_TIMEOUT_MS, ConnectionSettings, RpcClient, run_with_client
 from ..exits import Exit, Failure
-from ..local_cluster.access import keep_identity, real_ports, write_secrets
+from ..local_cluster.access import real_ports, store_identity, write_secrets
 
 
 class Survivor(NamedTuple):
@@ -52,75 +52,77 @@ class Survivor(NamedTuple):
         return own.index > its.index
 
 
-def addresses_of(places: Iterable[ServerPlace]) -> list[str]:
+def addresses_of(server_addresses: Iterable[ServerAddress]) -> list[str]:
     """Return the addresses of the given servers that are usable from this machine."""
     host = os.uname().nodename
     return [
         address
-        for place in places
-        for address in place.addresses
-        if place.host == host or not address.startswith(UNIX)
+        for server_address in server_addresses
+        for address in server_address.addresses
+        if server_address.host == host or not address.startswith(UNIX)
     ]
 
 
 @contextmanager
-def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[Way]:
+def as_owner(cluster: str, authority: tuple[bytes, bytes] | None) -> Iterator[ConnectionSettings]:
     """Yield connection parameters with a temporary owner identity, if the cluster has an
     authority."""
     with tempfile.TemporaryDirectory(prefix="tidefs-identity.") as name:
         directory = Path(name)
         if authority is not None:
-            key, speaker = new_key(), Speaker(cluster, CLIENT, OWNER)
-            keep_identity(directory, issue(Authority(*authority), speaker, public_half(key)), key)
+            key, principal = new_key(), Principal(cluster, CLIENT, OWNER)
+            store_identity(
+                directory, issue(Authority(*authority), principal, public_key_of(key)), key
+            )
             write_secrets(directory / IDENTITY, [(AUTHORITY, authority[0])])
-        yield Way(cluster, directory / IDENTITY)
+        yield ConnectionSettings(cluster, directory / IDENTITY)
 
 
-async def answers_strangers(address: str) -> bool:
+async def answers_anonymously(address: str) -> bool:
     """Whether a metaserver of a secured cluster runs at this address. The probe is anonymous,
     because a server that rejects a certificate closes the connection without giving a reason."""
     ports = real_ports()
     anonymous = TlsNetwork(ports.network, Credentials("", "", ""))
-    with trio.move_on_after(ASK_TIMEOUT_MS / 1000), suppress(TideError):
-        await ask_once(ports, anonymous, address, GetAuthority())
+    with trio.move_on_after(REQUEST_TIMEOUT_MS / 1000), suppress(TideError):
+        await request_once(ports, anonymous, address, GetAuthority())
         return True
     return False
 
 
-def find_running(way: Way, addresses: Iterable[str]) -> list[Survivor]:
+def find_running(settings: ConnectionSettings, addresses: Iterable[str]) -> list[Survivor]:
     """Return the running members at these addresses, and those discovered from their
     configurations. Failure if a server refuses to answer, because the cluster may then be alive."""
     found: dict[int, Survivor] = {}
     refusals: list[str] = []
 
-    async def ask(client: RpcClient, address: str) -> None:
+    async def query(client: RpcClient, address: str) -> None:
         try:
-            status = await client.ask([address], GetMember())
+            status = await client.call([address], GetMember())
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
                 refusals.append(f"{address} ({error.detail})")
-            elif error.code is not Code.WRONG_CLUSTER and await answers_strangers(address):
+            elif error.code is not Code.WRONG_CLUSTER and await answers_anonymously(address):
                 refusals.append(f"{address} (it does not accept the certificate of this command)")
             return
         try:
-            end = await client.ask([address], GetLogEnd())
+            end = await client.call([address], GetLogEnd())
         except TideError:  # an earlier release
             end = LogEnd(0, status.last_index)
         if status.role not in NOT_IN_GROUP:
             known = status.server, status.host, status.term, end, status.configuration
             found[status.server] = Survivor(*known, status.role == LEADER)
 
-    async def ask_all(client: RpcClient) -> None:
+    async def query_all(client: RpcClient) -> None:
         asked: set[str] = set()
         wanted = set(addresses)
         while wanted := wanted - asked:
             async with trio.open_nursery() as nursery:
                 for address in wanted:
-                    nursery.start_soon(ask, client, address)
+                    nursery.start_soon(query, client, address)
             asked |= wanted
             wanted = {*addresses_of(p for one in found.values() for p in one.configuration.places)}
 
-    run_with_client(way, ask_all)
+    run_with_client(settings, query_all)
     if refusals:
         raise Failure(
             Exit.BUSY,

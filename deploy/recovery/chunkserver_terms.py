@@ -13,7 +13,7 @@ from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.disk import Disk
 from ...fs.ports.disk_real import RealDisk
 from ...fs.rpc.handshake import Identity
-from ..console import say
+from ..console import echo
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_directories import DATA
@@ -45,5 +45,5 @@ async def _term(cluster: Cluster, member: Member) -> int:
     try:
         return await ServerFiles(lambda: list(disks)).read_highest(TERM) or 0
     except TideError as error:
-        say(f"the term of {member.name} cannot be read, so it is not compared: {error.detail}")
+        echo(f"the term of {member.name} cannot be read, so it is not compared: {error.detail}")
         return 0

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.recovery import LogEnd
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
@@ -23,9 +23,9 @@ from ...metaserver.storage.fence_mark import check_not_fenced
 from ...metaserver.storage.recovery import Recovered, recover
 from ...metaserver.storage.store import Store
 from ...metaserver.storage.store_lmdb import LmdbStores
-from ..console import say
+from ..console import echo
 from .authority import Keys
-from .backups import SAY_EVERY_S, Backup, reading
+from .backups import PROGRESS_EVERY_S, Backup, reading
 from .census import Survivor
 
 
@@ -40,7 +40,7 @@ class DataDirectory:
     """The data directory of the server ``own``. Its methods lock it, and raise BUSY while the
     server runs."""
 
-    def __init__(self, path: str, cluster: str, own: ServerPlace) -> None:
+    def __init__(self, path: str, cluster: str, own: ServerAddress) -> None:
         self._path = path
         self._own = own
         self._disk = RealDisk(path)
@@ -59,14 +59,14 @@ class DataDirectory:
             return Inspected(survivor, state.authority())
 
     async def recover(
-        self, former: Sequence[ServerPlace], known_term: int, keys: Keys | None
+        self, former: Sequence[ServerAddress], known_term: int, keys: Keys | None
     ) -> tuple[int, list[str]]:
         """Found a group from the directory's own state and log. Returns the term, and a message if
         the authority has changed."""
         async with self._opened() as found:
             try:
                 async with self._scratch() as scratch:
-                    say(f"reading the metadata in {self._path} ...")
+                    echo(f"reading the metadata in {self._path} ...")
                     state = await founding.load_survivor(scratch, found)
                     choice, changes = None, []
                     if keys and (decision := keys.decide(state.tables)) and decision.change:
@@ -84,7 +84,7 @@ class DataDirectory:
     async def restore(
         self,
         backup: Backup,
-        former: Sequence[ServerPlace],
+        former: Sequence[ServerAddress],
         known_term: int,
         authority: AuthorityChoice | None,
     ) -> int:
@@ -93,7 +93,7 @@ class DataDirectory:
             self.check_vacant()
             await founding.clear_restoration(self._disk)
             async with self._scratch() as scratch:
-                say(f"loading the backup into {self._path} ...")
+                echo(f"loading the backup into {self._path} ...")
                 await reader.header()
                 state = await founding.load(scratch, reader.pieces())
                 term = await self._found(scratch, state, former, known_term, authority)
@@ -126,17 +126,17 @@ class DataDirectory:
         self,
         scratch: Store,
         state: State,
-        former: Sequence[ServerPlace],
+        former: Sequence[ServerAddress],
         known_term: int,
         authority: AuthorityChoice | None,
     ) -> int:
-        said_s = trio.current_time()
+        reported_s = trio.current_time()
 
         def progress() -> None:
-            nonlocal said_s
-            if trio.current_time() - said_s >= SAY_EVERY_S:
-                said_s = trio.current_time()
-                say(f"invalidating the client caches of {state.totals.inodes:,} inodes ...")
+            nonlocal reported_s
+            if trio.current_time() - reported_s >= PROGRESS_EVERY_S:
+                reported_s = trio.current_time()
+                echo(f"invalidating the client caches of {state.totals.inodes:,} inodes ...")
 
         plan = Founding(self._own, former, known_term, RealClock().wall_ns(), authority)
         return await founding.found_group(self._disk, scratch, state, plan, progress)

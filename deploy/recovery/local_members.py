@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from ...fs.access.keyring import IDENTITY
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.messages.places import ServerPlace
-from ...fs.messages.remembered import FILE, Remembered
-from ..console import say
+from ...fs.messages.places import ServerAddress
+from ...fs.messages.remembered import FILE, KnownMembers
+from ..console import echo
 from ..local_cluster import data_directories
 from ..local_cluster.access import ACCESS, write_secrets
 from ..local_cluster.cluster import Cluster
@@ -29,7 +29,9 @@ def data_of(cluster: Cluster, member: Member) -> Path:
 
 def directory_of(cluster: Cluster, member: Member) -> DataDirectory:
     """Return the ``DataDirectory`` of a stopped metaserver."""
-    return DataDirectory(str(data_of(cluster, member)), cluster.file.cluster, cluster.place(member))
+    return DataDirectory(
+        str(data_of(cluster, member)), cluster.file.cluster, cluster.address_of(member)
+    )
 
 
 def has_data(cluster: Cluster, member: Member) -> bool:
@@ -45,14 +47,16 @@ def keys_of(cluster: Cluster) -> Keys:
     return Keys(cluster.file.cluster, cluster.directory / ACCESS, servers)
 
 
-def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
+def remember_only(cluster: Cluster, server_addresses: Sequence[ServerAddress]) -> None:
     """Replace the remembered members; the servers must be stopped. All other members are marked as
     removed, because the new group may not know them, and a running mount could store them again."""
     if cluster.memory_directory is None:
         return
     before = cluster.remembered()
     removed = {*before.removed, *(one.server for one in before.places)}
-    after = Remembered(list(places), sorted(removed - {one.server for one in places}))
+    after = KnownMembers(
+        list(server_addresses), sorted(removed - {one.server for one in server_addresses})
+    )
     with os_failures(cluster.directory):
         write_secrets(cluster.memory_directory, [(FILE, msgspec.json.encode(after) + b"\n")])
     for member in cluster.file.of(CHUNKSERVER):
@@ -60,14 +64,14 @@ def remember_only(cluster: Cluster, places: Sequence[ServerPlace]) -> None:
             (data_of(cluster, member) / FILE).unlink()
 
 
-def start_alone(cluster: Cluster, member: Member) -> list[str]:
+def start_as_sole_member(cluster: Cluster, member: Member) -> list[str]:
     """Restart the local servers with ``member`` as the only metaserver. Returns messages about the
     former metaservers."""
-    cluster.stop(say, kill=True)  # servers load addresses and certificates at startup
-    remember_only(cluster, [cluster.place(member)])
-    kept = change_metaservers(cluster, with_sole_metaserver(cluster, member))
+    cluster.stop(echo, kill=True)  # servers load addresses and certificates at startup
+    remember_only(cluster, [cluster.address_of(member)])
+    retired = change_metaservers(cluster, with_sole_metaserver(cluster, member))
     start(cluster)
-    return kept
+    return retired
 
 
 def with_sole_metaserver(cluster: Cluster, member: Member) -> ClusterFile:
@@ -85,18 +89,20 @@ def change_metaservers(cluster: Cluster, file: ClusterFile) -> list[str]:
     drops. Returns messages about those directories."""
     staying = {member.server for member in file.members}
     leaving = [one.name for one in cluster.file.of(METASERVER) if one.server not in staying]
-    kept = {name: data_directories.set_aside(cluster.directory, name) for name in leaving}
+    retired = {name: data_directories.retire(cluster.directory, name) for name in leaving}
     cluster.file = file
     write(cluster.directory, file)
-    data_directories.move_into_place(cluster.directory, file.of(METASERVER))
-    return [f"the old directory of {name} is kept as {path}" for name, path in kept.items() if path]
+    data_directories.rename_new(cluster.directory, file.of(METASERVER))
+    return [
+        f"the old directory of {name} is kept as {path}" for name, path in retired.items() if path
+    ]
 
 
 def start(cluster: Cluster) -> None:
     """Start the servers that do not run."""
     keep_running(cluster.directory)
     cluster.identify_commands()
-    for failure in cluster.start(say).failures.values():
+    for failure in cluster.start(echo).failures.values():
         raise failure
 
 

@@ -7,13 +7,13 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ...metaserver.storage import fence_mark
-from ..admin.target import way_to
+from ..admin.target import connection_settings_of
 from ..confirmation import confirm
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked
@@ -32,7 +32,7 @@ POLL_S = 0.1
 def recover_directory(directory: Path, *, yes: bool) -> list[str]:
     """Recover from the newest metaserver in the directory of a cluster, and start it."""
     directory = open_cluster(directory).directory
-    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+    with locked(directory, echo, MEMBERS_LOCK_FILE), locked(directory, echo):
         cluster = open_cluster(directory)
         members = {member.server: member for member in cluster.file.of(METASERVER)}
         survivors = _survivors(cluster)
@@ -43,31 +43,31 @@ def recover_directory(directory: Path, *, yes: bool) -> list[str]:
         else:
             _check_needed(chosen, survivors)
             confirm(_consequences(chosen), yes=yes)
-            cluster.stop(say, kill=True)
-            former = [*map(cluster.place, members.values()), *_places(survivors)]
+            cluster.stop(echo, kill=True)
+            former = [*map(cluster.address_of, members.values()), *_addresses_in(survivors)]
             former += cluster.remote_members()
             known_term = max(chunkserver_term(cluster), *(one.term for one in survivors))
             data, keys = local_members.directory_of(cluster, member), local_members.keys_of(cluster)
             term, changes = trio.run(data.recover, former, known_term, keys)
             done = [f"{member.name} is the only member of a new group, in term {term}", *changes]
-        done += local_members.start_alone(cluster, member)
+        done += local_members.start_as_sole_member(cluster, member)
     return [*done, *local_members.next_steps(cluster, member)]
 
 
 def recover_configured(config: MetaserverConfig, path: str, *, yes: bool) -> list[str]:
     """Recover from a stopped metaserver that has a configuration file."""
-    data = DataDirectory(config.data, config.cluster, config.own_place)
+    data = DataDirectory(config.data, config.cluster, config.own_address)
     chosen, authority = trio.run(data.inspect)
     if _is_recovered(chosen):
         done = [f"{chosen.name} is the only member of a recovered group already"]
     else:
-        places = [*config.places, *chosen.configuration.places]
-        with as_owner(config.cluster, authority) as way:
-            survivors = [chosen, *find_running(way, addresses_of(places))]
+        server_addresses = [*config.member_addresses, *chosen.configuration.places]
+        with as_owner(config.cluster, authority) as settings:
+            survivors = [chosen, *find_running(settings, addresses_of(server_addresses))]
         _check_needed(chosen, survivors)
         confirm(_consequences(chosen), yes=yes)
         known_term = max(one.term for one in survivors)
-        former = [*places, *_places(survivors)]
+        former = [*server_addresses, *_addresses_in(survivors)]
         term, changes = trio.run(data.recover, former, known_term, configured_keys(config))
         done = [f"{chosen.name} is the only member of a new group, in term {term}", *changes]
     return [*done, *configured_steps(config, path)]
@@ -83,7 +83,7 @@ def configured_keys(config: MetaserverConfig) -> Keys | None:
 
 def configured_steps(config: MetaserverConfig, path: str) -> list[str]:
     """Return the administrator's next steps for a new group that uses configuration files."""
-    address = config.own_place.addresses[-1]
+    address = config.own_address.addresses[-1]
     return [
         "next:",
         f"  start the metaserver:       tidefs metaserver --config {path}",
@@ -118,15 +118,15 @@ def _survivors(cluster: Cluster) -> list[Survivor]:
             except TideError as error:
                 if error.code not in (Code.CORRUPT, Code.FOREIGN_FOLDER):
                     raise
-                say(f"{member.name} counts as lost: {error.detail}")
-    addresses = [*cluster.metaserver_addresses(), *addresses_of(_places(stopped))]
+                echo(f"{member.name} counts as lost: {error.detail}")
+    addresses = [*cluster.metaserver_addresses(), *addresses_of(_addresses_in(stopped))]
     cluster.identify_commands()
-    answering = find_running(way_to(cluster), addresses)
+    answering = find_running(connection_settings_of(cluster), addresses)
     return [*answering, *(one for one in stopped if one.configuration.voters)]
 
 
-def _places(survivors: Sequence[Survivor]) -> list[ServerPlace]:
-    return [place for one in survivors for place in one.configuration.places]
+def _addresses_in(survivors: Sequence[Survivor]) -> list[ServerAddress]:
+    return [server_address for one in survivors for server_address in one.configuration.places]
 
 
 def _newest(cluster: Cluster, local: Sequence[Survivor]) -> Survivor:
@@ -184,7 +184,7 @@ def _check_needed(chosen: Survivor, survivors: Sequence[Survivor]) -> None:
     for one in survivors:
         if one.is_newer_than(chosen):
             raise Failure(
-                Exit.WRONG,
+                Exit.FAILURE,
                 f"{one.name} has a newer log (up to entry {one.log_end.index:,}, this one up to"
                 f" {chosen.log_end.index:,}): run this command on that machine",
             )

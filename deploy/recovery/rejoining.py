@@ -20,17 +20,17 @@ from ...fs.tls.certificates import fingerprint
 from ...fs.tls.signatures import is_key_of
 from ...metaserver.state.new_history import FIRST_TERM
 from ..admin.group_view import GroupObserver
-from ..admin.rpc_client import RpcClient, Way, run_with_client
-from ..admin.target import way_to
+from ..admin.rpc_client import ConnectionSettings, RpcClient, run_with_client
+from ..admin.target import connection_settings_of
 from ..confirmation import confirm
-from ..console import count, say
+from ..console import count, echo
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster import Cluster, open_cluster
 from ..local_cluster.cluster_directory import MEMBERS_LOCK_FILE, locked, os_failures
 from . import local_members
 from .authority import trusted_in
-from .census import answers_strangers
+from .census import answers_anonymously
 from .chunkserver_terms import chunkserver_term
 
 _OTHER_AUTHORITY = [
@@ -47,38 +47,40 @@ def rejoin(
     """Retire the former metaservers of a directory, and restart its chunkservers for the group at
     these addresses. ``token``: for a machine that the group does not accept."""
     directory = open_cluster(directory).directory
-    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+    with locked(directory, echo, MEMBERS_LOCK_FILE), locked(directory, echo):
         cluster = open_cluster(directory)
         if token is None:
             leader = _check_accepted(cluster, addresses)
         else:
             leader = _use_token(cluster, addresses, token, yes=yes)
-        cluster.stop(say, kill=True)
+        cluster.stop(echo, kill=True)
         chunkservers = cluster.file.of(CHUNKSERVER)
         if not chunkservers:
             _renew_machine(cluster, addresses)
         local_members.remember_only(cluster, leader.configuration.places)
         file = replace(cluster.file.with_members(chunkservers), elsewhere=list(addresses))
-        kept = local_members.change_metaservers(cluster, file)
+        retired = local_members.change_metaservers(cluster, file)
         local_members.start(cluster)
     running = count(len(chunkservers), "chunkserver runs", "chunkservers run")
-    lines = [*kept, f"{directory}: {running} for the group at {', '.join(addresses)}"]
-    if cluster.file.address and kept:
+    lines = [*retired, f"{directory}: {running} for the group at {', '.join(addresses)}"]
+    if cluster.file.address and retired:
         lines.append(f"to have a metaserver here again:  tidefs cluster prepare {directory}")
     return lines
 
 
-def _leader(cluster: Cluster, way: Way, addresses: Sequence[str]) -> MemberStatus:
+def _leader(
+    cluster: Cluster, settings: ConnectionSettings, addresses: Sequence[str]
+) -> MemberStatus:
     """Return the status of the new group's leader, after checking that this group replaced the
     local one."""
 
-    async def ask(client: RpcClient) -> MemberStatus:
+    async def query(client: RpcClient) -> MemberStatus:
         leader = (await GroupObserver(client, [], addresses).wait_leader()).leader
         assert leader is not None
         assert leader.status is not None
         return leader.status
 
-    leader = run_with_client(way, ask)
+    leader = run_with_client(settings, query)
     _check_replaced(cluster, leader)
     return leader
 
@@ -87,10 +89,10 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
     """Return the leader's status. Failure if this machine needs a token."""
     cluster.identify_commands()
     try:
-        leader = _leader(cluster, way_to(cluster), addresses)
+        leader = _leader(cluster, connection_settings_of(cluster), addresses)
     except TideError as error:
         is_refused = error.code is Code.ACCESS_DENIED
-        if not is_refused and not any(trio.run(answers_strangers, one) for one in addresses):
+        if not is_refused and not any(trio.run(answers_anonymously, one) for one in addresses):
             raise
         why = (
             "this machine and that group do not accept each other: the machine has joined after the"
@@ -101,14 +103,14 @@ def _check_accepted(cluster: Cluster, addresses: Sequence[str]) -> MemberStatus:
         if not key or any(is_key_of(one, key) for one in trusted_in(cluster.identity).authorities):
             return leader
         why = f"{cluster.directory} has the key of a certificate authority that was replaced"
-    words = [server_name(ServerId(one.server)) for one in cluster.file.of(CHUNKSERVER)]
-    has_metaserver = bool(cluster.file.of(METASERVER)) or not words
-    words += ["--metaserver"] * has_metaserver
+    arguments = [server_name(ServerId(one.server)) for one in cluster.file.of(CHUNKSERVER)]
+    has_metaserver = bool(cluster.file.of(METASERVER)) or not arguments
+    arguments += ["--metaserver"] * has_metaserver
     option = "" if has_metaserver else " (and --metaserver, if it is to have one)"
     raise Failure(
-        Exit.LACKING,
+        Exit.MISSING_PREREQUISITE,
         f"{why}. On the machine of the metaserver, with its directory as DIR and a name for this"
-        f" machine as NAME{option}, run: tidefs cluster reinvite DIR NAME {' '.join(words)}",
+        f" machine as NAME{option}, run: tidefs cluster reinvite DIR NAME {' '.join(arguments)}",
     )
 
 
@@ -121,7 +123,7 @@ def _renew_machine(cluster: Cluster, addresses: Sequence[str]) -> None:
     for address in addresses:
         if refusal := trio.run(network.renew_anonymously, address):
             raise refusal
-    access.take_over(cluster.directory, cluster.file.cluster)
+    access.adopt_authority(cluster.directory, cluster.file.cluster)
 
 
 def _use_token(
@@ -145,31 +147,31 @@ def _use_token(
                 " rejoin` without a token prints the command that creates one",
             )
         machine = Path(temporary) / name
-        leader = _leader(cluster, Way(name, machine), addresses)
+        leader = _leader(cluster, ConnectionSettings(name, machine), addresses)
         own = credentials_in(machine)
         issued = [
             trio.run(identify, ports, own, addresses, one.role, one.server) for one in chunkservers
         ]
         files = [(path.name, path.read_bytes()) for path in sorted(machine.iterdir())]
-    cluster.stop(say, kill=True)
+    cluster.stop(echo, kill=True)
     with os_failures(cluster.directory):
         if before.key:  # it may be the last copy
             former = [(AUTHORITY, b"".join(before.authorities)), (AUTHORITY_KEY, before.key)]
             access.write_secrets(keys / "removed", former)
         (keys / AUTHORITY_KEY).unlink(missing_ok=True)
-        for place in (keys, keys / name, cluster.identity):
-            (place / PINS).unlink(missing_ok=True)
+        for identity_directory in (keys, keys / name, cluster.identity):
+            (identity_directory / PINS).unlink(missing_ok=True)
         access.write_secrets(keys / name, files)
-        access.take_over(cluster.directory, name)
+        access.adopt_authority(cluster.directory, name)
         for member, identity in zip(chunkservers, issued, strict=True):
-            access.keep_identity(cluster.member_directory(member), *identity)
+            access.store_identity(cluster.member_directory(member), *identity)
     return leader
 
 
 def _check_replaced(cluster: Cluster, leader: MemberStatus) -> None:
     """Failure unless a recovery has replaced the local group: only then may its metaservers be
     retired."""
-    members = {place.server for place in leader.configuration.places}
+    members = {server_address.server for server_address in leader.configuration.places}
     for member in cluster.file.of(METASERVER):
         if member.server in members:
             raise Failure(

@@ -11,7 +11,7 @@ from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import RealClock
 from ...metaserver.config import MetaserverConfig
 from ..confirmation import confirm
-from ..console import say
+from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster import data_directories
 from ..local_cluster.cluster import Cluster, free_ports, make_directory, open_cluster, resolved
@@ -47,10 +47,10 @@ def restore_directory(backup: Backup, directory: Path, address: str, options: Op
     _check_directory(backup, cluster, address)
     _check_all_lost(backup, cluster.metaserver_addresses())
     decision = _agree(backup, local_members.keys_of(cluster), options)
-    with locked(make_directory(directory), say):
+    with locked(make_directory(directory), echo):
         if not find_cluster(directory):
             write(directory, cluster.file)  # now equivalent to a cluster that has lost its data
-    with locked(directory, say, MEMBERS_LOCK_FILE), locked(directory, say):
+    with locked(directory, echo, MEMBERS_LOCK_FILE), locked(directory, echo):
         cluster = open_cluster(directory)
         _check_directory(backup, cluster, address)
         member = _new_member(cluster)
@@ -58,18 +58,18 @@ def restore_directory(backup: Backup, directory: Path, address: str, options: Op
         data = DataDirectory(
             str(data_directories.make_new(directory, member.server)),
             cluster.file.cluster,
-            cluster.place(member),
+            cluster.address_of(member),
         )
-        former = [*backup.header.members, *map(cluster.place, cluster.file.of(METASERVER))]
+        former = [*backup.header.members, *map(cluster.address_of, cluster.file.of(METASERVER))]
         former += cluster.remote_members()
         choice = None if decision is None else decision.choice
         term = trio.run(data.restore, backup, former, chunkserver_term(cluster), choice)
         if choice is not None:
-            cluster.stop(say, kill=True)
+            cluster.stop(echo, kill=True)
             local_members.keys_of(cluster).install(choice)
-        kept = local_members.start_alone(cluster, member)
+        retired = local_members.start_as_sole_member(cluster, member)
     done = f"{member.name} has the restored metadata, as a new group of one in term {term}"
-    return [done, *kept, *local_members.next_steps(cluster, member)]
+    return [done, *retired, *local_members.next_steps(cluster, member)]
 
 
 def restore_configured(
@@ -84,13 +84,15 @@ def restore_configured(
             f"the backup is of a secured cluster, and {path} has no `identity`: `tidefs access"
             " issue` creates one",
         )
-    data = DataDirectory(config.data, config.cluster, config.own_place)
+    data = DataDirectory(config.data, config.cluster, config.own_address)
     data.check_vacant()
-    _check_all_lost(backup, addresses_of(config.places))
+    _check_all_lost(backup, addresses_of(config.member_addresses))
     decision, choice = _agree(backup, keys, options), None
     if keys is not None and decision is not None:
         keys.install(choice := decision.choice)
-    term = trio.run(data.restore, backup, [*config.places, *backup.header.members], 0, choice)
+    term = trio.run(
+        data.restore, backup, [*config.member_addresses, *backup.header.members], 0, choice
+    )
     done = f"{config.data} has the restored metadata, as a new group of one in term {term}"
     return [done, *configured_steps(config, path)]
 
@@ -110,22 +112,26 @@ def _agree(backup: Backup, keys: Keys | None, options: Options) -> Decision | No
 def _new_cluster(backup: Backup, directory: Path, address: str) -> Cluster:
     """Build, but do not write, a cluster without chunkservers. If a metaserver had this address,
     its port is reused, so that chunkservers and mounts find the new one."""
-    is_closed = backup.tables.accesses.authority() is not None
-    if is_closed and not address:
+    is_secured = backup.tables.accesses.authority() is not None
+    if is_secured and not address:
         raise Failure(
             Exit.USAGE, "give --address HOST: the address at which other machines reach this one"
         )
-    if address and not is_closed:
+    if address and not is_secured:
         raise Failure(
             Exit.USAGE,
             "the backup is of an unsecured cluster, which listens on 127.0.0.1 only: omit"
             " --address, or restore with --config",
         )
-    before = [one.rpartition(":") for place in backup.header.members for one in place.addresses]
+    before = [
+        one.rpartition(":")
+        for server_address in backup.header.members
+        for one in server_address.addresses
+    ]
     ports = [int(port) for host, _, port in before if host == f"tcp:{address}"] or free_ports(1)
     member = Member(METASERVER, FIRST_NAME, new_server_id(), ports[0])
     file = ClusterFile(
-        FORMAT_VERSION, backup.header.cluster, 1, [member], secured=is_closed, address=address
+        FORMAT_VERSION, backup.header.cluster, 1, [member], secured=is_secured, address=address
     )
     return Cluster(directory, local_members.with_sole_metaserver(Cluster(directory, file), member))
 
@@ -171,8 +177,8 @@ def _check_directory(backup: Backup, cluster: Cluster, address: str) -> None:
 
 
 def _check_all_lost(backup: Backup, addresses: Iterable[str]) -> None:
-    with as_owner(backup.header.cluster, backup.tables.accesses.authority()) as way:
-        running = find_running(way, [*addresses, *addresses_of(backup.header.members)])
+    with as_owner(backup.header.cluster, backup.tables.accesses.authority()) as settings:
+        running = find_running(settings, [*addresses, *addresses_of(backup.header.members)])
     for one in running:
         if one.leads:
             raise Failure(

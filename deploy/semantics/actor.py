@@ -20,11 +20,11 @@ from .steps import (
     Close,
     CountRecords,
     Create,
-    CutOff,
     Delete,
+    Disconnect,
     File,
     Lock,
-    Look,
+    Lookup,
     Make,
     Map,
     MapSync,
@@ -112,22 +112,22 @@ class Actor:
 
     def _do(self, action: Action) -> str:
         match action:
-            case Look() | Size() | Create() | Make() | Publish() | Rename() | Delete():
+            case Lookup() | Size() | Create() | Make() | Publish() | Rename() | Delete():
                 return self._do_to_name(action)
             case Map() | Store() | MapSync() | Unmap():
                 return self._do_to_mapping(action)
             case Lock() | TryLock() | Unlock():
                 return self._lock(action)
             case Peek() | TryPeek() | Number() | CountRecords():
-                return self._look_into(action)
-            case CutOff() | Reconnect():
+                return self._read_file(action)
+            case Disconnect() | Reconnect():
                 return self._do_to_link(action)
             case _:
                 return self._do_to_open_file(action)
 
-    def _do_to_name(self, action: Look | Size | Create | Make | Publish | Rename | Delete) -> str:
+    def _do_to_name(self, action: Lookup | Size | Create | Make | Publish | Rename | Delete) -> str:
         match action:
-            case Look(name):
+            case Lookup(name):
                 try:
                     os.stat(name, dir_fd=self._directory)
                 except FileNotFoundError:
@@ -183,7 +183,7 @@ class Actor:
                 return f"{number} to {number + 1}"
         return ""
 
-    def _look_into(self, action: Peek | TryPeek | Number | CountRecords) -> str:
+    def _read_file(self, action: Peek | TryPeek | Number | CountRecords) -> str:
         direct = os.O_DIRECT if isinstance(action, Peek) and action.direct else 0
         name = action.file
         if isinstance(action, Peek | CountRecords) and action.beside:
@@ -231,9 +231,9 @@ class Actor:
                 self._maps.pop(name).close()
         return ""
 
-    def _do_to_link(self, action: CutOff | Reconnect) -> str:
+    def _do_to_link(self, action: Disconnect | Reconnect) -> str:
         match action:
-            case CutOff(weak):
+            case Disconnect(weak):
                 self._link.cut(weak=weak)
             case Reconnect():
                 self._link.join()

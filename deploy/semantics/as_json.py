@@ -17,7 +17,7 @@ def as_json(results: Sequence[Result]) -> list[dict[str, Any]]:
 
 
 def _result(result: Result) -> dict[str, Any]:
-    run, stalest = result.telling, result.stalest
+    run, stalest = result.representative, result.stalest
     return {
         "test": result.test.name,
         "question": result.test.question,
@@ -41,12 +41,12 @@ def _result(result: Result) -> dict[str, Any]:
 def _step(event: Event) -> dict[str, Any]:
     return {
         "mount": None if event.who is None else NAMES[event.who],
-        "does": event.words,
+        "does": event.description,
         "sees": event.seen or None,
         "began_us": event.began_us,
         "ended_us": event.ended_us,
         "round_trips": event.trips,
         "of_steps": event.trips_of,
         "raced": event.raced,
-        "looks": event.looks,
+        "looks": event.attempts,
     }

@@ -91,15 +91,15 @@ def guaranteed(**rows: tuple[str, str]) -> Mapping[str, Guarantee]:
     ``|``, and the topic. ``coda`` defaults to the row of ``afs``."""
     rows.setdefault(CODA, rows[AFS])
     assert set(rows) == set(MODES), rows
-    return {mode: _lease(mode, *row) for mode, row in rows.items()}
+    return {mode: _guarantee(mode, *row) for mode, row in rows.items()}
 
 
-def cut_off(outcomes: str, topic: str) -> Mapping[str, Guarantee]:
+def offline_guarantee(outcomes: str, topic: str) -> Mapping[str, Guarantee]:
     """Build the guarantees of a test with an offline mount. They cover only ``coda``: in other
     modes, calls block."""
-    return {CODA: _lease(CODA, outcomes, topic)}
+    return {CODA: _guarantee(CODA, outcomes, topic)}
 
 
-def _lease(mode: str, outcomes: str, topic: str) -> Guarantee:
+def _guarantee(mode: str, outcomes: str, topic: str) -> Guarantee:
     names = frozenset(name.strip() for name in outcomes.split("|"))
     return Guarantee(names, SENTENCES[mode][topic])

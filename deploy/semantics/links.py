@@ -21,9 +21,13 @@ class MountLink:
         """``tidefs reconnect``."""
         self._run("reconnect", self._point)
 
-    def _run(self, *words: str) -> None:
+    def _run(self, *arguments: str) -> None:
         done = subprocess.run(
-            command(*words), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+            command(*arguments),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
         )
         if done.returncode != 0:
             raise failure_of(done.returncode, done.stderr)

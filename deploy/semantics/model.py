@@ -23,7 +23,7 @@ class Outcome(NamedTuple):
     """One possible outcome. ``example``: observations that lead to it."""
 
     name: str
-    words: str
+    description: str
     example: Seen
 
 
@@ -55,13 +55,13 @@ class Litmus(NamedTuple):
     repeats: int = 1
     kills: bool = False
     before: tuple[Step, ...] = ()
-    before_words: str = ""
+    setup_description: str = ""
 
-    def words(self, outcome: str) -> str:
+    def description(self, outcome: str) -> str:
         """The outcome as a sentence."""
         if outcome == FAILED:
             return "a call failed"
-        found = (one.words for one in self.outcomes if one.name == outcome)
+        found = (one.description for one in self.outcomes if one.name == outcome)
         return next(found, "a read returned data that was never written")
 
 
@@ -69,19 +69,19 @@ class Event(NamedTuple):
     """One executed step. Times are in microseconds since the start of the run.
 
     ``who`` is None for an event on the servers. ``trips`` is None if the round trips are unknown or
-    are counted in a later event, which then covers ``trips_of`` steps. ``looks``: the number of
+    are counted in a later event, which then covers ``trips_of`` steps. ``attempts``: the number of
     attempts in an Until.
     """
 
     who: int | None
-    words: str
+    description: str
     seen: str
     began_us: int
     ended_us: int
     trips: Trips | None = None
     trips_of: int = 1
     raced: bool = False
-    looks: int = 0
+    attempts: int = 0
 
 
 class Run(NamedTuple):
@@ -97,8 +97,10 @@ class Run(NamedTuple):
     @property
     def trips(self) -> int | None:
         """The round trips of all steps, without those for measurements; None: unknown."""
-        told = [event.trips for event in self.events if event.trips is not None and not event.looks]
-        counts = [sum(trips.values()) for trips in told]
+        measured = [
+            event.trips for event in self.events if event.trips is not None and not event.attempts
+        ]
+        counts = [sum(trips.values()) for trips in measured]
         return sum(counts) if counts else None
 
 
@@ -129,7 +131,7 @@ class Result(NamedTuple):
         return [name for name in self.counts if name not in self.guarantee.allowed]
 
     @property
-    def telling(self) -> Run | None:
+    def representative(self) -> Run | None:
         """The run to show: a forbidden one, otherwise the one that differs most from a local disk.
         Runs with measurements are preferred."""
         if not self.runs:
@@ -153,9 +155,9 @@ class Result(NamedTuple):
     @property
     def took_us(self) -> int:
         """The duration of the run that is shown, without measurements."""
-        run = self.telling
+        run = self.representative
         return (
-            max((event.ended_us for event in run.events if not event.looks), default=0)
+            max((event.ended_us for event in run.events if not event.attempts), default=0)
             if run
             else 0
         )

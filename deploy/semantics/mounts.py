@@ -18,7 +18,7 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
-from ..local_cluster.cluster_directory import Say
+from ..local_cluster.cluster_directory import Echo
 from .interruption import interruption
 from .lanes import Lane
 from .own_commands import command, failure_of
@@ -37,7 +37,7 @@ _randomness = RealRandomness()
 
 
 @contextmanager
-def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
+def mounted(source: str, mode: str, count: int, echo: Echo) -> Iterator[Mounts]:
     """Yield ``count`` mounts of SOURCE, with a new directory in the root of the file system.
 
     Failure if mounting or creating the directory fails.
@@ -51,11 +51,11 @@ def mounted(source: str, mode: str, count: int, say: Say) -> Iterator[Mounts]:
             point.mkdir()
             points.append(point)
             _mount(source, mode, point, top / CACHE)
-        with _directory(points[0], say) as directory:
+        with _directory(points[0], echo) as directory:
             yield Mounts(points, directory)
         clean = True
     finally:
-        _take_away(points, say, wait=clean)
+        _unmount_all(points, echo, wait=clean)
         shutil.rmtree(top / CACHE, ignore_errors=True)
         with suppress(OSError):
             top.rmdir()
@@ -76,35 +76,35 @@ def _mount(source: str, mode: str, point: Path, cache: Path) -> None:
                 start_new_session=True,
             )
         interruption.check()
-        _, said = process.communicate()
+        _, stderr = process.communicate()
     except KeyboardInterrupt:
         if process is not None:
             process.send_signal(signal.SIGINT)  # it stops the client that it started
             process.wait()
         raise
     if process.returncode != 0:
-        raise failure_of(process.returncode, said, f"{source} cannot be mounted")
+        raise failure_of(process.returncode, stderr, f"{source} cannot be mounted")
 
 
 @contextmanager
-def _directory(point: Path, say: Say) -> Iterator[str]:
+def _directory(point: Path, echo: Echo) -> Iterator[str]:
     """The name of a new directory in the root, which is removed at the end."""
     name = f"{DIRECTORY_PREFIX}{_randomness.bytes(4).hex()}"
     try:
         (point / name).mkdir(mode=0o700)
     except OSError as error:
         raise Failure(
-            Exit.LACKING,
+            Exit.MISSING_PREREQUISITE,
             f"cannot create a directory in the root of the file system ({error.strerror}): run the"
             " command as a user who may write there",
         ) from None
     try:
         yield name
     finally:
-        _remove(point / name, say)
+        _remove(point / name, echo)
 
 
-def _remove(directory: Path, say: Say) -> None:
+def _remove(directory: Path, echo: Echo) -> None:
     """Remove the directory in a separate thread: without servers, the call blocks and ignores
     Ctrl-C. Each entry has its own timeout, because many rounds leave many files."""
     lane = Lane("removal")
@@ -115,33 +115,33 @@ def _remove(directory: Path, say: Say) -> None:
         removed = lane.start(lambda: not os.path.lexists(directory)).result(REMOVAL_MAX_S)
     lane.close()
     if not removed:
-        say(
+        echo(
             f"{directory.name} in the root of the file system could not be removed: remove it"
             " yourself"
         )
 
 
-def _take_away(points: list[Path], say: Say, *, wait: bool) -> None:
+def _unmount_all(points: list[Path], echo: Echo, *, wait: bool) -> None:
     """Unmount all mounts. ``wait``: wait for unwritten data, unless the user interrupts."""
     interrupted = False
     for point in points:
         try:
-            _unmount(str(point), say, wait=wait and not interrupted)
+            _unmount(str(point), echo, wait=wait and not interrupted)
         except KeyboardInterrupt:
             interrupted = True
-            _unmount(str(point), say, wait=False)
+            _unmount(str(point), echo, wait=False)
         with suppress(OSError):
             point.rmdir()
     if interrupted:
         raise KeyboardInterrupt
 
 
-def _unmount(point: str, say: Say, *, wait: bool) -> None:
+def _unmount(point: str, echo: Echo, *, wait: bool) -> None:
     if mount_at(point) is None:
         return
     try:
         unmount(point, lazy=not wait)
     except TideError as error:
-        say(error.detail)
+        echo(error.detail)
         if wait and mount_at(point) is not None:
-            _unmount(point, say, wait=False)
+            _unmount(point, echo, wait=False)

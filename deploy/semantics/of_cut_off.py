@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from .classify import by_example
-from .guarantees import cut_off
+from .guarantees import offline_guarantee
 from .model import Guarantee, Litmus, Outcome
 from .steps import (
     A,
@@ -11,11 +11,11 @@ from .steps import (
     B,
     Close,
     CountRecords,
-    CutOff,
     Delete,
+    Disconnect,
     File,
     Lock,
-    Look,
+    Lookup,
     Make,
     Open,
     Peek,
@@ -30,8 +30,8 @@ RECORDS = 20
 _SOURCE = "Kistler & Satyanarayanan 1992 (disconnected operation)"
 _CONFLICTS = "Kistler & Satyanarayanan 1992; Parker et al. 1983 (versions detect conflicts)"
 
-_B_IS_CUT_OFF = Step(B, CutOff())
-_B_IS_BACK = Step(B, Reconnect())
+_B_DISCONNECTS = Step(B, Disconnect())
+_B_RECONNECTS = Step(B, Reconnect())
 
 
 def _rewrites(who: int, word: str) -> tuple[Step, ...]:
@@ -60,10 +60,10 @@ CACHED = _litmus(
     files=(File("x"),),
     program=(
         Step(B, Peek("x"), "before"),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         *_rewrites(A, "new"),
         Step(B, Peek("x"), "during"),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(B, Peek("x"), "after"),
     ),
     outcomes=(
@@ -75,7 +75,7 @@ CACHED = _litmus(
         ),
         Outcome("old", "B never sees the change", {"during": "old", "after": "old"}),
     ),
-    guarantees=cut_off("old until back", "cached"),
+    guarantees=offline_guarantee("old until back", "cached"),
 )
 
 MISSING = _litmus(
@@ -84,11 +84,11 @@ MISSING = _litmus(
     source=_SOURCE,
     files=(File("x"),),
     program=(
-        Step(B, Look("x"), "before"),
-        _B_IS_CUT_OFF,
+        Step(B, Lookup("x"), "before"),
+        _B_DISCONNECTS,
         Step(A, Peek("x"), "by A"),
         Step(B, TryPeek("x"), "during"),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(B, Peek("x"), "after"),
     ),
     outcomes=(
@@ -99,7 +99,7 @@ MISSING = _litmus(
             {"during": "not here", "after": "old"},
         ),
     ),
-    guarantees=cut_off("not until back", "missing"),
+    guarantees=offline_guarantee("not until back", "missing"),
 )
 
 BOTH_WRITE = _litmus(
@@ -109,11 +109,11 @@ BOTH_WRITE = _litmus(
     files=(File("x"),),
     program=(
         Step(B, Peek("x"), "before"),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         *_rewrites(A, "A"),
         *_rewrites(B, "B"),
         Step(B, Peek("x"), "during"),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(A, Peek("x"), "x"),
         Step(A, Peek("x", beside=True), "beside"),
     ),
@@ -122,7 +122,7 @@ BOTH_WRITE = _litmus(
         Outcome("both", "A's version, with B's as a conflict copy", {"x": "A", "beside": "B"}),
         Outcome("only A's", "only A's version: B's write is lost", {"x": "A", "beside": "none"}),
     ),
-    guarantees=cut_off("both", "both"),
+    guarantees=offline_guarantee("both", "both"),
 )
 
 WRITTEN_AND_REMOVED = _litmus(
@@ -132,12 +132,12 @@ WRITTEN_AND_REMOVED = _litmus(
     files=(File("x"),),
     program=(
         Step(B, Open("x", to_write=True)),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         Step(A, Delete("x")),
         Step(B, Write("x", "B")),
         Step(B, Close("x")),
-        _B_IS_BACK,
-        Step(A, Look("x"), "x"),
+        _B_RECONNECTS,
+        Step(A, Lookup("x"), "x"),
         Step(A, Peek("x", beside=True), "beside"),
     ),
     outcomes=(
@@ -149,7 +149,7 @@ WRITTEN_AND_REMOVED = _litmus(
             "back again", "B's version has the original name", {"x": "there", "beside": "none"}
         ),
     ),
-    guarantees=cut_off("back again", "removal"),
+    guarantees=offline_guarantee("back again", "removal"),
 )
 
 REMOVED_AND_WRITTEN = _litmus(
@@ -160,13 +160,13 @@ REMOVED_AND_WRITTEN = _litmus(
     program=(
         Step(B, Peek("x"), "before"),
         Step(A, Open("x", to_write=True)),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         Step(B, Delete("x")),
         Step(A, Write("x", "A")),
         Step(A, Close("x")),
-        Step(B, Look("x"), "during"),
-        _B_IS_BACK,
-        Step(B, Look("x"), "after"),
+        Step(B, Lookup("x"), "during"),
+        _B_RECONNECTS,
+        Step(B, Lookup("x"), "after"),
     ),
     outcomes=(
         Outcome("gone", "the file is deleted", {"during": "absent", "after": "absent"}),
@@ -176,7 +176,7 @@ REMOVED_AND_WRITTEN = _litmus(
             {"during": "absent", "after": "there"},
         ),
     ),
-    guarantees=cut_off("it stays", "removal"),
+    guarantees=offline_guarantee("it stays", "removal"),
 )
 
 BOTH_MAKE = _litmus(
@@ -185,17 +185,17 @@ BOTH_MAKE = _litmus(
     source=_CONFLICTS,
     files=(),
     program=(
-        Step(B, Look("x"), "before"),
-        _B_IS_CUT_OFF,
+        Step(B, Lookup("x"), "before"),
+        _B_DISCONNECTS,
         Step(A, Make("x", "A")),
         Step(B, Make("x", "B")),
         Step(B, Peek("x"), "during"),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(B, Peek("x"), "x"),
         Step(B, Peek("x", beside=True), "beside"),
     ),
     outcomes=BOTH_WRITE.outcomes,
-    guarantees=cut_off("both", "both"),
+    guarantees=offline_guarantee("both", "both"),
 )
 
 BOTH_APPEND = _litmus(
@@ -205,7 +205,7 @@ BOTH_APPEND = _litmus(
     files=(File("x", blocks=0),),
     program=(
         Step(B, Peek("x"), "before"),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         *(
             step
             for who in (A, B)
@@ -215,7 +215,7 @@ BOTH_APPEND = _litmus(
                 Step(who, Close("x")),
             )
         ),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(A, CountRecords("x"), "x"),
         Step(A, CountRecords("x", beside=True), "beside"),
     ),
@@ -232,7 +232,7 @@ BOTH_APPEND = _litmus(
             {"x": f"{RECORDS} records", "beside": "none"},
         ),
     ),
-    guarantees=cut_off("in two", "both"),
+    guarantees=offline_guarantee("in two", "both"),
 )
 
 LOCKED = _litmus(
@@ -244,18 +244,18 @@ LOCKED = _litmus(
         Step(B, Peek("x"), "before"),
         Step(A, Open("x", to_write=True)),
         Step(A, Lock("x")),
-        _B_IS_CUT_OFF,
+        _B_DISCONNECTS,
         Step(B, Open("x", to_write=True)),
         Step(B, TryLock("x"), "lock"),
         Step(B, Close("x")),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(A, Close("x")),
     ),
     outcomes=(
         Outcome("refused", "B does not get it", {"lock": "refused"}),
         Outcome("both hold it", "A and B both have it", {"lock": "got it"}),
     ),
-    guarantees=cut_off("both hold it", "locks"),
+    guarantees=offline_guarantee("both hold it", "locks"),
 )
 
 SLOW_LINK = _litmus(
@@ -264,11 +264,11 @@ SLOW_LINK = _litmus(
     source="Mummert, Ebling & Satyanarayanan 1995 (weak connectivity)",
     files=(File("x"),),
     program=(
-        Step(B, CutOff(weak=True)),
+        Step(B, Disconnect(weak=True)),
         Step(B, Peek("x"), "fetched"),
         *_rewrites(B, "new"),
         Step(A, Peek("x"), "during"),
-        _B_IS_BACK,
+        _B_RECONNECTS,
         Step(A, Peek("x"), "after"),
     ),
     outcomes=(
@@ -284,7 +284,7 @@ SLOW_LINK = _litmus(
             "never", "A does not see it at all", {"fetched": "old", "during": "old", "after": "old"}
         ),
     ),
-    guarantees=cut_off("later", "weak"),
+    guarantees=offline_guarantee("later", "weak"),
 )
 
 TESTS = (

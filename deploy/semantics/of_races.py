@@ -50,7 +50,7 @@ STORE_BUFFERING = Litmus(
     mounts=2,
     files=_XY,
     before=_opened(A, B),
-    before_words=_BOTH_OPEN,
+    setup_description=_BOTH_OPEN,
     program=(
         Race(
             (
@@ -107,7 +107,7 @@ MESSAGE_PASSING = Litmus(
     mounts=2,
     files=_XY,
     before=_opened(A, B),
-    before_words=_BOTH_OPEN,
+    setup_description=_BOTH_OPEN,
     program=(
         Race(
             (
@@ -140,7 +140,7 @@ MESSAGE_PASSING_CLOSED = Litmus(
         *(Step(B, Peek(name)) for name in ("x", "y")),
         *(Step(A, Open(name, to_write=True)) for name in ("x", "y")),
     ),
-    before_words="B has read both files once; A has both open.",
+    setup_description="B has read both files once; A has both open.",
     program=(
         Race(
             (
@@ -171,7 +171,7 @@ IRIW = Litmus(
     mounts=4,
     files=_XY,
     before=_opened(A, B, C, D),
-    before_words=_BOTH_OPEN,
+    setup_description=_BOTH_OPEN,
     program=(
         Race(
             (
@@ -218,7 +218,7 @@ APPENDING = Litmus(
     mounts=2,
     files=(File("x", blocks=0),),
     before=tuple(Step(who, Open("x", to_append=True)) for who in (A, B)),
-    before_words=_X_OPEN,
+    setup_description=_X_OPEN,
     program=(
         Race(
             (
@@ -261,7 +261,7 @@ LOST_UPDATE = Litmus(
     mounts=2,
     files=(File("x", blocks=0),),
     before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
-    before_words=_X_OPEN,
+    setup_description=_X_OPEN,
     program=(
         Race(
             tuple(
@@ -285,7 +285,7 @@ LOCKED_UPDATE = Litmus(
     mounts=2,
     files=(File("x", blocks=0),),
     before=tuple(Step(who, Open("x", to_write=True)) for who in (A, B)),
-    before_words=_X_OPEN,
+    setup_description=_X_OPEN,
     program=(
         Race(
             tuple(

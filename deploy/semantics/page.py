@@ -29,7 +29,7 @@ _DOT = " \N{MIDDLE DOT} "
 
 _NEEDS_SERVERS = "waits for its servers"
 
-_WORDS = {
+_GLOSSARY = {
     "mount": "one client of the file system. Mounts A and B stand for two machines, even if both"
     " run on this one.",
     "mode": "the consistency mode: the rules for what a mount may cache, and when it sends its"
@@ -151,7 +151,7 @@ def _legend() -> Iterator[str]:
         " a mount that polls until it sees the change. A dotted line is a mount that is offline,"
         " or has a slow link.</p><dl>"
     )
-    for word, meaning in _WORDS.items():
+    for word, meaning in _GLOSSARY.items():
         yield f"<dt>{word}</dt><dd>{meaning}</dd>"
     yield "</dl></section>"
 
@@ -160,8 +160,8 @@ def _section(results: Sequence[Result]) -> Iterator[str]:
     test = results[0].test
     yield f'<section id="{test.name}"><span class="name">{test.name}</span>'
     yield f"<h2>{escape(test.question)}</h2>"
-    if test.before_words:
-        yield f"<p>{escape(test.before_words)}</p>"
+    if test.setup_description:
+        yield f"<p>{escape(test.setup_description)}</p>"
     yield f'<p class="source">{escape(test.source)}</p>'
     yield f'<div class="modes" style="--least: {width_of(test.mounts)}px">'
     for result in results:
@@ -171,11 +171,11 @@ def _section(results: Sequence[Result]) -> Iterator[str]:
 
 def _figure(test: Litmus, result: Result) -> Iterator[str]:
     yield f"<figure><h3><code>{result.mode}</code></h3>"
-    run = result.telling
+    run = result.representative
     if run is None:
         yield f"<figcaption><p><small>{escape(result.skipped)}</small></p></figcaption></figure>"
         return
-    kind, outcome = verdict(result), test.words(run.outcome)
+    kind, outcome = verdict(result), test.description(run.outcome)
     yield drawn(lay_out(run, test.mounts), f"{test.question} In mode {result.mode}: {outcome}.")
     yield f'<figcaption><p class="{kind}">{_sign(kind)} <b>{kind}:</b> {escape(outcome)}</p>'
     yield f"<p>Seen: {escape(_times(observed(result)))}. Allowed: {escape(expected(result))}.</p>"

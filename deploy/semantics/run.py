@@ -17,7 +17,7 @@ from .steps import KillLeader, Race, Step, Until
 
 UNTIL_MAX_MS = 10_000
 """The maximum time that a run waits for the new state to become visible."""
-LOOK_EVERY_MS = 5
+POLL_MS = 5
 HEAD_STARTS_MS = (0, 1, 2, 5, 10, 20, 40)
 """The delays of one mount in a race. Each mount is delayed in turn."""
 LEADER_DIES = "the leader is killed"
@@ -30,7 +30,7 @@ class Faults(Protocol):
         """Kill the leader, and restart it in the background."""
         ...
 
-    def now_and_then(self) -> bool:
+    def maybe_inject(self) -> bool:
         """Possibly inject a fault before a step. Returns whether one was injected."""
         ...
 
@@ -45,7 +45,7 @@ class Stage(NamedTuple):
     faults: Faults
 
 
-class _Look(NamedTuple):
+class _Observation(NamedTuple):
     seen: str
     began_us: int
     ended_us: int
@@ -70,7 +70,7 @@ class OneRun:
         ``measure``."""
         self._make_ready()
         for part in self._test.program:
-            if self._stage.faults.now_and_then():
+            if self._stage.faults.maybe_inject():
                 self._note_death(self._now_us())
             match part:
                 case Step():
@@ -90,8 +90,8 @@ class OneRun:
         """Execute the setup steps, which are recorded only if they fail, and then start the
         clock."""
         for step in self._test.before:
-            look = self._stage.lanes[step.who].do(partial(self._look, step))
-            self._note(step._replace(seen=""), look)
+            observation = self._stage.lanes[step.who].do(partial(self._execute, step))
+            self._note(step._replace(seen=""), observation)
         self._meters = [
             lane.do(partial(Meter, point))
             for lane, point in zip(self._stage.lanes, self._stage.points, strict=True)
@@ -107,67 +107,71 @@ class OneRun:
     def _trips(self, who: int) -> Trips | None:
         return self._stage.lanes[who].do(self._meters[who].read)
 
-    def _look(self, step: Step | Until) -> _Look:
+    def _execute(self, step: Step | Until) -> _Observation:
         """Execute and time a step. Runs in the lane of the step's mount."""
         began_us = self._now_us()
         seen = self._stage.actors[step.who].do(step.action)
-        return _Look(seen, began_us, self._now_us())
+        return _Observation(seen, began_us, self._now_us())
 
-    def _note(self, step: Step, look: _Look) -> None:
-        if step.seen or look.seen.startswith(ERROR_PREFIX):
-            self._seen[step.seen or step.action.words] = look.seen
+    def _note(self, step: Step, observation: _Observation) -> None:
+        if step.seen or observation.seen.startswith(ERROR_PREFIX):
+            self._seen[step.seen or step.action.description] = observation.seen
 
     def _step(self, step: Step) -> None:
-        look = self._stage.lanes[step.who].do(partial(self._look, step))
+        observation = self._stage.lanes[step.who].do(partial(self._execute, step))
         trips = self._trips(step.who)
-        self._note(step, look)
-        self._events.append(Event(step.who, step.action.words, *look, trips))
+        self._note(step, observation)
+        self._events.append(Event(step.who, step.action.description, *observation, trips))
 
     def _race(self, race: Race) -> None:
         runners = sorted({step.who for step in race.steps})
 
-        def run(who: int) -> list[tuple[Step, _Look]]:
+        def run(who: int) -> list[tuple[Step, _Observation]]:
             threading.Event().wait(head_start_ms(who, len(runners), self._number) / 1000)
-            return [(step, self._look(step)) for step in race.steps if step.who == who]
+            return [(step, self._execute(step)) for step in race.steps if step.who == who]
 
         done = at_once([(self._stage.lanes[who], partial(run, who)) for who in runners])
         events: list[Event] = []
-        for who, looks in zip(runners, done, strict=True):
+        for who, attempts in zip(runners, done, strict=True):
             trips = self._trips(who)
-            for step, look in looks:
-                self._note(step, look)
-                events.append(Event(who, step.action.words, *look, raced=True))
-            events[-1] = events[-1]._replace(trips=trips, trips_of=len(looks))
+            for step, observation in attempts:
+                self._note(step, observation)
+                events.append(Event(who, step.action.description, *observation, raced=True))
+            events[-1] = events[-1]._replace(trips=trips, trips_of=len(attempts))
         self._events += sorted(events, key=lambda event: event.began_us)
 
     def _until(self, until: Until) -> None:
         """Measure for how long the old state is visible after the last change of another mount."""
         changed_us = max(event.ended_us for event in self._events if event.who != until.who)
-        looks = self._stage.lanes[until.who].do(partial(self._look_until, until))
+        attempts = self._stage.lanes[until.who].do(partial(self._poll_until, until))
         trips = self._trips(until.who)
-        first, last = looks[0], looks[-1]
+        first, last = attempts[0], attempts[-1]
         earlier = [
-            _Look(event.seen, event.began_us, event.ended_us)
+            _Observation(event.seen, event.began_us, event.ended_us)
             for event in self._events
-            if event.words == until.action.words and event.began_us >= changed_us
+            if event.description == until.action.description and event.began_us >= changed_us
         ]
-        stale = [look.ended_us for look in (*earlier, *looks) if look.seen != until.wanted]
+        stale = [
+            observation.ended_us
+            for observation in (*earlier, *attempts)
+            if observation.seen != until.wanted
+        ]
         self._stale_us = max(stale, default=changed_us) - changed_us
         self._fresh = last.seen == until.wanted
-        if len(looks) == 1:
+        if len(attempts) == 1:
             return  # the new state was visible at once
-        words = f"{until.action.words} repeatedly"
+        words = f"{until.action.description} repeatedly"
         event = Event(until.who, words, last.seen, first.began_us, last.ended_us, trips)
-        self._events.append(event._replace(looks=len(looks)))
+        self._events.append(event._replace(attempts=len(attempts)))
 
-    def _look_until(self, until: Until) -> list[_Look]:
-        looks = [self._look(until)]
-        while looks[-1].seen != until.wanted:
-            if looks[-1].ended_us - looks[0].began_us > UNTIL_MAX_MS * 1_000:
+    def _poll_until(self, until: Until) -> list[_Observation]:
+        attempts = [self._execute(until)]
+        while attempts[-1].seen != until.wanted:
+            if attempts[-1].ended_us - attempts[0].began_us > UNTIL_MAX_MS * 1_000:
                 break
-            threading.Event().wait(LOOK_EVERY_MS / 1000)
-            looks.append(self._look(until))
-        return looks
+            threading.Event().wait(POLL_MS / 1000)
+            attempts.append(self._execute(until))
+        return attempts
 
 
 def head_start_ms(who: int, mounts: int, number: int) -> int:

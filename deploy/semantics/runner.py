@@ -13,7 +13,7 @@ from .actor import Actor, Link
 from .lanes import Lane
 from .links import MountLink
 from .model import Litmus, Run
-from .run import LOOK_EVERY_MS, Faults, OneRun, Stage
+from .run import POLL_MS, Faults, OneRun, Stage
 from .steps import NAMES
 
 FOUND_MAX_MS = 20_000
@@ -89,4 +89,4 @@ class Runner:
                     Code.TIMED_OUT,
                     f"{directory} was created by another mount and is not visible here",
                 )
-            threading.Event().wait(LOOK_EVERY_MS / 1000)
+            threading.Event().wait(POLL_MS / 1000)

@@ -21,23 +21,23 @@ class Meter:
 
     def __init__(self, point: Path) -> None:
         self._point = point
-        first = _told(point)
-        self._last = _told(point)
+        first = _read_counts(point)
+        self._last = _read_counts(point)
         self._cost = between(first, self._last)
 
     def read(self) -> Trips | None:
         """Return the requests since the last sample; None if unknown."""
-        before, self._last = self._last, _told(self._point)
+        before, self._last = self._last, _read_counts(self._point)
         return between(self._cost, between(before, self._last))
 
 
-def _told(point: Path) -> Trips | None:
+def _read_counts(point: Path) -> Trips | None:
     """How often each request was sent since the mount."""
     try:
-        told = json.loads(os.getxattr(point, ATTRIBUTE))
+        fields = json.loads(os.getxattr(point, ATTRIBUTE))
     except (OSError, ValueError):
         return None
-    trips = told.get("round_trips") if isinstance(told, dict) else None
+    trips = fields.get("round_trips") if isinstance(fields, dict) else None
     return trips if isinstance(trips, dict) else None
 
 

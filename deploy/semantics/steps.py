@@ -1,8 +1,8 @@
 """The actions of mounts in a litmus test, as data. Pure.
 
-``words`` describes an action, with the mount as the subject ("B reads x"). An action may *see*
-something: a short text, such as ``new``, ``absent`` or ``2``, from which ``classify`` derives the
-outcome.
+``description`` describes an action, with the mount as the subject ("B reads x"). An action may
+*see* something: a short text, such as ``new``, ``absent`` or ``2``, from which ``classify`` derives
+the outcome.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -34,7 +34,7 @@ class Open(NamedTuple):
     to_append: bool = False
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         purpose = " to append" if self.to_append else " to write" if self.to_write else ""
         return f"opens {self.file}{purpose}"
 
@@ -43,7 +43,7 @@ class Close(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"closes {self.file}"
 
 
@@ -56,7 +56,7 @@ class Write(NamedTuple):
     blocks: int = 1
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         many = f" in {self.blocks} writes" if self.blocks > 1 else ""
         half = f" into block {self.first + 1}" if self.first else ""
         return f"writes {self.word} to {self.file}{many}{half}"
@@ -68,7 +68,7 @@ class Read(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"reads {self.file}"
 
 
@@ -81,7 +81,7 @@ class Peek(NamedTuple):
     beside: bool = False
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         if self.beside:
             return f"reads the conflict copy of {self.file}"
         return f"opens, reads {self.file}{' with O_DIRECT' if self.direct else ''}"
@@ -93,7 +93,7 @@ class TryPeek(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"tries to read {self.file}"
 
 
@@ -101,7 +101,7 @@ class Sync(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"fsync of {self.file}"
 
 
@@ -111,17 +111,17 @@ class Size(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"gets the size of {self.file}"
 
 
-class Look(NamedTuple):
+class Lookup(NamedTuple):
     """stat(2); sees ``there`` or ``absent``."""
 
     name: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"looks up {self.name}"
 
 
@@ -129,7 +129,7 @@ class Create(NamedTuple):
     name: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"creates {self.name}"
 
 
@@ -140,7 +140,7 @@ class Make(NamedTuple):
     word: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"creates {self.file} with {self.word}"
 
 
@@ -152,7 +152,7 @@ class Publish(NamedTuple):
     blocks: int
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"writes another file, renames it to {self.file}"
 
 
@@ -161,7 +161,7 @@ class Rename(NamedTuple):
     new: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"renames {self.old} to {self.new}"
 
 
@@ -169,7 +169,7 @@ class Delete(NamedTuple):
     name: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"deletes {self.name}"
 
 
@@ -180,7 +180,7 @@ class Append(NamedTuple):
     records: int
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"appends {self.records} records"
 
 
@@ -191,7 +191,7 @@ class CountRecords(NamedTuple):
     beside: bool = False
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"counts the records {'beside' if self.beside else 'in'} {self.file}"
 
 
@@ -201,7 +201,7 @@ class AddOne(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"adds one to {self.file}"
 
 
@@ -211,7 +211,7 @@ class Number(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"opens, reads {self.file}"
 
 
@@ -221,7 +221,7 @@ class Lock(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"locks {self.file}"
 
 
@@ -231,7 +231,7 @@ class TryLock(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"tries to lock {self.file}"
 
 
@@ -239,7 +239,7 @@ class Unlock(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"unlocks {self.file}"
 
 
@@ -249,7 +249,7 @@ class Map(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"maps {self.file} into memory"
 
 
@@ -260,7 +260,7 @@ class Store(NamedTuple):
     word: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"stores {self.word} in the mapping"
 
 
@@ -268,7 +268,7 @@ class MapSync(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return "msync of the mapping"
 
 
@@ -276,17 +276,17 @@ class Unmap(NamedTuple):
     file: str
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return "unmaps it"
 
 
-class CutOff(NamedTuple):
+class Disconnect(NamedTuple):
     """Take the mount offline. ``weak``: make it weakly connected instead, as on a slow link."""
 
     weak: bool = False
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return "has a slow link" if self.weak else "goes offline"
 
 
@@ -294,7 +294,7 @@ class Reconnect(NamedTuple):
     """Reconnect the mount. The step ends when all its changes are reintegrated."""
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return "reconnects, sends its changes"
 
 
@@ -307,7 +307,7 @@ Action: TypeAlias = (
     | TryPeek
     | Sync
     | Size
-    | Look
+    | Lookup
     | Create
     | Make
     | Publish
@@ -324,7 +324,7 @@ Action: TypeAlias = (
     | Store
     | MapSync
     | Unmap
-    | CutOff
+    | Disconnect
     | Reconnect
 )
 

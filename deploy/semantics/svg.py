@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from html import escape
 
-from .timeline import HEAD, LINE, TOGETHER, Bar, Line, Mark, Question, Text, Timeline
+from .timeline import HEAD, LINE, TOGETHER, Bar, Line, Mark, RoundTrips, Text, Timeline
 
 _FIRST_LINE = 9
 _CROSS = 5
 _BESIDE = 36
 _UNDER = 8
 """The distance of the text about round trips from the lines of the mount and the reply."""
-_TOLD = frozenset({"old", "new"})
+_COLOURED = frozenset({"old", "new"})
 """The observations that are shown in colour."""
 
 
@@ -36,13 +36,13 @@ def _parts(timeline: Timeline) -> Iterator[str]:
     for absence in timeline.absences:
         yield _segment("away", absence.x, absence.top, absence.x, absence.bottom)
     for moment in timeline.moments:
-        yield _text(0, moment.y + _FIRST_LINE, "faint", escape(moment.words))
-    for question in timeline.questions:
-        yield from _question(question)
+        yield _text(0, moment.y + _FIRST_LINE, "faint", escape(moment.description))
+    for exchange in timeline.round_trips:
+        yield from _exchange(exchange)
     for bar in timeline.bars:
         yield from _bar(bar)
-    for question in timeline.questions:
-        yield _count(question)
+    for exchange in timeline.round_trips:
+        yield _count(exchange)
     for mark in timeline.marks:
         yield from _mark(mark)
 
@@ -74,19 +74,19 @@ def _bar(bar: Bar) -> Iterator[str]:
 
 def _inner(text: Text) -> str:
     words = " ".join(
-        _value(word) if word in _TOLD else escape(word) for word in text.words.split(" ")
+        _value(word) if word in _COLOURED else escape(word) for word in text.description.split(" ")
     )
     return words + (_value(text.value) if text.value else "")
 
 
 def _value(value: str) -> str:
-    kind = f"value {value}" if value in _TOLD else "value"
+    kind = f"value {value}" if value in _COLOURED else "value"
     return f'<tspan class="{kind}">{escape(value)}</tspan>'
 
 
-def _question(question: Question) -> Iterator[str]:
+def _exchange(exchange: RoundTrips) -> Iterator[str]:
     """Draw a request line to the servers, and a reply line back."""
-    x, to_x, top, bottom = question.x, question.to_x, question.top + 3, question.bottom - 3
+    x, to_x, top, bottom = exchange.x, exchange.to_x, exchange.top + 3, exchange.bottom - 3
     yield _segment("trip", x, top, to_x, top)
     yield _segment("trip back", to_x, bottom, x, bottom)
     yield (
@@ -94,15 +94,15 @@ def _question(question: Question) -> Iterator[str]:
     )
 
 
-def _count(question: Question) -> str:
+def _count(exchange: RoundTrips) -> str:
     """Draw the round trip count. It is drawn after all lines, because the lines of a race may cross
     it."""
-    x = question.x + (_BESIDE if question.x < question.to_x else -_BESIDE)
-    return _text(x, question.bottom - 3 - _UNDER, "count", question.words, "middle")
+    x = exchange.x + (_BESIDE if exchange.x < exchange.to_x else -_BESIDE)
+    return _text(x, exchange.bottom - 3 - _UNDER, "count", exchange.description, "middle")
 
 
 def _mark(mark: Mark) -> Iterator[str]:
     x, y = mark.x, mark.y
     yield _segment("death", x - _CROSS, y - _CROSS, x + _CROSS, y + _CROSS)
     yield _segment("death", x - _CROSS, y + _CROSS, x + _CROSS, y - _CROSS)
-    yield _text(x + 2 * _CROSS, y + 4, "label", escape(mark.words))
+    yield _text(x + 2 * _CROSS, y + 4, "label", escape(mark.description))

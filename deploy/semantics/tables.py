@@ -33,11 +33,11 @@ assert sum(width for _, width in _COLUMNS) + 2 * (len(_COLUMNS) - 1) <= WIDTH
 def summary(results: Sequence[Result]) -> Iterator[str]:
     """The table, and a sentence for each forbidden outcome."""
     yield from _row([name for name, _ in _COLUMNS])
-    told = ""
+    previous_name = ""
     for result in results:
         name = result.test.name
-        yield from _row(["" if name == told else name, *_cells(result)])
-        told = name
+        yield from _row(["" if name == previous_name else name, *_cells(result)])
+        previous_name = name
     wrong = [result for result in results if result.forbidden]
     yield ""
     for result in wrong:
@@ -48,12 +48,12 @@ def summary(results: Sequence[Result]) -> Iterator[str]:
 
 def steps(result: Result) -> Iterator[str]:
     """The steps of the most significant run: time, mount, action, observation."""
-    run = result.telling
+    run = result.representative
     yield f"{result.test.name}, {result.mode}: {result.skipped or (run and run.outcome)}"
     for event in run.events if run else ():
         who = "servers" if event.who is None else NAMES[event.who]
         seen = f": {event.seen}" if event.seen else ""
-        line = f"  {time_of(event.began_us):>9} {who} {_raced(event)}{event.words}{seen}"
+        line = f"  {time_of(event.began_us):>9} {who} {_raced(event)}{event.description}{seen}"
         took = [time_of(event.ended_us - event.began_us), trips_of(event)]
         yield from textwrap.wrap(
             f"{line} ({', '.join(filter(None, took))})", WIDTH, subsequent_indent=" " * 14

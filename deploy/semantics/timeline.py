@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from .model import Event, Run
-from .steps import NAMES, CutOff, Reconnect
+from .steps import NAMES, Disconnect, Reconnect
 from .words import time_of
 
 TIME_WIDTH = 58
@@ -27,8 +27,8 @@ BAND = 2 * LINE
 LABEL_CHARACTERS = 21
 SERVERS = "servers"
 TOGETHER = "at the same time"
-_LEAVES = frozenset(CutOff(weak).words for weak in (False, True))
-_RETURNS = Reconnect().words
+_LEAVES = frozenset(Disconnect(weak).description for weak in (False, True))
+_RETURNS = Reconnect().description
 
 
 class Line(NamedTuple):
@@ -41,7 +41,7 @@ class Line(NamedTuple):
 class Text(NamedTuple):
     """One line of a label. ``value``: the observation that follows the text."""
 
-    words: str
+    description: str
     value: str = ""
     faint: bool = False
 
@@ -58,7 +58,7 @@ class Bar(NamedTuple):
     measured: bool
 
 
-class Question(NamedTuple):
+class RoundTrips(NamedTuple):
     """Round trips between a mount (``x``) and the servers (``to_x``): of one step, or of all steps
     of that mount in a race."""
 
@@ -69,7 +69,7 @@ class Question(NamedTuple):
     trips: int
 
     @property
-    def words(self) -> str:
+    def description(self) -> str:
         return f"{self.trips} trip{'' if self.trips == 1 else 's'}"
 
 
@@ -78,7 +78,7 @@ class Mark(NamedTuple):
 
     x: int
     y: int
-    words: str
+    description: str
 
 
 class Absence(NamedTuple):
@@ -93,7 +93,7 @@ class Moment(NamedTuple):
     """A time at the margin."""
 
     y: int
-    words: str
+    description: str
 
 
 class Timeline(NamedTuple):
@@ -103,7 +103,7 @@ class Timeline(NamedTuple):
     height: int
     lines: tuple[Line, ...]
     bars: tuple[Bar, ...]
-    questions: tuple[Question, ...]
+    round_trips: tuple[RoundTrips, ...]
     marks: tuple[Mark, ...]
     absences: tuple[Absence, ...]
     moments: tuple[Moment, ...]
@@ -125,22 +125,22 @@ def lay_out(run: Run, mounts: int) -> Timeline:
     lanes = _lanes(mounts)
     rows = _rows(run.events)
     names = [Line(NAMES[who], x) for who, x in enumerate(lanes.xs)]
-    bars, questions, marks = [], [], []
+    bars, round_trips, marks = [], [], []
     for event, (top, bottom) in zip(run.events, rows, strict=True):
         if event.who is None:
-            marks.append(Mark(lanes.servers_x, (top + bottom) // 2, event.words))
+            marks.append(Mark(lanes.servers_x, (top + bottom) // 2, event.description))
             continue
         bars.append(_bar(event, top, bottom, lanes))
         if count := sum((event.trips or {}).values()):
             first = _first_of(event, run.events, rows) if event.raced else top
             x = lanes.xs[event.who]
-            questions.append(Question(x, lanes.servers_x, first, bottom, count))
+            round_trips.append(RoundTrips(x, lanes.servers_x, first, bottom, count))
     return Timeline(
         width=lanes.width,
         height=max((bottom for _, bottom in rows), default=HEAD) + GAP + FOOT,
         lines=(*names, Line(SERVERS, lanes.servers_x)),
         bars=tuple(bars),
-        questions=tuple(questions),
+        round_trips=tuple(round_trips),
         marks=tuple(marks),
         absences=tuple(_absences(run.events, rows, lanes)),
         moments=_moments(run.events, rows),
@@ -193,12 +193,12 @@ def _first_of(last: Event, events: Sequence[Event], rows: Sequence[tuple[int, in
 def _texts(event: Event) -> tuple[Text, ...]:
     """The action, the observation, and the duration."""
     value = f" {event.seen}" if event.seen else ""
-    words = event.words + (":" if value else "")
+    words = event.description + (":" if value else "")
     lines = textwrap.wrap(words + value, LABEL_CHARACTERS) or [""]
     texts = [Text(line) for line in lines]
     if value and lines[-1].endswith(event.seen):
         texts[-1] = Text(lines[-1].removesuffix(event.seen), event.seen)
-    took = f"{event.looks:,} times in " if event.looks else ""
+    took = f"{event.attempts:,} times in " if event.attempts else ""
     took += time_of(event.ended_us - event.began_us)
     return (*texts, Text(took, faint=True))
 
@@ -212,7 +212,7 @@ def _bar(event: Event, top: int, bottom: int, lanes: _Lanes) -> Bar:
         label_x=lanes.label_x(event.who),
         label_left=event.who < lanes.left,
         texts=_texts(event),
-        measured=bool(event.looks),
+        measured=bool(event.attempts),
     )
 
 
@@ -223,9 +223,9 @@ def _absences(
     step."""
     left: dict[int | None, int] = {}
     for event, (top, bottom) in zip(events, rows, strict=True):
-        if event.words in _LEAVES:
+        if event.description in _LEAVES:
             left[event.who] = bottom
-        elif event.words == _RETURNS and event.who in left:
+        elif event.description == _RETURNS and event.who in left:
             assert event.who is not None
             yield Absence(lanes.xs[event.who], left.pop(event.who), top)
 

@@ -54,8 +54,8 @@ def verdict(result: Result) -> str:
 
 def complaint(result: Result) -> str:
     """The forbidden outcomes as a sentence, with the observations if they were unforeseen."""
-    seen = "; ".join(result.test.words(name) for name in result.forbidden)
-    run = result.telling
+    seen = "; ".join(result.test.description(name) for name in result.forbidden)
+    run = result.representative
     if run is not None and run.outcome in (UNFORESEEN, FAILED):
         seen += f" ({', '.join(f'{name}: {value}' for name, value in run.seen.items())})"
     return (

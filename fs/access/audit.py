@@ -34,7 +34,7 @@ MACHINES_MAX = 1_000
 _MINUTE_NS = 60 * 10**9
 _TEXT_MAX = 300
 
-ACTS = frozenset(
+ADMINISTRATIVE_REQUESTS = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(snapshots.CreateSnapshot, snapshots.RemoveSnapshot, snapshots.SetSchedule),
@@ -65,27 +65,29 @@ class Audit:
         self._lines: dict[str, int] = {}
         """The number of lines in the current minute, by machine."""
 
-    def asked(self, peer: Peer, who: str, request: Request[Any]) -> None:
-        """Log an administrative request. ``who`` is the name of the sending machine."""
-        self._write(peer, who, "asks for", request, "")
+    def requested(self, peer: Peer, machine: str, request: Request[Any]) -> None:
+        """Log an administrative request. ``machine`` is the name of the sending machine."""
+        self._write(peer, machine, "asks for", request, "")
 
-    def refused(self, peer: Peer, who: str, request: Request[Any], why: str) -> None:
+    def refused(self, peer: Peer, machine: str, request: Request[Any], reason: str) -> None:
         """Log a request that was refused for lack of rights."""
-        self._write(peer, who, "may not do", request, f": {why}")
+        self._write(peer, machine, "may not do", request, f": {reason}")
 
-    def _write(self, peer: Peer, who: str, what: str, request: Request[Any], why: str) -> None:
+    def _write(
+        self, peer: Peer, machine: str, what: str, request: Request[Any], reason: str
+    ) -> None:
         minute = self._clock.monotonic_ns() // _MINUTE_NS
         if minute != self._minute:
             for name, count in self._lines.items():
                 if count > LINES_PER_MINUTE:
                     log.warning("audit: %s: %d lines are left out", name, count - LINES_PER_MINUTE)
             self._minute, self._lines = minute, {}
-        if who not in self._lines and len(self._lines) >= MACHINES_MAX:
+        if machine not in self._lines and len(self._lines) >= MACHINES_MAX:
             del self._lines[next(iter(self._lines))]
-        count = self._lines[who] = self._lines.get(who, 0) + 1
+        count = self._lines[machine] = self._lines.get(machine, 0) + 1
         if count <= LINES_PER_MINUTE:
             shown = _described(request)
-            log.info("audit: %s, %s: %s %s%s", who, peer.name, what, shown, why)
+            log.info("audit: %s, %s: %s %s%s", machine, peer.name, what, shown, reason)
 
 
 def _described(request: Request[Any]) -> str:
@@ -93,10 +95,10 @@ def _described(request: Request[Any]) -> str:
     fields = [
         f"{name}={getattr(request, name)!r}"
         for name in request.__struct_fields__
-        if name not in _LEFT_OUT
+        if name not in _OMITTED_FIELDS
     ]
     return f"{type(request).__name__}({', '.join(fields)})"[:_TEXT_MAX]
 
 
-_LEFT_OUT = {"secret", "public_key", "capability", "source_capability", "nonce"}
-_LEFT_OUT |= {"proof", "certificate", "sponsor", "stage"}
+_OMITTED_FIELDS = {"secret", "public_key", "capability", "source_capability", "nonce"}
+_OMITTED_FIELDS |= {"proof", "certificate", "sponsor", "stage"}

@@ -36,8 +36,10 @@ def capability(key: bytes, handle: int, right: Right) -> bytes:
     return blake2b(pack((handle, right.value)), key=key, digest_size=CAPABILITY_BYTES).digest()
 
 
-def allows(shown: bytes, keys: Iterable[bytes], handle: int, rights: Sequence[Right]) -> bool:
+def allows(presented: bytes, keys: Iterable[bytes], handle: int, rights: Sequence[Right]) -> bool:
     """Whether the presented capability matches one of the keys and one of the rights."""
     return any(
-        compare_digest(shown, capability(key, handle, right)) for key in keys for right in rights
+        compare_digest(presented, capability(key, handle, right))
+        for key in keys
+        for right in rights
     )

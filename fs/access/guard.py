@@ -22,12 +22,12 @@ from ..messages.access import OWNER, Access
 from ..messages.base import Request
 from ..messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from ..ports.clock import Clock
-from ..ports.network import STRANGER, Speaker
+from ..ports.network import UNAUTHENTICATED, Principal
 from ..rpc.peer import Handler, Incoming, Peer
 from .audit import Audit
-from .rights import OF_CHUNKSERVERS, OF_STRANGERS, HiddenError, reserved
+from .rights import CHUNKSERVER_REQUESTS, UNAUTHENTICATED_REQUESTS, HiddenError, forbidden_request
 
-LOOK_AGAIN_S = 1.0
+RECHECK_INTERVAL_S = 1.0
 CONNECTIONS_MAX = 1_000
 """The limit for one machine. Each connection has limits on requests and bytes
 (`fs/rpc/connection.py`), so a machine cannot exhaust a server's memory."""
@@ -37,7 +37,7 @@ _REFUSALS = frozenset(
 
 log = logging.getLogger(__name__)
 
-Admission = Callable[[Speaker], Access | None]
+Admission = Callable[[Principal], Access | None]
 """Looks up the access record of a client, or of a server's machine. None denies access."""
 
 
@@ -56,88 +56,88 @@ class Guard:
         """Close the connections of peers whose access has ended, until cancelled."""
         while True:
             for peer in list(self._peers):
-                if peer.closed or peer.speaker is None:
+                if peer.closed or peer.principal is None:
                     del self._peers[peer]
-                elif (access := self._access(peer.speaker)) is not None:
+                elif (access := self._access(peer.principal)) is not None:
                     self._peers[peer] = access
                 else:
                     log.info("%s has no access any more", peer.name)
                     peer.close("this machine has no access any more")
-            await trio.sleep(LOOK_AGAIN_S)
+            await trio.sleep(RECHECK_INTERVAL_S)
 
-    def opening(self, opened: Callable[[Peer], None] | None = None) -> Callable[[Peer], None]:
+    def wrap_on_open(self, opened: Callable[[Peer], None] | None = None) -> Callable[[Peer], None]:
         """Wrap ``opened`` so that an unauthorised peer is refused, with the reason."""
 
         def checked(peer: Peer) -> None:
-            speaker = peer.speaker
-            if speaker is not None:
-                self._check(speaker, peer)
-            if opened is not None and speaker is not STRANGER:
+            principal = peer.principal
+            if principal is not None:
+                self._check(principal, peer)
+            if opened is not None and principal is not UNAUTHENTICATED:
                 opened(peer)
 
         return checked
 
-    def _check(self, speaker: Speaker, peer: Peer) -> None:
+    def _check(self, principal: Principal, peer: Peer) -> None:
         role, server = peer.remote.role, peer.remote.server
-        if speaker is STRANGER:
+        if principal is UNAUTHENTICATED:
             if role != CLIENT:
                 raise TideError(Code.ACCESS_DENIED, f"a {role} needs an identity of this cluster")
             return
-        if speaker.cluster != self._cluster or speaker.role != role:
+        if principal.cluster != self._cluster or principal.role != role:
             raise TideError(
-                Code.WRONG_ROLE, f"this is the identity of a {speaker.role}, not of a {role}"
+                Code.WRONG_ROLE, f"this is the identity of a {principal.role}, not of a {role}"
             )
-        if role != CLIENT and speaker.number != server:
+        if role != CLIENT and principal.number != server:
             raise TideError(Code.WRONG_ROLE, f"this is not the identity of {server:016x}")
-        access = self._access(speaker)
+        access = self._access(principal)
         if access is None:
             # Commands match the text before the colon (`deploy/admin/sending.py`).
             raise TideError(
                 Code.ACCESS_DENIED,
                 "this machine has no access any more: create a new token with `tidefs access add`",
             )
-        there = sum(one.number == access.number for one in self._peers.values())
-        if access.number != OWNER and there >= CONNECTIONS_MAX:
+        connections = sum(one.number == access.number for one in self._peers.values())
+        if access.number != OWNER and connections >= CONNECTIONS_MAX:
             raise TideError(
-                Code.BUSY, f"{access.name} has {there} connections, the maximum: try again"
+                Code.BUSY, f"{access.name} has {connections} connections, the maximum: try again"
             )
         self._peers[peer] = access
 
-    def _access(self, speaker: Speaker) -> Access | None:
+    def _access(self, principal: Principal) -> Access | None:
         """Return the current access record of an identity, or None if it has no access."""
-        machine = speaker.number if speaker.role == CLIENT else speaker.machine
-        if machine == OWNER or speaker.role == METASERVER:
+        machine = principal.number if principal.role == CLIENT else principal.machine
+        if machine == OWNER or principal.role == METASERVER:
             return Access(OWNER, "")  # the peer holds the authority's key
-        access = self._admission(speaker)
+        access = self._admission(principal)
         if access is None or 0 < access.until_s <= self._clock.wall_ns() // 10**9:
             return None
         return access
 
-    def handling(self, handler: Handler) -> Handler:
+    def wrap_handler(self, handler: Handler) -> Handler:
         """Wrap ``handler`` so that each request is authorised first."""
 
         def guarded(incoming: Incoming) -> Awaitable[None] | None:
             peer = incoming.peer
-            if peer.speaker is None:
+            if peer.principal is None:
                 return handler(incoming)
             try:
-                self._check_request(peer, peer.speaker, incoming.request)
+                self._check_request(peer, peer.principal, incoming.request)
                 later = handler(incoming)
             except TideError as error:
-                self._note(incoming, error)
+                self._audit_refusal(incoming, error)
                 raise
-            return None if later is None else self._noting(incoming, later)
+            return None if later is None else self._audit_when_done(incoming, later)
 
         return guarded
 
-    async def _noting(self, incoming: Incoming, later: Awaitable[None]) -> None:
+    async def _audit_when_done(self, incoming: Incoming, later: Awaitable[None]) -> None:
         try:
             await later
         except TideError as error:
-            self._note(incoming, error)
+            self._audit_refusal(incoming, error)
             raise
 
-    def _note(self, incoming: Incoming, error: TideError) -> None:
+    def _audit_refusal(self, incoming: Incoming, error: TideError) -> None:
         if error.code in _REFUSALS or isinstance(error, HiddenError):
             peer = incoming.peer
             self._audit.refused(peer, self._name_of(peer), incoming.request, str(error))
@@ -148,20 +148,20 @@ class Guard:
             return peer.name.rpartition(":")[0]
         return access.name or f"{peer.remote.role} {access.number:016x}"
 
-    def _check_request(self, peer: Peer, speaker: Speaker, request: Request[Any]) -> None:
-        if speaker is STRANGER and type(request) not in OF_STRANGERS:
+    def _check_request(self, peer: Peer, principal: Principal, request: Request[Any]) -> None:
+        if principal is UNAUTHENTICATED and type(request) not in UNAUTHENTICATED_REQUESTS:
             raise TideError(
                 Code.ACCESS_DENIED,
                 "this machine has no access to the cluster: ask for a token, which"
                 " `tidefs access add` prints",
             )
-        if speaker.role == CLIENT:
-            refused = reserved(request, self._peers.get(peer))
+        if principal.role == CLIENT:
+            refused = forbidden_request(request, self._peers.get(peer))
             if refused is not None:
                 raise TideError(
                     Code.WRONG_ROLE,
                     f"this machine may not send {refused}: use one with unlimited access",
                 )
-        elif speaker.role == CHUNKSERVER and type(request) not in OF_CHUNKSERVERS:
+        elif principal.role == CHUNKSERVER and type(request) not in CHUNKSERVER_REQUESTS:
             name = type(request).__name__
             raise TideError(Code.WRONG_ROLE, f"a chunkserver may not send {name}")

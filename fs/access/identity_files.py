@@ -5,7 +5,7 @@
     key.pem           never changed by a renewal
     certificate.pem
     authority.pem     the trusted authorities, oldest first; may be in another directory
-    pins              beside authority.pem: an authority fingerprint, then ``Standing.pins`` (hex)
+    pins              beside authority.pem: an authority fingerprint, then ``TrustState.pins`` (hex)
 
 Each file is replaced atomically. Every mixture of old and new files is a valid identity, or one
 that the next renewal completes.
@@ -24,7 +24,7 @@ from ..tls.certificates import Authority, fingerprint
 from ..tls.network import NEW_IDENTITY, Credentials
 from ..tls.signatures import certificates_in, sign
 from .authority_files import AUTHORITY, AUTHORITY_KEY
-from .trust import Standing, stage_statement
+from .trust import TrustState, stage_statement
 
 CERTIFICATE, KEY, PINS = "certificate.pem", "key.pem", "pins"
 COMMAND_IDENTITIES = "command-identities"
@@ -39,7 +39,7 @@ class IdentityFiles(NamedTuple):
     directory: Path
     access: Path
 
-    def read(self) -> Standing:
+    def read(self) -> TrustState:
         """Read the certificate, the authorities and the pins."""
         with self._failures():
             authorities = certificates_in((self.access / AUTHORITY).read_bytes())
@@ -48,29 +48,29 @@ class IdentityFiles(NamedTuple):
             pinned, *pins = _optional(self.access / PINS).decode().split() or [""]
             applies = pinned == fingerprint(authorities[0]).hex()
             certificate = (self.directory / CERTIFICATE).read_bytes()
-            standing = Standing(
+            trust_state = TrustState(
                 certificate, authorities, [bytes.fromhex(one) for one in pins if applies]
             )
-            standing.own()
-            return standing
+            trust_state.own()
+            return trust_state
 
-    def credentials(self, standing: Standing) -> Credentials:
+    def credentials(self, trust_state: TrustState) -> Credentials:
         """Return the TLS credentials of the identity."""
-        authorities = b"".join(standing.authorities).decode()
+        authorities = b"".join(trust_state.authorities).decode()
         return Credentials(
             str(self.directory / CERTIFICATE), str(self.directory / KEY), authorities
         )
 
     def request(self, sponsor: "IdentityFiles | None" = None, *, wait: bool = False) -> Renew:
         """Build the signed Renew request that reports the current state of the files."""
-        standing = self.read()
-        stage = standing.stage()
+        trust_state = self.read()
+        stage = trust_state.stage()
         signer = sponsor or self
         with signer._failures():
             key = (signer.directory / KEY).read_bytes()
-            proof = sign(key, stage_statement(standing.certificate, stage))
+            proof = sign(key, stage_statement(trust_state.certificate, stage))
         vouching = b"" if sponsor is None else sponsor.read().certificate
-        return Renew(standing.certificate, stage, proof, vouching, wait)
+        return Renew(trust_state.certificate, stage, proof, vouching, wait)
 
     def apply(self, renewal: Renewal) -> bool:
         """Store the changes in a Renew reply durably, and return whether there were any. Blocks."""

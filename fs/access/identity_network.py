@@ -9,16 +9,16 @@ from collections.abc import Callable
 import trio
 
 from ..errors import Code, TideError
-from ..log import Once
+from ..log import WarningLimiter
 from ..messages.authority import Renewal
 from ..messages.hello import METASERVER
 from ..ports import Ports
 from ..ports.network import Listener, Network, Stream
 from ..tls.network import Credentials, TlsNetwork
-from ..tls.signatures import Presented, examine
+from ..tls.signatures import ParsedCertificate, examine
 from ..tls.stream import TlsStream, UntrustedError
 from .identity_files import IdentityFiles
-from .one_request import ask_once
+from .one_request import request_once
 
 CATCH_UP_TIMEOUT_S = 5.0
 CATCH_UP_PAUSE_S = 1.0
@@ -34,27 +34,27 @@ class IdentityNetwork:
     def __init__(self, ports: Ports, files: IdentityFiles, refusal: bytes = b"") -> None:
         """``ports`` have no TLS. For ``refusal``, see ``TlsNetwork``. Raises BAD_CONFIG."""
         self.files = files
-        self.admits: Callable[[Presented], bool] = lambda other: True
+        self.admits: Callable[[ParsedCertificate], bool] = lambda other: True
         """An additional condition that the peer's certificate must meet."""
         self.metaservers: dict[str, None] = {}
         """The addresses at which this process has reached a metaserver."""
         self._ports = ports
-        self._standing = files.read()
-        self._is_outdated = self._standing.is_outdated()
+        self._trust_state = files.read()
+        self._is_outdated = self._trust_state.is_outdated()
         self._tls = TlsNetwork(
-            ports.network, files.credentials(self._standing), refusal, self._admits
+            ports.network, files.credentials(self._trust_state), refusal, self._admits
         )
         self._failures: dict[str, tuple[float, TideError | None]] = {}
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
-    def _admits(self, other: Presented) -> bool:
-        return self._standing.admits(other) and self.admits(other)
+    def _admits(self, other: ParsedCertificate) -> bool:
+        return self._trust_state.admits(other) and self.admits(other)
 
     async def connect(self, address: str) -> Stream:
         if not address.startswith("tcp:"):
             return await self._tls.connect(address)
         stream = await self._connect_secure(address)
-        if stream.speaker is not None and stream.speaker.role == METASERVER:
+        if stream.principal is not None and stream.principal.role == METASERVER:
             self.metaservers[address] = None
         return stream
 
@@ -77,8 +77,8 @@ class IdentityNetwork:
         not. TLS 1.3 reports a refusal only after the handshake (RFC 8446, section 4.4.2.4)."""
         if not self._is_outdated or not isinstance(stream, TlsStream):
             return False
-        server = examine(stream.certificate(), self._standing.authorities[-1:])
-        return server.speaker.role == METASERVER and bool(server.issuer)
+        server = examine(stream.certificate(), self._trust_state.authorities[-1:])
+        return server.principal.role == METASERVER and bool(server.issuer)
 
     async def listen(self, address: str) -> Listener:
         return await self._tls.listen(address)
@@ -86,14 +86,14 @@ class IdentityNetwork:
     def reload(self) -> None:
         """Reread the files, and close the connections that they do not allow."""
         try:
-            standing = self.files.read()
-            if standing == self._standing:
+            trust_state = self.files.read()
+            if trust_state == self._trust_state:
                 return
-            self._tls.use(self.files.credentials(standing))
+            self._tls.use(self.files.credentials(trust_state))
         except TideError as error:
             self._once.warn("reload", "the identity in memory stays in use: %s", error.detail)
             return
-        self._standing, self._is_outdated = standing, standing.is_outdated()
+        self._trust_state, self._is_outdated = trust_state, trust_state.is_outdated()
         self.review()
 
     def review(self) -> None:
@@ -118,11 +118,11 @@ class IdentityNetwork:
         """
         failed_s, failure = self._failures.get(address, (-math.inf, None))
         if trio.current_time() - failed_s >= CATCH_UP_PAUSE_S:
-            before, failure = self._standing, None
+            before, failure = self._trust_state, None
             with trio.move_on_after(CATCH_UP_TIMEOUT_S) as scope:
                 scope.shield = True
                 failure = await self.renew_anonymously(address)
-            if self._standing != before:
+            if self._trust_state != before:
                 return True
             self._failures[address] = trio.current_time(), failure
         if failure is not None:
@@ -132,14 +132,16 @@ class IdentityNetwork:
     async def renew_anonymously(self, address: str) -> TideError | None:
         """Renew without presenting the certificate in TLS. Return an error that needs attention."""
         # The old key alone must not introduce a successor once the real servers are known.
-        pins = self._standing.pins if len(self._standing.authorities) == 1 else []
+        pins = self._trust_state.pins if len(self._trust_state.authorities) == 1 else []
         anonymous = TlsNetwork(
             self._ports.network,
             Credentials("", "", ""),
             admits=lambda server: not pins or server.key in pins,
         )
         try:
-            await self.apply(await ask_once(self._ports, anonymous, address, self.files.request()))
+            await self.apply(
+                await request_once(self._ports, anonymous, address, self.files.request())
+            )
         except TideError as error:
             if error.code in (Code.ACCESS_DENIED, Code.NO_ENTRY, Code.BAD_CONFIG):
                 return TideError(Code.ACCESS_DENIED, error.detail)

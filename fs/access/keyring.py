@@ -35,7 +35,7 @@ LIMITS = "limits"
 IDENTITY = "identity"
 
 
-def own_directory() -> Path:
+def keyring_directory() -> Path:
     """Return the directory of this user's keyring (XDG Base Directory Specification)."""
     return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / DIRECTORY
 
@@ -84,7 +84,7 @@ class Keyring:
                     return listed.parent
         return None
 
-    def keep(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
+    def store(self, enrolled: Enrolled, key: bytes, authority: bytes, at: Iterable[str]) -> None:
         """Store a new identity, replacing any earlier identity for the same cluster."""
         directory = self._directory / enrolled.cluster
         limits = Limits(enrolled.volume, enrolled.read_only)
@@ -169,4 +169,4 @@ class ClientNetwork:
 
 def client_network(ports: Ports, own: Path | None = None) -> ClientNetwork:
     """A network with the identities of this user, or with the one in the directory ``own``."""
-    return ClientNetwork(ports, Keyring(own_directory()), own)
+    return ClientNetwork(ports, Keyring(keyring_directory()), own)

@@ -19,7 +19,7 @@ T = TypeVar("T")
 ANONYMOUS = Identity(ANY_CLUSTER, CLIENT, 0)
 
 
-async def ask_once(ports: Ports, network: Network, address: str, request: Request[R]) -> R:
+async def request_once(ports: Ports, network: Network, address: str, request: Request[R]) -> R:
     """Send one request as a client, and return the reply."""
     own = ports._replace(network=network)
     return await with_peer(own, ANONYMOUS, address, lambda peer: peer.call(request))

@@ -9,7 +9,7 @@ import trio
 
 from ..errors import Code, TideError
 from ..limits import CALL_TIMEOUT_MS, RENEW_WAIT_MS
-from ..log import Once
+from ..log import WarningLimiter
 from ..messages.access import OWNER
 from ..messages.authority import Renew, Renewal
 from ..messages.hello import CLIENT, METASERVER
@@ -26,7 +26,7 @@ PAUSE_S = 0.1
 RETRY_FIRST_S, RETRY_MAX_S = 0.25, 5.0
 _NEEDS_ATTENTION = (Code.ACCESS_DENIED, Code.BAD_CONFIG, Code.WRONG_CLUSTER)
 
-Ask = Callable[[Renew], Awaitable[Renewal]]
+SendRenew = Callable[[Renew], Awaitable[Renewal]]
 
 log = logging.getLogger(__name__)
 
@@ -38,16 +38,16 @@ class Renewer:
     def __init__(self, network: IdentityNetwork) -> None:
         self._network = network
         self._retry_s = RETRY_FIRST_S
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
-    async def run_with(self, ask: Ask) -> None:
-        """Renew through ``ask`` until cancelled. For a metaserver, which answers its own
+    async def run_with(self, send: SendRenew) -> None:
+        """Renew through ``send`` until cancelled. For a metaserver, which answers its own
         requests."""
         while True:
             try:
-                await self._follow(ask)
+                await self._follow(send)
             except TideError as error:
-                self._note(error)
+                self._log_failure(error)
             await self._pause()
 
     async def run(self, ports: Ports, addresses: Sequence[str]) -> None:
@@ -70,19 +70,19 @@ class Renewer:
                     await with_peer(ports, self._identity(), address, follow)
                 except TideError as error:
                     unknown_method |= error.code is Code.UNKNOWN_METHOD
-                    self._note(error)
+                    self._log_failure(error)
                     if error.code is Code.DISCONNECTED and address in self._network.metaservers:
                         # A TLS refusal of the certificate carries no reason.
-                        self._note(await self._network.renew_anonymously(address) or error)
+                        self._log_failure(await self._network.renew_anonymously(address) or error)
             if unknown_method:  # a metaserver of release 0.2
                 await trio.sleep(RENEW_WAIT_MS / 1000)
             await self._pause()
 
     def _identity(self) -> Identity:
-        own = self._network.files.read().own().speaker
+        own = self._network.files.read().own().principal
         return Identity(own.cluster, own.role, 0 if own.role == CLIENT else own.number)
 
-    async def _follow(self, ask: Ask) -> None:
+    async def _follow(self, send: SendRenew) -> None:
         """Report and apply the reply repeatedly, until a TideError or until a command identity
         fails. Only a waiting request detects an outdated member, so the caller then tries the next
         member."""
@@ -90,27 +90,27 @@ class Renewer:
         while True:
             request = files.request(wait=wait)
             self._network.reload()  # the reported state must be in effect
-            await self._network.apply(await ask(request))
-            wait = await self._renew_command_identities(ask)
+            await self._network.apply(await send(request))
+            wait = await self._renew_command_identities(send)
             self._retry_s = RETRY_FIRST_S
             await trio.sleep(PAUSE_S if wait else RETRY_MAX_S / 5)
             if not wait:
                 return
 
-    async def _renew_command_identities(self, ask: Ask) -> bool:
+    async def _renew_command_identities(self, send: SendRenew) -> bool:
         """Renew the command identities. Return False if one of them needs a retry soon."""
         files, is_done = self._network.files, True
-        role = files.read().own().speaker.role
+        role = files.read().own().principal.role
         for other in files.command_identities() if role != CLIENT else ():
             try:
-                is_owner = other.read().own().speaker.number == OWNER
-                await _renew(other, files if is_owner and role == METASERVER else None, ask)
+                is_owner = other.read().own().principal.number == OWNER
+                await _renew(other, files if is_owner and role == METASERVER else None, send)
             except TideError as error:
-                self._note(error, other)
+                self._log_failure(error, other)
                 is_done &= error.code in (Code.ACCESS_DENIED, Code.NO_ENTRY)
         return is_done
 
-    def _note(self, error: TideError, files: IdentityFiles | None = None) -> None:
+    def _log_failure(self, error: TideError, files: IdentityFiles | None = None) -> None:
         directory = (files or self._network.files).directory
         if error.code in _NEEDS_ATTENTION:
             what = f"{directory} {error.code.name}"
@@ -123,9 +123,9 @@ class Renewer:
         self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
 
 
-async def _renew(files: IdentityFiles, sponsor: IdentityFiles | None, ask: Ask) -> None:
+async def _renew(files: IdentityFiles, sponsor: IdentityFiles | None, send: SendRenew) -> None:
     request = files.request(sponsor)
-    await trio.to_thread.run_sync(files.apply, await ask(request))
+    await trio.to_thread.run_sync(files.apply, await send(request))
     report = files.request(sponsor)
     if report.stage != request.stage:
-        await ask(report)
+        await send(report)

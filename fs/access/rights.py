@@ -36,10 +36,10 @@ from ..messages import (
 )
 from ..messages.base import METHODS, Request
 
-OF_STRANGERS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
+UNAUTHENTICATED_REQUESTS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
 """The requests that a peer without an identity may send."""
 
-OF_ALL_CLIENTS = frozenset(
+LIMITED_CLIENT_REQUESTS = frozenset(
     {
         *(meta.Lookup, meta.GetAttributes, meta.ReadLink, meta.ReadDirectory, meta.ListXattrs),
         *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
@@ -61,7 +61,7 @@ OF_ALL_CLIENTS = frozenset(
     }
 )
 
-OF_THE_UNLIMITED = frozenset(
+UNLIMITED_ONLY_REQUESTS = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
         *(clients.ListClients, clients.EvictClient),
@@ -86,9 +86,9 @@ OF_THE_UNLIMITED = frozenset(
 """The requests that are denied to a client whose access any option of `tidefs access add`
 limits."""
 
-OF_CLIENTS = OF_ALL_CLIENTS | OF_THE_UNLIMITED
+CLIENT_REQUESTS = LIMITED_CLIENT_REQUESTS | UNLIMITED_ONLY_REQUESTS
 
-OF_OWNERS = frozenset(
+OWNER_ONLY_REQUESTS = frozenset(
     {
         *(access.ListAccess, access.AddAccess, access.RemoveAccess),
         *(recovery.ReadBackup, recovery.RecordBackup, recovery.AcceptRecovery, recovery.GetLogEnd),
@@ -97,7 +97,7 @@ OF_OWNERS = frozenset(
 )
 """The requests that only the cluster's owner may send."""
 
-OF_CHUNKSERVERS = frozenset(
+CHUNKSERVER_REQUESTS = frozenset(
     {
         *(raft.GetMember, chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
         *(chunk.ReadChunk, chunk.WriteChunk, chunk.SyncChunk, chunk.CloneChunk),
@@ -110,20 +110,20 @@ OF_CHUNKSERVERS = frozenset(
 the namespace."""
 
 
-_WITH_OWNERS = OF_CLIENTS | OF_OWNERS
+_OWNER_REQUESTS = CLIENT_REQUESTS | OWNER_ONLY_REQUESTS
 
 
 class HiddenError(TideError):
     """A refusal that must look like a missing inode to the client."""
 
 
-def reserved(request: Request[Any], of: access.Access | None) -> str | None:
+def forbidden_request(request: Request[Any], record: access.Access | None) -> str | None:
     """Return the name of the request, or of a step in it, that this access forbids, or None."""
-    allowed = OF_CLIENTS
-    if of is None or of.is_limited:
-        allowed = OF_ALL_CLIENTS
-    elif of.is_owner:
-        allowed = _WITH_OWNERS
+    allowed = CLIENT_REQUESTS
+    if record is None or record.is_limited:
+        allowed = LIMITED_CLIENT_REQUESTS
+    elif record.is_owner:
+        allowed = _OWNER_REQUESTS
     kinds = [type(request)]
     if isinstance(request, meta.Compound):
         kinds += [METHODS[step.method] for step in request.steps if step.method in METHODS]

@@ -15,7 +15,7 @@ from .identity_files import IdentityFiles
 from .identity_network import IdentityNetwork
 from .keyring import credentials_in
 
-WANTS_TLS = Refusal(
+TLS_REQUIRED = Refusal(
     Code.ACCESS_DENIED,
     "this server accepts only enrolled machines: ask for a token, which `tidefs access add` prints;"
     " an enrolled machine must use the same server address as when it enrolled",
@@ -33,6 +33,6 @@ def secured(ports: Ports, identity: str, access: str, disk: Disk) -> tuple[Ports
             f"{identity} has no {AUTHORITY}: copy the whole directory of this server",
         )
     credentials_in(Path(identity), authority)  # checks the permissions of the key
-    refusal = b"".join(encode((REFUSAL, WANTS_TLS.code, WANTS_TLS.detail)))
+    refusal = b"".join(encode((REFUSAL, TLS_REQUIRED.code, TLS_REQUIRED.detail)))
     network = IdentityNetwork(ports, IdentityFiles(Path(identity), Path(access)), refusal)
     return ports._replace(network=network), files

@@ -15,10 +15,10 @@ from ..errors import Code, TideError
 from ..messages.access import Enrol, Enrolled, GetAuthority, Identify
 from ..messages.base import Message, Request
 from ..ports import Ports
-from ..tls.certificates import fingerprint, new_key, public_half
+from ..tls.certificates import fingerprint, new_key, public_key_of
 from ..tls.network import Credentials, TlsNetwork
 from .keyring import Keyring
-from .one_request import ask_once
+from .one_request import request_once
 
 SECRET_BYTES = 10
 FINGERPRINT_BYTES = 15
@@ -57,17 +57,19 @@ def parse_token(text: str) -> Token:
 
 async def enrol(ports: Ports, addresses: Sequence[str], token: Token, keyring: Keyring) -> Enrolled:
     """Obtain an identity from the cluster at these addresses, and store it in the keyring."""
-    address, told = await _ask_any(ports, Credentials("", "", ""), addresses, GetAuthority())
-    authority = told.certificate
+    address, reply = await _request_from_any(
+        ports, Credentials("", "", ""), addresses, GetAuthority()
+    )
+    authority = reply.certificate
     if fingerprint(authority)[:FINGERPRINT_BYTES] != token.fingerprint:
         raise TideError(
             Code.WRONG_CLUSTER,
             f"this token does not belong to the cluster at {address}: check the address",
         )
     key = new_key()
-    request = Enrol(token.secret, public_half(key))
-    enrolled = await _ask(ports, Credentials("", "", authority.decode()), address, request)
-    keyring.keep(enrolled, key, authority, addresses)
+    request = Enrol(token.secret, public_key_of(key))
+    enrolled = await _request(ports, Credentials("", "", authority.decode()), address, request)
+    keyring.store(enrolled, key, authority, addresses)
     return enrolled
 
 
@@ -77,21 +79,23 @@ async def identify(
     """Obtain a certificate and a key for a server on this machine. The machine's identity ``own``
     must allow that server."""
     key = new_key()
-    _, found = await _ask_any(ports, own, addresses, Identify(role, public_half(key), server))
+    _, found = await _request_from_any(
+        ports, own, addresses, Identify(role, public_key_of(key), server)
+    )
     return found.certificate, key
 
 
-async def _ask_any(
+async def _request_from_any(
     ports: Ports, credentials: Credentials, addresses: Sequence[str], request: Request[R]
 ) -> tuple[str, R]:
     """Try the addresses in order. Return the first address that answers, and its reply."""
     *others, last = addresses
     for address in others:
         with suppress(TideError):  # that metaserver may be down
-            return address, await _ask(ports, credentials, address, request)
-    return last, await _ask(ports, credentials, last, request)
+            return address, await _request(ports, credentials, address, request)
+    return last, await _request(ports, credentials, last, request)
 
 
-async def _ask(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:
+async def _request(ports: Ports, credentials: Credentials, address: str, request: Request[R]) -> R:
     """Send one request on a new TLS connection."""
-    return await ask_once(ports, TlsNetwork(ports.network, credentials), address, request)
+    return await request_once(ports, TlsNetwork(ports.network, credentials), address, request)

@@ -7,7 +7,7 @@ from ..codec import pack
 from ..errors import Code, TideError
 from ..messages.authority import KEY_ID_BYTES, Phase, Renewal, Trust
 from ..messages.hello import CLIENT
-from ..tls.signatures import Presented, examine, has_signed
+from ..tls.signatures import ParsedCertificate, examine, has_signed
 
 
 def succession_statement(certificate: bytes) -> bytes:
@@ -44,7 +44,7 @@ def readmission_code(role: str, number: int, key: bytes) -> str:
     return f"{role}-{number:016x}-{key.hex()}"
 
 
-class Standing(NamedTuple):
+class TrustState(NamedTuple):
     """The public part of an identity. ``pins``: the key ids of the only servers that may present a
     certificate of the oldest authority; empty: all may."""
 
@@ -52,7 +52,7 @@ class Standing(NamedTuple):
     authorities: list[bytes]
     pins: list[bytes]
 
-    def own(self) -> Presented:
+    def own(self) -> ParsedCertificate:
         """Parse the identity's certificate."""
         return examine(self.certificate, self.authorities)
 
@@ -64,14 +64,14 @@ class Standing(NamedTuple):
         """Whether the identity's certificate was not issued by the newest trusted authority."""
         return self.own().issuer != self.authorities[-1]
 
-    def admits(self, other: Presented) -> bool:
+    def admits(self, other: ParsedCertificate) -> bool:
         """Whether a connection with the holder of a certificate is allowed."""
         if other.issuer not in self.authorities:
             return False
         is_pinned = self.pins and other.issuer == self.authorities[0]
-        return not is_pinned or other.speaker.role == CLIENT or other.key in self.pins
+        return not is_pinned or other.principal.role == CLIENT or other.key in self.pins
 
-    def after(self, renewal: Renewal) -> "Standing":
+    def after(self, renewal: Renewal) -> "TrustState":
         """Return the identity after a Renew reply. A replayed or outdated reply never restores
         trust in an authority. Raises WRONG_CLUSTER unless the newest trusted authority vouches for
         the reply."""
@@ -91,13 +91,13 @@ class Standing(NamedTuple):
         if newest == self.authorities[-1] and len(trust.authorities) > len(self.authorities):
             return self
         keeps_pins = not trust.pins and trust.authorities[0] == self.authorities[0]
-        changed = Standing(
+        changed = TrustState(
             self.certificate, trust.authorities, self.pins if keeps_pins else trust.pins
         )
         if not renewal.certificate:
             return changed
         own, offered = changed.own(), examine(renewal.certificate, trust.authorities)
-        if not offered.issuer or (offered.speaker, offered.key) != (own.speaker, own.key):
+        if not offered.issuer or (offered.principal, offered.key) != (own.principal, own.key):
             raise TideError(Code.WRONG_CLUSTER, "the metaserver sent a foreign certificate")
         if own.issuer in (newest, offered.issuer):
             return changed

@@ -9,7 +9,7 @@ import trio
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
 from ..messages.hello import CHUNKSERVER, Hello
-from ..messages.places import ServerPlace
+from ..messages.places import ServerAddress
 from ..ports import Ports
 from ..rpc.happy_eyeballs import AllFailedError, first_success
 from ..rpc.peer import Peer, connect, no_requests
@@ -20,13 +20,13 @@ NEXT_ADDRESS_MS = 250
 
 
 async def reach_chunkserver(
-    ports: Ports, place: ServerPlace, hello: Hello, host: str, nursery: trio.Nursery
+    ports: Ports, target: ServerAddress, hello: Hello, host: str, nursery: trio.Nursery
 ) -> Peer:
     """Connect to the address that answers first. Raises DISCONNECTED with each address's error.
 
     A Unix socket is tried only if the chunkserver is on the same ``host``.
     """
-    name = f"chunkserver {server_name(ServerId(place.server))}"
+    name = f"chunkserver {server_name(ServerId(target.server))}"
 
     def at(address: str) -> Callable[[], Awaitable[Peer]]:
         async def attempt() -> Peer:
@@ -34,7 +34,7 @@ async def reach_chunkserver(
                 ports, address, hello, no_requests, nursery, expected_role=CHUNKSERVER
             )
             found = peer.remote.server
-            if found != place.server:
+            if found != target.server:
                 peer.close("this is not the expected chunkserver")
                 other = server_name(ServerId(found))
                 raise TideError(Code.WRONG_ROLE, f"{address}: that is chunkserver {other}")
@@ -42,7 +42,7 @@ async def reach_chunkserver(
 
         return attempt
 
-    addresses = [a for a in place.addresses if place.host == host or not a.startswith(UNIX)]
+    addresses = [a for a in target.addresses if target.host == host or not a.startswith(UNIX)]
     if not addresses:
         raise TideError(
             Code.DISCONNECTED, f"{name}: it has no address that can be reached from this machine"
@@ -52,8 +52,8 @@ async def reach_chunkserver(
             [at(address) for address in addresses], NEXT_ADDRESS_MS, _not_needed
         )
     except AllFailedError as failed:
-        troubles = "; ".join(map(str, failed.errors))
-        raise TideError(Code.DISCONNECTED, f"{name}: {troubles}") from None
+        reasons = "; ".join(map(str, failed.errors))
+        raise TideError(Code.DISCONNECTED, f"{name}: {reasons}") from None
     return peer
 
 

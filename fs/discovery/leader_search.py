@@ -12,7 +12,12 @@ import trio
 
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
-from ..limits import MEMBER_ANSWER_TIMEOUT_MS, SEARCH_EAGER, SEARCH_FIRST_MS, SEARCH_MAX_MS
+from ..limits import (
+    MEMBER_ANSWER_TIMEOUT_MS,
+    SEARCH_FIRST_MS,
+    SEARCH_MAX_MS,
+    SEARCH_QUERIES_BEFORE_BACKOFF,
+)
 from ..messages.raft import MemberStatus
 from ..ports import Ports
 from ..ports.randomness import Randomness
@@ -22,11 +27,11 @@ from ..rpc.peer import Handler
 from .leader_watch import Leader, Watch
 from .member_links import Answer, MemberLinks
 from .members import LEADER, UNIX, Members, Readdress
-from .remembered import MemberMemory
+from .remembered import MembersFile
 
 T = TypeVar("T")
 
-LET_UNIX_FIRST_MS = 20
+UNIX_HEAD_START_MS = 20
 """How long the search waits before it tries TCP, when Unix sockets are configured."""
 
 QUIET_MS = 1_000
@@ -37,7 +42,7 @@ class LeaderSearch:
     """Searches for the leader. ``handler`` answers requests of the metaservers; connections live in
     ``nursery``.
 
-    ``on_trouble`` is called when ``trouble`` has a new entry. ``readdress`` is called repeatedly in
+    ``on_error`` is called when ``errors`` has a new entry. ``readdress`` is called repeatedly in
     a long search, because all known members may have been replaced.
     """
 
@@ -48,7 +53,7 @@ class LeaderSearch:
         members: Members,
         handler: Handler,
         nursery: trio.Nursery,
-        on_trouble: Callable[[], object] = lambda: None,
+        on_error: Callable[[], object] = lambda: None,
         readdress: Readdress | None = None,
     ) -> None:
         self._clock = ports.clock
@@ -57,7 +62,7 @@ class LeaderSearch:
         self._nursery = nursery
         self._readdress = readdress
         self._links = MemberLinks(ports, identity, members, handler, nursery)
-        self._links.on_trouble = on_trouble
+        self._links.on_error = on_error
 
     @property
     def cluster(self) -> str:
@@ -65,11 +70,11 @@ class LeaderSearch:
         return self._links.cluster
 
     @property
-    def trouble(self) -> dict[str, TideError]:
+    def errors(self) -> dict[str, TideError]:
         """The last error of each address during a search."""
-        return self._links.trouble
+        return self._links.errors
 
-    async def use(self, memory: MemberMemory) -> None:
+    async def use(self, memory: MembersFile) -> None:
         """Also query the members stored in ``memory``, and keep it up to date."""
         self._members.remembered = (await memory.load()).addresses()
         self._members.on_configuration = memory.learned
@@ -78,10 +83,10 @@ class LeaderSearch:
     async def find(self, take: Callable[[Leader], Awaitable[T]]) -> T:
         """Search until ``take`` accepts a leader without TideError, and return its result."""
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._attend_to_a_long_one)
+            tasks.start_soon(self._handle_long_search)
             outcome = await self._until_taken(take, tasks)
             tasks.cancel_scope.cancel()
-        self._links.forget_trouble()
+        self._links.clear_errors()
         return outcome
 
     async def _until_taken(self, take: Callable[[Leader], Awaitable[T]], tasks: trio.Nursery) -> T:
@@ -94,11 +99,11 @@ class LeaderSearch:
                 return await take(leader)
             except TideError as error:
                 leader.peer.close(str(error))
-                self._links.note(leader.address, error)
+                self._links.record_error(leader.address, error)
 
-    async def _attend_to_a_long_one(self) -> None:
+    async def _handle_long_search(self) -> None:
         await trio.sleep(QUIET_MS / 1000)
-        self._links.speak_up()
+        self._links.start_logging()
         while self._readdress is not None:
             addresses = await self._readdress()
             if addresses:
@@ -116,10 +121,10 @@ class _Round:
         self._members = members
         self._randomness = randomness
         self._tasks = tasks
-        self._asked: set[int | str] = set()
+        self._queried: set[int | str] = set()
         self._claimed = trio.Event()
         self._leader: Leader | None = None
-        self._ask_all()
+        self._query_all()
 
     async def next(self) -> Leader:
         """Wait for the next member whose claim to be the leader no other member contradicts."""
@@ -132,46 +137,46 @@ class _Round:
         self._leader = None
         self._claimed = trio.Event()
 
-    def _ask_all(self) -> None:
+    def _query_all(self) -> None:
         for contact in self._members.contacts():
-            if contact.key not in self._asked:
-                self._asked.add(contact.key)
-                self._tasks.start_soon(self._ask, contact.key)
+            if contact.key not in self._queried:
+                self._queried.add(contact.key)
+                self._tasks.start_soon(self._query, contact.key)
 
-    async def _ask(self, key: int | str) -> None:
+    async def _query(self, key: int | str) -> None:
         pace = Backoff(
             self._randomness,
             first_ms=SEARCH_FIRST_MS,
             max_ms=SEARCH_MAX_MS,
-            steady=SEARCH_EAGER,
+            steady=SEARCH_QUERIES_BEFORE_BACKOFF,
         )
         if isinstance(key, str) and not key.startswith(UNIX) and self._members.any_unix:
-            await trio.sleep(LET_UNIX_FIRST_MS / 1000)  # both may be addresses of the same member
+            await trio.sleep(UNIX_HEAD_START_MS / 1000)  # both may be addresses of the same member
         while (contact := self._members.contact(key)) is not None:
             # The candidate leader is not polled again, because its ``Watch`` checks it.
             if self._leader is None or self._members.server_of(contact) != self._leader.server:
-                answer = await self._links.ask(contact, MEMBER_ANSWER_TIMEOUT_MS)
+                answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
                 if answer is not None:
-                    self._heard(answer)
-            self._ask_all()  # includes members that were discovered in another way
+                    self._on_answer(answer)
+            self._query_all()  # includes members that were discovered in another way
             await trio.sleep(pace.next_ms() / 1000)
-        self._asked.discard(key)
-        self._ask_all()
+        self._queried.discard(key)
+        self._query_all()
 
-    def _heard(self, answer: Answer) -> None:
+    def _on_answer(self, answer: Answer) -> None:
         peer, address, status = answer
         if not self._members.leads(status):
-            self._links.note(address, _not_leading(status, self._members.led_term))
+            self._links.record_error(address, _not_leading(status, self._members.leader_term))
         elif self._leader is None:
             self._leader = Leader(peer, address, status.server, status.term)
             self._claimed.set()
-        if self._leader is not None and self._leader.term < self._members.led_term:
-            self._leader.peer.close(f"another metaserver leads in term {self._members.led_term}")
+        if self._leader is not None and self._leader.term < self._members.leader_term:
+            self._leader.peer.close(f"another metaserver leads in term {self._members.leader_term}")
 
 
-def _not_leading(status: MemberStatus, led_term: int) -> TideError:
+def _not_leading(status: MemberStatus, leader_term: int) -> TideError:
     if status.role == LEADER:
-        what = f"its term {status.term} is over, there was a leader in term {led_term}"
+        what = f"its term {status.term} is over, there was a leader in term {leader_term}"
     elif status.leader:
         what = f"it reports {server_name(ServerId(status.leader))} as the leader"
     else:

@@ -15,10 +15,10 @@ import trio
 from ..errors import TideError
 from ..ids import ServerId, server_name
 from ..limits import (
-    LEADER_DOUBT_TIMEOUT_MS,
+    LEADER_PROBE_TIMEOUT_MS,
     LEADER_REFRESH_MS,
-    LEADER_SILENT_MAX_MS,
     LEADER_TICK_MS,
+    LEADER_UNRESPONSIVE_MAX_MS,
     MEMBER_ANSWER_TIMEOUT_MS,
 )
 from ..messages.raft import GetMember, MemberStatus
@@ -61,11 +61,11 @@ class Watch:
                 await peer.wait_closed()
             now_ns = self._clock.monotonic_ns()
             if self._is_stuck():
-                self._judge(await self._ask(self._others()), now_ns)
+                self._judge(await self._query(self._others()), now_ns)
             elif now_ns - refreshed_ns >= LEADER_REFRESH_MS * NS_PER_MS:
                 # Membership can change, and a leader can fail while no call is pending.
                 refreshed_ns = now_ns
-                self._judge(await self._ask([]), now_ns)
+                self._judge(await self._query([]), now_ns)
 
     def _is_stuck(self) -> bool:
         """Whether a call has been pending since the last tick, or the last status query failed."""
@@ -77,10 +77,10 @@ class Watch:
         contacts = members.contacts()
         return [one for one in contacts if members.server_of(one) != self._leader.server]
 
-    async def _ask(self, others: list[Contact]) -> dict[int, MemberStatus]:
+    async def _query(self, others: list[Contact]) -> dict[int, MemberStatus]:
         """Query the status of the leader and of ``others``. Return the replies by server id."""
-        said: dict[int, MemberStatus] = {}
-        with trio.move_on_after(LEADER_DOUBT_TIMEOUT_MS / 1000):
+        statuses: dict[int, MemberStatus] = {}
+        with trio.move_on_after(LEADER_PROBE_TIMEOUT_MS / 1000):
             async with trio.open_nursery() as asking:
 
                 async def ask_leader() -> None:
@@ -88,34 +88,34 @@ class Watch:
                         status = await self._leader.peer.call(GetMember())
                     except TideError:
                         return
-                    self._members.heard(status)
-                    said[self._leader.server] = status
+                    self._members.record_status(status)
+                    statuses[self._leader.server] = status
 
                 async def ask_other(contact: Contact) -> None:
-                    answer = await self._links.ask(contact, MEMBER_ANSWER_TIMEOUT_MS)
+                    answer = await self._links.query_status(contact, MEMBER_ANSWER_TIMEOUT_MS)
                     if answer is not None:
-                        said[answer.status.server] = answer.status
-                    if self._members.led_term > self._leader.term:
+                        statuses[answer.status.server] = answer.status
+                    if self._members.leader_term > self._leader.term:
                         asking.cancel_scope.cancel()
 
                 asking.start_soon(ask_leader)
                 for contact in others:
                     asking.start_soon(ask_other, contact)
-        return said
+        return statuses
 
-    def _judge(self, said: dict[int, MemberStatus], now_ns: int) -> None:
+    def _judge(self, statuses: dict[int, MemberStatus], now_ns: int) -> None:
         leader, members = self._leader, self._members
-        its_own = said.pop(leader.server, None)
-        if members.led_term > leader.term:
-            who = server_name(ServerId(members.led_by))
-            self._leave(f"{who} leads in term {members.led_term}")
+        its_own = statuses.pop(leader.server, None)
+        if members.leader_term > leader.term:
+            who = server_name(ServerId(members.leader_id))
+            self._leave(f"{who} leads in term {members.leader_term}")
         elif its_own is not None and not members.leads(its_own):
             self._leave("it is no longer the leader")
-        elif its_own is not None or self._is_named_by(said.values()) or not self._others():
+        elif its_own is not None or self._is_named_by(statuses.values()) or not self._others():
             self._silent_since_ns = None
         elif self._silent_since_ns is None:
             self._silent_since_ns = now_ns
-        elif now_ns - self._silent_since_ns >= LEADER_SILENT_MAX_MS * NS_PER_MS:
+        elif now_ns - self._silent_since_ns >= LEADER_UNRESPONSIVE_MAX_MS * NS_PER_MS:
             self._leave("it does not answer, and no other member confirms it as the leader")
 
     def _is_named_by(self, others: Iterable[MemberStatus]) -> bool:

@@ -38,9 +38,9 @@ class MemberLinks:
         handler: Handler,
         nursery: trio.Nursery,
     ) -> None:
-        self.trouble: dict[str, TideError] = {}
+        self.errors: dict[str, TideError] = {}
         """The last error of each address."""
-        self.on_trouble: Callable[[], object] = lambda: None
+        self.on_error: Callable[[], object] = lambda: None
         """Called when there is a new error."""
         self._ports = ports
         self._identity = identity
@@ -48,18 +48,18 @@ class MemberLinks:
         self._handler = handler
         self._nursery = nursery
         self._peers: dict[int, Peer] = {}
-        self._loud = False
-        self._told: set[tuple[str, Code]] = set()
+        self._is_logging = False
+        self._logged: set[tuple[str, Code]] = set()
 
     @property
     def cluster(self) -> str:
         """The id of the cluster that answered; ANY_CLUSTER before the first answer."""
         return self._identity.cluster
 
-    async def ask(self, contact: Contact, timeout_ms: int) -> Answer | None:
+    async def query_status(self, contact: Contact, timeout_ms: int) -> Answer | None:
         """Query the status of a member, and close its connection after a timeout.
 
-        Returns None if the member did not answer; ``trouble`` then has the reason.
+        Returns None if the member did not answer; ``errors`` then has the reason.
         """
         reached = await self._reach(contact)
         if reached is None:
@@ -69,9 +69,9 @@ class MemberLinks:
             status = await peer.call(GetMember(), timeout_ms=timeout_ms)
         except TideError as error:
             peer.close("it does not answer a status query")
-            self.note(address, error)
+            self.record_error(address, error)
             return None
-        self._members.heard(status)
+        self._members.record_status(status)
         return Answer(peer, address, status)
 
     # --- connections ---------------------------------------------------------------------------
@@ -83,31 +83,31 @@ class MemberLinks:
         member is not found, that successor is used, because it knows the other members.
         """
         for address in contact.addresses:
-            kept = self._kept(contact.server or self._members.server_at(address))
-            if kept is not None:
-                return kept, address
-        heir: tuple[Peer, str] | None = None
+            existing = self._open_peer(contact.server or self._members.server_at(address))
+            if existing is not None:
+                return existing, address
+        successor: tuple[Peer, str] | None = None
         for address in contact.addresses:
-            peer = self._kept(self._members.server_at(address))
+            peer = self._open_peer(self._members.server_at(address))
             try:
                 peer = peer or await self._connect(address)
             except TideError as error:
-                self.note(address, error)
+                self.record_error(address, error)
                 continue
             if contact.server in (0, peer.remote.server):
                 return peer, address
-            heir = heir or (peer, address)
-        return heir
+            successor = successor or (peer, address)
+        return successor
 
-    def _kept(self, server: int) -> Peer | None:
+    def _open_peer(self, server: int) -> Peer | None:
         peer = self._peers.get(server)
         return None if peer is None or peer.closed else peer
 
     def _handle(self, incoming: Incoming) -> Awaitable[None] | None:
         if not isinstance(incoming.request, MembersAre):
             return self._handler(incoming)
-        if self._kept(incoming.peer.remote.server) is incoming.peer:
-            self._members.heard(incoming.request.status)
+        if self._open_peer(incoming.peer.remote.server) is incoming.peer:
+            self._members.record_status(incoming.request.status)
         return None
 
     async def _connect(self, address: str) -> Peer:
@@ -126,9 +126,9 @@ class MemberLinks:
                 Code.DISCONNECTED,
                 f"no connection to {address} within {MEMBER_CONNECT_TIMEOUT_MS} ms",
             )
-        return self._keep(peer, address)
+        return self._register(peer, address)
 
-    def _keep(self, peer: Peer, address: str) -> Peer:
+    def _register(self, peer: Peer, address: str) -> Peer:
         """Store a new connection, unless one to the same server exists."""
         cluster, server = peer.remote.cluster, peer.remote.server
         if self.cluster == ANY_CLUSTER:
@@ -136,8 +136,8 @@ class MemberLinks:
         elif cluster != self.cluster:
             peer.close("it belongs to another cluster")
             raise TideError(Code.WRONG_CLUSTER, f"{address}: {cluster!r}, not {self.cluster!r}")
-        self._members.met(address, server)
-        before = self._kept(server)
+        self._members.record_address(address, server)
+        before = self._open_peer(server)
         if before is not None:
             peer.close("there is another connection to that server")
             return before
@@ -146,26 +146,26 @@ class MemberLinks:
 
     # --- errors --------------------------------------------------------------------------------
 
-    def note(self, address: str, error: TideError) -> None:
+    def record_error(self, address: str, error: TideError) -> None:
         """Record an error of an address."""
-        self.trouble[address] = error
-        if self._loud:
-            self._tell(address, error)
-        self.on_trouble()
+        self.errors[address] = error
+        if self._is_logging:
+            self._log_once(address, error)
+        self.on_error()
 
-    def speak_up(self) -> None:
+    def start_logging(self) -> None:
         """Start logging errors, each code once per address."""
-        self._loud = True
-        for address, error in self.trouble.items():
-            self._tell(address, error)
+        self._is_logging = True
+        for address, error in self.errors.items():
+            self._log_once(address, error)
 
-    def forget_trouble(self) -> None:
+    def clear_errors(self) -> None:
         """Clear the errors and stop logging them, after a leader was found."""
-        self._loud = False
-        self._told.clear()
-        self.trouble.clear()
+        self._is_logging = False
+        self._logged.clear()
+        self.errors.clear()
 
-    def _tell(self, address: str, error: TideError) -> None:
-        if (address, error.code) not in self._told:
-            self._told.add((address, error.code))
+    def _log_once(self, address: str, error: TideError) -> None:
+        if (address, error.code) not in self._logged:
+            self._logged.add((address, error.code))
             log.warning("metaserver at %s: %s", address, error)

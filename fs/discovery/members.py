@@ -7,7 +7,7 @@ reached one member therefore finds all, even after every configured member was r
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from ..messages.places import ServerPlace
+from ..messages.places import ServerAddress
 from ..messages.raft import Configuration, MemberStatus
 
 UNIX = "unix:"
@@ -37,16 +37,16 @@ class Members:
     def __init__(self, configured: Sequence[str], host: str) -> None:
         assert configured, "at least one address"
         self.configure(configured)
-        self.led_term = 0
+        self.leader_term = 0
         """The highest term that is known to have had a leader. A member that claims to lead an
         earlier term is mistaken (Raft, section 5.2: a majority has voted in the later term)."""
-        self.led_by = 0
+        self.leader_id = 0
         self.remembered: Sequence[str] = ()
         """Addresses from an earlier run. They are tried until a leader has named the members."""
         self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
         """Called with each configuration that is not older than the known one."""
         self._host = host
-        self._places: dict[int, ServerPlace] = {}
+        self._addresses: dict[int, ServerAddress] = {}
         self._known_at = (-1, False)
         self._servers: dict[str, int] = {}  # the server that last answered at an address
         self._good: dict[int, str] = {}  # the address at which a server last answered
@@ -56,7 +56,7 @@ class Members:
         self.configured = tuple(dict.fromkeys(addresses))
         self.any_unix = any(address.startswith(UNIX) for address in addresses)
 
-    def met(self, address: str, server: int) -> None:
+    def record_address(self, address: str, server: int) -> None:
         """Record that ``server`` answered at ``address``."""
         self._servers[address] = server
         self._good[server] = address
@@ -69,29 +69,33 @@ class Members:
         """The server of a contact if it is known, otherwise 0."""
         return contact.server or self.server_at(contact.addresses[0])
 
-    def heard(self, status: MemberStatus) -> None:
+    def record_status(self, status: MemberStatus) -> None:
         """Update the view from the status that a member sent."""
-        if status.leader and status.term > self.led_term:
-            self.led_term, self.led_by = status.term, status.leader
+        if status.leader and status.term > self.leader_term:
+            self.leader_term, self.leader_id = status.term, status.leader
         # A higher commit index is newer, whichever member reports it. In a tie the leader wins.
         known_at = (status.commit_index, status.role == LEADER)
         if status.configuration.places and known_at >= self._known_at:
             self._known_at = known_at
-            self._places = {place.server: place for place in status.configuration.places}
+            self._addresses = {member.server: member for member in status.configuration.places}
             self.on_configuration(status.configuration)
         if self.leads(status):
             self.remembered = ()
 
     def leads(self, status: MemberStatus) -> bool:
         """Whether the member with this status leads, as far as is known."""
-        return status.role == LEADER and status.term >= self.led_term
+        return status.role == LEADER and status.term >= self.leader_term
 
     def contacts(self) -> list[Contact]:
         """Return all members and addresses that can be queried."""
         listed = dict.fromkeys([*self.configured, *self.remembered])
         others = [address for address in listed if not self._is_of_member(address)]
         return [
-            *(Contact(server, found) for server in self._places if (found := self._reach(server))),
+            *(
+                Contact(server, found)
+                for server in self._addresses
+                if (found := self._reach(server))
+            ),
             *(Contact(0, (address,)) for address in others),
         ]
 
@@ -101,19 +105,19 @@ class Members:
 
     def _is_of_member(self, address: str) -> bool:
         """Whether an address belongs to a known member."""
-        return self.server_at(address) in self._places or any(
-            address in place.addresses for place in self._places.values()
+        return self.server_at(address) in self._addresses or any(
+            address in member.addresses for member in self._addresses.values()
         )
 
     def _reach(self, server: int) -> tuple[str, ...]:
         """The addresses of a member that can be reached from this machine."""
-        place = self._places[server]
+        member = self._addresses[server]
         listed = (*self.configured, *self.remembered)
         met = [address for address in listed if self.server_at(address) == server]
         usable = [
             address
-            for address in place.addresses
-            if place.host == self._host
+            for address in member.addresses
+            if member.host == self._host
             or not address.startswith(UNIX)
             or address in self.configured
         ]

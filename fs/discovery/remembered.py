@@ -15,7 +15,7 @@ import trio
 
 from ..errors import TideError
 from ..messages.raft import Configuration
-from ..messages.remembered import FILE, Remembered, decode, remembered_of
+from ..messages.remembered import FILE, KnownMembers, decode, known_members_of
 from ..ports.disk import Disk
 
 RETRY_S = 60
@@ -23,9 +23,9 @@ RETRY_S = 60
 log = logging.getLogger(__name__)
 
 
-def remembered_in(directories: Iterable[Path]) -> Remembered:
+def read_known_members(directories: Iterable[Path]) -> KnownMembers:
     """Read and merge the files in these directories; a later file takes precedence. Blocks."""
-    found = Remembered()
+    found = KnownMembers()
     for directory in directories:
         try:
             found = found.merged(decode((directory / FILE).read_bytes()))
@@ -34,7 +34,7 @@ def remembered_in(directories: Iterable[Path]) -> Remembered:
     return found
 
 
-class MemberMemory:
+class MembersFile:
     """The file ``members`` in the root of ``disk``.
 
     ``writer`` must be unique among the processes that write the file. The file is not created while
@@ -45,14 +45,14 @@ class MemberMemory:
         self._disk = disk
         self._temporary = f"{FILE}.{writer:x}.new"
         self._configured = frozenset(configured)
-        self._latest = Remembered()
+        self._latest = KnownMembers()
         self._changed = trio.Event()
 
-    async def load(self) -> Remembered:
+    async def load(self) -> KnownMembers:
         """Read the file. An unreadable file counts as empty."""
         try:
             if not self._disk.exists(FILE):
-                return Remembered()
+                return KnownMembers()
             file = self._disk.open(FILE)
             try:
                 return decode(bytes(await file.read(0, file.size())))
@@ -60,9 +60,9 @@ class MemberMemory:
                 file.close()
         except TideError as error:
             log.warning("the remembered metaservers cannot be read: %s", error)
-            return Remembered()
+            return KnownMembers()
 
-    async def add(self, newer: Remembered) -> None:
+    async def add(self, newer: KnownMembers) -> None:
         """Merge a view into the file. Raises TideError if the file cannot be written."""
         if self._configured.issuperset(newer.addresses()) and not self._disk.exists(FILE):
             return
@@ -84,7 +84,7 @@ class MemberMemory:
             raise
         await self._disk.sync_directory("")
 
-    async def save(self, newer: Remembered) -> bool:
+    async def save(self, newer: KnownMembers) -> bool:
         """Like ``add``, but only logs an error. Return whether the view is stored."""
         try:
             await self.add(newer)
@@ -95,7 +95,7 @@ class MemberMemory:
 
     def learned(self, configuration: Configuration) -> None:
         """Queue a configuration for ``run`` to store."""
-        newer = remembered_of(configuration)
+        newer = known_members_of(configuration)
         if newer != self._latest:
             self._latest = newer
             self._changed.set()

@@ -69,12 +69,12 @@ class Accesses(Message):
 
 
 @method(0x0601)
-class GetAuthority(Request["AuthorityIs"]):
+class GetAuthority(Request["AuthorityCertificate"]):
     """Request the authority's certificate before revealing a secret. Every metaserver answers this
     request, and Enrol, without authentication."""
 
 
-class AuthorityIs(Message):
+class AuthorityCertificate(Message):
     """The certificate of the cluster's authority, in PEM. A token names it by its fingerprint."""
 
     certificate: bytes

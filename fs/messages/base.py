@@ -8,8 +8,8 @@ A request has a method number and, as its type parameter, the type of its reply:
 so that the type checker knows that ``await peer.call(Lookup(...))`` returns an ``Entry``.
 
 A later release may add fields at the end, each with a default. A receiver that does not know them
-ignores them (``as_known``). Release 0.1 rejects a message with unknown fields, however, so the
-last fields are sent only when they differ from their defaults (``as_sent``). Messages within a
+ignores them (``from_wire``). Release 0.1 rejects a message with unknown fields, however, so the
+last fields are sent only when they differ from their defaults (``to_wire``). Messages within a
 message, and messages in the log, have exactly the known fields.
 """
 
@@ -39,14 +39,14 @@ class Message(
 M = TypeVar("M", bound=Message)
 
 
-def as_known(kind: type[M], fields: object) -> M:
+def from_wire(kind: type[M], fields: object) -> M:
     """Convert received fields to ``kind``, ignoring unknown trailing fields. Raises MALFORMED."""
     if type(fields) is list and len(fields) > len(kind.__struct_fields__):
         fields = fields[: len(kind.__struct_fields__)]
     return convert(kind, fields)
 
 
-def as_sent(message: Message) -> tuple[object, ...]:
+def to_wire(message: Message) -> tuple[object, ...]:
     """Return the fields to send, omitting trailing fields that have their default values."""
     fields = msgspec.structs.astuple(message)
     end = len(fields)
@@ -84,7 +84,7 @@ class Done(Message):
 class Notice(Request[Done]):
     """A one-way message without reply, error or deadline. It may be lost.
 
-    See ``Peer.tell``. Errors of its handler are logged.
+    See ``Peer.notify``. Errors of its handler are logged.
     """
 
 

@@ -58,7 +58,7 @@ class RepairState(Request[StateRepaired]):
     run: int
 
 
-class CopiesFound(Message):
+class ChunkReplicas(Message):
     """The replicas of a chunk that does not have the expected replicas.
 
     ``inode`` 0: no file has the chunk, so all replicas are garbage. ``wanted``: the replica count.
@@ -75,7 +75,7 @@ class CopiesFound(Message):
     useless: list[int]
 
 
-class CopiesChecked(Message):
+class ReplicasChecked(Message):
     """One batch: ``chunks`` were checked, up to handle ``after``, and ``found`` lists the faulty
     ones.
 
@@ -85,13 +85,13 @@ class CopiesChecked(Message):
 
     after: int
     chunks: int
-    found: list[CopiesFound]
+    found: list[ChunkReplicas]
     is_over: bool
     rewritten: tuple[int, ...] = ()
 
 
 @method(0x0801)
-class CheckCopies(Request[CopiesChecked]):
+class CheckCopies(Request[ReplicasChecked]):
     """Compare the chunkservers' replicas with the files' chunks, for the next chunks after
     ``after``, or only for ``handles`` if that list is not empty.
 
@@ -113,7 +113,7 @@ class ReadCopies(Request[ChunksRead]):
     only: tuple[int, ...] = ()
 
 
-class Damages(Message):
+class DamagedBlocks(Message):
     """Damaged blocks as (server, handle, offset, inode), and the ``number`` of the last one.
 
     Inode 0: the chunk no longer belongs to a file. ``reported``: the blocks up to this number have
@@ -126,7 +126,7 @@ class Damages(Message):
 
 
 @method(0x0803)
-class ListDamage(Request[Damages]):
+class ListDamage(Request[DamagedBlocks]):
     """List the damaged blocks that this leader has recorded after block ``number``; with -1, return
     only the numbers. ``reported``: mark the blocks up to ``number`` as reported."""
 

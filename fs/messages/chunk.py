@@ -13,7 +13,7 @@ with NO_CAPABILITY.
 """
 
 from .base import Done, Message, Request, method
-from .places import ServerPlace
+from .places import ServerAddress
 
 
 class ChunkData(Message):
@@ -69,7 +69,7 @@ class WriteChunk(Request[Written]):
     offset: int
     create: bool
     serial: int
-    chain: list[ServerPlace]
+    chain: list[ServerAddress]
     fence: int = 0
     sync: bool = False
     also: tuple[tuple[int, int], ...] = ()
@@ -115,7 +115,7 @@ class CloneChunk(Request[Cloned]):
     source_handle: int
     source_version: int
     length: int
-    sources: list[ServerPlace]
+    sources: list[ServerAddress]
     capability: bytes = b""
     source_capability: bytes = b""
 
@@ -196,7 +196,7 @@ class ChunkSource(Message):
 
     handle: int
     version: int
-    replicas: list[ServerPlace]
+    replicas: list[ServerAddress]
     capability: bytes
 
 
@@ -259,7 +259,7 @@ class CopyChunk(Request[Done]):
 
     handle: int
     version: int
-    sources: list[ServerPlace]
+    sources: list[ServerAddress]
 
 
 @method(0x0226)
@@ -268,7 +268,7 @@ class FetchAhead(Request[Done]):
     A CopyChunk that follows soon fetches only the blocks that have changed since."""
 
     handle: int
-    sources: list[ServerPlace]
+    sources: list[ServerAddress]
     bytes_per_s: int
 
 
@@ -357,7 +357,7 @@ class Register(Request[Registered]):
     """Register a chunkserver with the leader. ReportChunks requests follow. ``labels``: see
     `fs/labels.py`."""
 
-    place: ServerPlace
+    place: ServerAddress
     pid: int
     total_bytes: int
     free_bytes: int

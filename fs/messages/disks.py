@@ -99,14 +99,14 @@ class ApplyToDisk(Request[Disks]):
 # --- chunkserver to leader ---------------------------------------------------------------------
 
 
-class DisksNoted(Message):
+class DisksReported(Message):
     """``version``: after a loss, a chunk version above all that were granted so far."""
 
     version: int
 
 
 @method(0x0C54)
-class ReportDisks(Request[DisksNoted]):
+class ReportDisks(Request[DisksReported]):
     """Sent before the list of chunks and with each heartbeat, by a chunkserver that has a disk
     table. ``after_loss``: a disk has failed since the last report."""
 

@@ -82,7 +82,7 @@ class Contents(Message):
 @method(0x0174)
 class GetContents(Request[Contents]):
     """Read those of the files whose data is inline and that can be leased immediately. At most
-    CONTENTS_MAX."""
+    GET_CONTENTS_FILES_MAX."""
 
     inodes: list[int]
 
@@ -91,7 +91,7 @@ class GetContents(Request[Contents]):
 class ClaimFree(Request[Nodes]):
     """Request write leases on those of the inodes that no other session uses.
 
-    The request takes effect immediately and recalls nothing. At most CONFIRMED_MAX. A reply with
+    The request takes effect immediately and recalls nothing. At most LEASE_BATCH_MAX. A reply with
     ``leased`` has the attributes of the leased inodes. Inodes that a Claim with the same ``scoped``
     would mark as ``limited`` are omitted.
     """
@@ -105,7 +105,7 @@ class Confirm(Request[Nodes]):
     """Renew the leases on these inodes, and return their current attributes.
 
     A session sends this request for inodes that it leased on another connection, or cached in an
-    earlier mount. At most CONFIRMED_MAX. Deleted inodes, and inodes that cannot be leased
+    earlier mount. At most LEASE_BATCH_MAX. Deleted inodes, and inodes that cannot be leased
     immediately, are omitted.
     """
 

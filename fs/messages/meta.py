@@ -15,7 +15,7 @@ from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Message, Request, method
 from .health import Alert
-from .places import ChunkPlace
+from .places import ChunkLocation
 
 R = TypeVar("R", bound=Message)
 
@@ -99,7 +99,7 @@ class Layout(Message):
     """
 
     attributes: Attributes
-    chunks: list[ChunkPlace]
+    chunks: list[ChunkLocation]
     capabilities: list[bytes] = msgspec.field(default_factory=list)
 
 
@@ -305,7 +305,7 @@ class Release(Request[Done]):
 
 @method(0x0A00)
 class KeepUpload(Request[Node]):
-    """Retain a staging file for UPLOAD_KEPT_MS from now, even while no session has it open.
+    """Retain a staging file for UPLOAD_RETENTION_MS from now, even while no session has it open.
 
     INVALID unless the file has no name, and is open in this session or retained for this machine.
     Afterwards it is open in this session. The list is only in the leader's memory. An empty file is
@@ -382,7 +382,7 @@ class Outcome(Message):
     fields: list[object]
 
 
-class Compounded(Message):
+class CompoundReply(Message):
     """The replies of the steps that succeeded; ``code`` is the error of the next one, or 0."""
 
     outcomes: list[Outcome]
@@ -391,7 +391,7 @@ class Compounded(Message):
 
 
 @method(0x010E)
-class Compound(Request[Compounded]):
+class Compound(Request[CompoundReply]):
     """Execute steps in order until one fails. At most one is a Change; none has a payload."""
 
     steps: list[Step]
@@ -678,7 +678,7 @@ class Punch(Change[Node]):
     size: int
 
 
-class Reading(Message):
+class AtimeUpdate(Message):
     """An atime update: the inode was read at ``atime_ns``, when its change counter was
     ``change``."""
 
@@ -690,9 +690,10 @@ class Reading(Message):
 @method(0x014D)
 class NoteReadings(Change[Done]):
     """Advance the atime of these inodes, except those that have changed since the read, because the
-    change may have set the atime. At most READINGS_MAX. Updates neither ctime nor ``change``."""
+    change may have set the atime. At most ATIME_UPDATES_MAX. Updates neither ctime nor
+    ``change``."""
 
-    readings: list[Reading]
+    readings: list[AtimeUpdate]
 
 
 @method(0x014E)

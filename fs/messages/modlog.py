@@ -33,16 +33,16 @@ from .meta import (
     Unlink,
 )
 
-LOGGED = (
+LOGGABLE_CHANGES = (
     *(Create, MakeDirectory, MakeSymlink, Link),
     *(Unlink, RemoveDirectory, Rename, SetAttributes, Commit, Publish),
 )
 """The changes that a client may make before it reports them."""
 
-MAKING = (Create, MakeDirectory, MakeSymlink)
+CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 
 
-class Made(Message, dict=True):
+class BatchedChange(Message, dict=True):
     """One change in a write-back log: the method and fields of its request, and its time.
 
     ``inode``: the number of the inode that the change creates, or to which the removed or renamed
@@ -64,7 +64,7 @@ class Made(Message, dict=True):
         Raises MALFORMED if such a request is not allowed in a write-back log.
         """
         kind = METHODS.get(self.method)
-        if kind not in LOGGED:
+        if kind not in LOGGABLE_CHANGES:
             raise TideError(Code.MALFORMED, f"method {self.method:#06x} in a write-back log")
         request: Change[Any] = convert(kind, self.fields)
         return request
@@ -118,5 +118,5 @@ class Reintegrate(Change[Reintegrated]):
 
     log: int
     batch: int
-    changes: list[Made]
+    changes: list[BatchedChange]
     overwritten: list[int] = msgspec.field(default_factory=list)

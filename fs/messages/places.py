@@ -3,7 +3,7 @@
 from .base import Message
 
 
-class ServerPlace(Message):
+class ServerAddress(Message):
     """A server and its addresses, ``unix:/path`` or ``tcp:host:port``, the best one first."""
 
     server: int
@@ -11,11 +11,11 @@ class ServerPlace(Message):
     addresses: list[str]
 
 
-class ChunkPlace(Message):
+class ChunkLocation(Message):
     """One chunk of a file. ``replicas`` has the primary, then the others in chain order."""
 
     index: int  # of the chunk within the file
     handle: int
     version: int
-    replicas: list[ServerPlace]
+    replicas: list[ServerAddress]
     fresh: bool  # reserved and not yet committed: it may not exist on any chunkserver

@@ -8,7 +8,7 @@ here.
 from typing import TypeAlias
 
 from .base import Done, Message, Notice, Request, method
-from .places import ServerPlace
+from .places import ServerAddress
 
 
 class Configuration(Message):
@@ -21,7 +21,7 @@ class Configuration(Message):
     voters: list[int]
     voters_before: list[int]
     learners: list[int]  # they receive the log and have no vote (thesis, section 4.2.1)
-    places: list[ServerPlace]  # of all voters and learners
+    places: list[ServerAddress]  # of all voters and learners
     removed: list[int]  # ids of former members, which never return
 
 
@@ -259,7 +259,7 @@ class ChangeMembers(Request[Done]):
     members, the last member, a former member, or no reachable majority of the new group.
     """
 
-    add: list[ServerPlace]
+    add: list[ServerAddress]
     remove: list[int]
 
 

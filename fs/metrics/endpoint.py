@@ -15,7 +15,7 @@ import trio
 
 from ..access.identity_network import without_tls
 from ..errors import TideError
-from ..log import Once
+from ..log import WarningLimiter
 from ..messages.monitoring import Sample
 from ..ports.network import Network, Stream
 from .address import parse_metrics_address
@@ -44,7 +44,7 @@ async def serve_metrics(network: Network, address: str, collect: Collect) -> Non
     except ImportError as error:
         log.error("metrics are not served: %s; run `pip install prometheus_client`", error)
         return
-    endpoint, once = _Endpoint(collect, exposition), Once(log)
+    endpoint, once = _Endpoint(collect, exposition), WarningLimiter(log)
     parsed = parse_metrics_address(address)
     while True:
         try:

@@ -5,7 +5,7 @@ from typing import Protocol
 from .disk import Disk
 
 
-class Claim(Protocol):
+class DirectoryLock(Protocol):
     """The lock of a directory. ``device`` is equal for directories on one file system."""
 
     device: int
@@ -34,6 +34,6 @@ class Directories(Protocol):
         and is not world-writable."""
         ...
 
-    def claim(self, path: str) -> Claim:
+    def claim(self, path: str) -> DirectoryLock:
         """Lock a directory, creating it if missing. Raises BUSY or FOREIGN_FOLDER."""
         ...

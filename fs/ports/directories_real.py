@@ -19,7 +19,7 @@ _NOT_OF_THE_DEVICE = frozenset(
 )
 
 
-class RealClaim:
+class RealDirectoryLock:
     """A locked directory. The probe writes to its lock file."""
 
     def __init__(self, path: str, lock: Lock) -> None:
@@ -71,17 +71,17 @@ class RealDirectories:
         try:
             found = os.stat(path)
         except OSError as error:
-            why = f"cannot be used ({error.strerror}): create the directory on that machine"
+            reason = f"cannot be used ({error.strerror}): create the directory on that machine"
         else:
             if not stat.S_ISDIR(found.st_mode):
-                why = "is not a directory"
+                reason = "is not a directory"
             elif found.st_uid != os.geteuid():
-                why = f"must belong to user {os.geteuid()}, who runs the chunkserver: use chown"
+                reason = f"must belong to user {os.geteuid()}, who runs the chunkserver: use chown"
             elif found.st_mode & stat.S_IWOTH:
-                why = "is writable for every user: use chmod 700, or a subdirectory"
+                reason = "is writable for every user: use chmod 700, or a subdirectory"
             else:
                 return
-        raise TideError(Code.FOREIGN_FOLDER, f"{path} {why}")
+        raise TideError(Code.FOREIGN_FOLDER, f"{path} {reason}")
 
-    def claim(self, path: str) -> RealClaim:
-        return RealClaim(path, self._lock)
+    def claim(self, path: str) -> RealDirectoryLock:
+        return RealDirectoryLock(path, self._lock)

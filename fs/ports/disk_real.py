@@ -32,8 +32,8 @@ INLINE_MAX_US = 1_000
 """A thread costs about 150 us of CPU, and two wake-ups on cores that other servers use. With syncs
 of 0.3 ms, direct syncs gave 15 to 25 % more fsyncs and creates a second."""
 INLINE_MAX_BYTES = 256 * KIB
-CALLS_REMEMBERED = 15
-CALLS_EXCUSED = 5
+CALLS_TRACKED = 15
+SLOW_CALLS_TOLERATED = 5
 SCRATCH_BYTES = 1 * MIB
 STREAM_MIN_BYTES = 512 * KIB
 """After two reads of this size in a row, the kernel is asked to fetch the next one."""
@@ -60,10 +60,10 @@ _CODES = {
 }
 
 
-def translate(error: OSError, doing: str, path: str) -> TideError:
+def translate(error: OSError, action: str, path: str) -> TideError:
     """Convert the error of a system call to a TideError that names the action, path and cause."""
     code = _CODES.get(error.errno or 0, Code.DEVICE_ERROR)
-    return TideError(code, f"{doing} {path} ({error.strerror or error})")
+    return TideError(code, f"{action} {path} ({error.strerror or error})")
 
 
 def waited_for_cpu_ns() -> int:
@@ -79,7 +79,7 @@ def waited_for_cpu_ns() -> int:
         os.close(descriptor)
 
 
-class Pace:
+class LatencyTracker:
     """Tracks whether the device has recently been fast for one kind of call.
 
     On a busy machine, a call can be slow because its thread waits for a CPU after the device has
@@ -90,10 +90,10 @@ class Pace:
 
     def __init__(self, *, is_fast: bool = False) -> None:
         """``is_fast``: the assumption until the first measurement."""
-        self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_REMEMBERED)
+        self._were_fast: deque[bool] = deque([True] if is_fast else [], maxlen=CALLS_TRACKED)
         self._is_fast = is_fast
-        self._doubtful = False
-        self._excused = 0
+        self._measures_cpu_wait = False
+        self._tolerated = 0
 
     def inline(self, size_bytes: int) -> bool:
         """Whether to make a call without a thread: it is small, and most recent calls were fast."""
@@ -101,7 +101,7 @@ class Pace:
 
     def measure(self, call: Callable[..., T], *arguments: object) -> T:
         """Make a small call, and record how long the device took."""
-        waited_ns = waited_for_cpu_ns() if self._doubtful else None
+        waited_ns = waited_for_cpu_ns() if self._measures_cpu_wait else None
         began_ns = time.perf_counter_ns()
         result = call(*arguments)
         duration_ns = time.perf_counter_ns() - began_ns
@@ -109,12 +109,12 @@ class Pace:
         if waited_ns is not None:
             is_fast = duration_ns - (waited_for_cpu_ns() - waited_ns) < INLINE_MAX_US * 1000
             self._remember(is_fast)
-            self._excused = CALLS_EXCUSED if is_fast else 0
+            self._tolerated = SLOW_CALLS_TOLERATED if is_fast else 0
         elif not is_long:
             self._remember(True)
-        elif self._excused:
-            self._excused -= 1
-        self._doubtful = is_long and not self._excused
+        elif self._tolerated:
+            self._tolerated -= 1
+        self._measures_cpu_wait = is_long and not self._tolerated
         return result
 
     def _remember(self, is_fast: bool) -> None:
@@ -127,8 +127,8 @@ class Device:
     """The state that all files of a disk share: the device's speed, and a read buffer."""
 
     def __init__(self) -> None:
-        self.syncs = Pace()
-        self.reads = Pace(is_fast=True)  # non-blocking reads alone would never measure it
+        self.syncs = LatencyTracker()
+        self.reads = LatencyTracker(is_fast=True)  # non-blocking reads alone would never measure it
         self.scratch = memoryview(bytearray(SCRATCH_BYTES))
 
 
@@ -216,7 +216,7 @@ class RealFile:
                 count = os.pwritev(self._descriptor, buffers[:BUFFERS_MAX], offset)
                 self._unsynced_bytes += count
                 offset += count
-                buffers = () if count == sum(map(len, buffers)) else _behind(buffers, count)
+                buffers = () if count == sum(map(len, buffers)) else _skip_bytes(buffers, count)
         except OSError as error:
             self._fail(error, "writing")
 
@@ -302,11 +302,11 @@ class RealFile:
             if self._closing:
                 self.close()
 
-    def _fail(self, error: OSError, doing: str) -> NoReturn:
-        raise translate(error, doing, self._path) from None
+    def _fail(self, error: OSError, action: str) -> NoReturn:
+        raise translate(error, action, self._path) from None
 
 
-def _behind(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
+def _skip_bytes(buffers: Sequence[Buffer], count: int) -> list[Buffer]:
     """The buffers without their first ``count`` bytes."""
     left: list[Buffer] = []
     for buffer in buffers:

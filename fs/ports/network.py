@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 from ..codec import Buffer
 
 
-class Speaker(NamedTuple):
+class Principal(NamedTuple):
     """The authenticated identity of a peer: a process with this ``role`` in ``cluster``.
 
     ``number``: the id of a server, or the access number of a client. ``machine``: for a server on
@@ -24,14 +24,14 @@ class Speaker(NamedTuple):
     machine: int = 0
 
 
-STRANGER = Speaker("", "", 0)
+UNAUTHENTICATED = Principal("", "", 0)
 """A peer that has not authenticated, on a connection that uses authentication."""
 
 
 class Stream(Protocol):
     """One connection."""
 
-    speaker: Speaker | None
+    principal: Principal | None
     """The peer's identity. None on a connection that does not use authentication."""
 
     def receive_nowait(self, buffer: memoryview) -> int | None:

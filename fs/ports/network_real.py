@@ -15,9 +15,9 @@ from .. import linux
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import MIB
-from ..log import Once
+from ..log import WarningLimiter
 from . import reactor
-from .network import Speaker
+from .network import Principal
 
 BUFFERS_MAX = 1024
 """IOV_MAX: the most buffers that one sendmsg(2) takes."""
@@ -32,13 +32,13 @@ net.core.wmem_max is lower (socket(7)), and sizes the buffers of TCP itself."""
 BACKLOG = 512
 ACCEPT_PAUSE_S = 0.1
 
-UNHEARD_MAX_MS = 20_000
+UNACKNOWLEDGED_MAX_MS = 20_000
 """The connection is closed after this time without an acknowledgement from the peer."""
 
 PORT_TRIES = 10
 """The number of attempts to find a port that is free on all addresses of a host."""
 
-NOT_HERE = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
+ADDRESS_UNAVAILABLE = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 
 log = logging.getLogger(__name__)
 
@@ -78,7 +78,7 @@ def parse_address(text: str) -> Address:
 class RealStream:
     """One connected socket."""
 
-    speaker: Speaker | None = None
+    principal: Principal | None = None
 
     def __init__(self, connected: socket.socket, remote: str) -> None:
         self._socket = connected
@@ -143,7 +143,7 @@ class RealListener:
         self._address = address
         self._path = path
         self._count = 0
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     @property
     def address(self) -> str:
@@ -284,7 +284,7 @@ def _tune(connected: socket.socket) -> None:
         # While sent bytes are not acknowledged, TCP sends no keep-alives but repeats the bytes, for
         # a quarter of an hour with growing intervals. This option limits both (tcp(7),
         # TCP_USER_TIMEOUT).
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNHEARD_MAX_MS)
+        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MAX_MS)
 
 
 # --- listening ---------------------------------------------------------------------------------
@@ -313,7 +313,7 @@ def _listen_on_all(
             port = listening[0].getsockname()[1]
         except OSError as error:
             failure = error
-            if error.errno not in NOT_HERE:
+            if error.errno not in ADDRESS_UNAVAILABLE:
                 break
     else:
         if listening:

@@ -9,38 +9,38 @@ import threading
 from collections.abc import Callable
 
 
-class _Present(threading.local):
+class _CurrentRound(threading.local):
     """The current round of this thread. Each thread may have its own event loop."""
 
-    put_off: list[Callable[[], None]] | None = None
+    deferred: list[Callable[[], None]] | None = None
     """The deferred calls; None outside a round."""
 
 
-_present = _Present()
+_current = _CurrentRound()
 
 
 def run_round(handle: Callable[..., object], *arguments: object) -> None:
     """Call ``handle``, then the calls that it deferred, in order. A nested round joins the outer
     one."""
-    if _present.put_off is not None:
+    if _current.deferred is not None:
         handle(*arguments)
         return
-    put_off: list[Callable[[], None]] = []
-    _present.put_off = put_off
+    deferred: list[Callable[[], None]] = []
+    _current.deferred = deferred
     try:
         handle(*arguments)
     finally:
         try:
-            for call in put_off:  # each may add more
+            for call in deferred:  # each may add more
                 call()
         finally:
-            _present.put_off = None
+            _current.deferred = None
 
 
 def at_end_of_round(call: Callable[[], None]) -> bool:
     """Defer a call, which must not raise. Outside a round, drop the call and return False."""
-    put_off = _present.put_off
-    if put_off is None:
+    deferred = _current.deferred
+    if deferred is None:
         return False
-    put_off.append(call)
+    deferred.append(call)
     return True

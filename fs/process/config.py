@@ -63,7 +63,7 @@ def parse(text: str, name: str, kind: type[C]) -> C:
     try:
         return msgspec.convert(values, kind, dec_hook=_quantity)
     except msgspec.ValidationError as error:
-        raise _bad(name, _in_words(str(error), kind)) from None
+        raise _bad(name, _describe_error(str(error), kind)) from None
 
 
 def _expanded(value: object, name: str, key: str) -> object:
@@ -109,17 +109,17 @@ _TYPES = {
 }
 
 
-def _in_words(message: str, kind: type[Config]) -> str:
+def _describe_error(message: str, kind: type[Config]) -> str:
     """Rephrase a validation message of msgspec as a sentence about a key."""
-    what, _, place = message.partition(" - at ")
-    place = place.strip("`").removeprefix("$").removeprefix(".")
+    what, _, key_path = message.partition(" - at ")
+    key_path = key_path.strip("`").removeprefix("$").removeprefix(".")
     if found := re.fullmatch(r"Object contains unknown field `(.+)`", what):
-        known = f" (there are: {', '.join(kind.__struct_fields__)})" if not place else ""
-        return f"there is no key {_join(place, found[1])}{known}"
+        known = f" (there are: {', '.join(kind.__struct_fields__)})" if not key_path else ""
+        return f"there is no key {_join(key_path, found[1])}{known}"
     if found := re.fullmatch(r"Object missing required field `(.+)`", what):
-        return f"the key {_join(place, found[1])} is missing"
-    words = re.sub(r"`(\w+)`", lambda name: _TYPES.get(name[1], f"`{name[1]}`"), what)
-    return f"the key {_join(place)}: {words[:1].lower()}{words[1:]}"
+        return f"the key {_join(key_path, found[1])} is missing"
+    text = re.sub(r"`(\w+)`", lambda name: _TYPES.get(name[1], f"`{name[1]}`"), what)
+    return f"the key {_join(key_path)}: {text[:1].lower()}{text[1:]}"
 
 
 def _join(*parts: str) -> str:

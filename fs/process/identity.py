@@ -46,12 +46,12 @@ async def read_identity(disk: Disk, identity: Identity, directory: str) -> dict[
             f" {FORMAT}: use the version that created the directory",
         )
     for key in ("role", "cluster", "server"):
-        ours = getattr(identity, key)
-        if found.get(key) != ours:
+        expected = getattr(identity, key)
+        if found.get(key) != expected:
             raise TideError(
                 Code.FOREIGN_FOLDER,
-                f"{directory} belongs to {key} {_shown(found.get(key))}, not {_shown(ours)}: use"
-                " another directory, or check the configuration",
+                f"{directory} belongs to {key} {_shown(found.get(key))}, not {_shown(expected)}:"
+                " use another directory, or check the configuration",
             )
     return found
 
@@ -64,7 +64,7 @@ def _shown(value: object) -> str:
     return str(value)
 
 
-async def is_ours(disk: Disk, identity: Identity, directory: str) -> bool:
+async def is_formatted(disk: Disk, identity: Identity, directory: str) -> bool:
     """Whether the directory has an identity file, which must be that of this server.
 
     Raises what ``read_identity`` raises.
@@ -72,21 +72,21 @@ async def is_ours(disk: Disk, identity: Identity, directory: str) -> bool:
     return await read_identity(disk, identity, directory) is not None
 
 
-def strange_names(disk: Disk, known: Iterable[str] = ()) -> list[str]:
+def unexpected_names(disk: Disk, known: Iterable[str] = ()) -> list[str]:
     """Return the names in an unformatted directory that an interrupted format cannot explain."""
     return sorted(set(disk.names("")) - _HARMLESS - set(known))
 
 
-def not_vacant(directory: str, strange: list[str]) -> TideError:
+def not_vacant(directory: str, unexpected: list[str]) -> TideError:
     """The error for a directory that cannot be formatted because it has other content."""
     return TideError(
         Code.FOREIGN_FOLDER,
-        f"{directory} holds {', '.join(strange[:3])} and no file called {IDENTITY}: it is not a"
+        f"{directory} holds {', '.join(unexpected[:3])} and no file called {IDENTITY}: it is not a"
         " TideFS data directory; use an empty or a new directory",
     )
 
 
-async def make_ours(disk: Disk, identity: Identity, more: Sequence[str] = ()) -> None:
+async def write_identity_file(disk: Disk, identity: Identity, more: Sequence[str] = ()) -> None:
     """Write the identity file; it is on stable storage when this returns.
 
     ``more``: additional lines of TOML for this kind of server.

@@ -24,8 +24,8 @@ log = logging.getLogger(__name__)
 # mallopt(3)
 M_TRIM_THRESHOLD = -1
 M_MMAP_THRESHOLD = -3
-KEPT_BLOCK_BYTES = 16 << 20
-KEPT_TOTAL_BYTES = 128 << 20
+MMAP_THRESHOLD_BYTES = 16 << 20
+TRIM_THRESHOLD_BYTES = 128 << 20
 
 COLLECT_AFTER = (50_000, 20, 100)
 """The thresholds for gc.set_threshold. With the defaults (700, 10, 10) the collector repeatedly
@@ -70,7 +70,7 @@ async def stop_at_signal(
             return
 
 
-def tell_ready(path: str, addresses: list[str]) -> None:
+def write_ready_file(path: str, addresses: list[str]) -> None:
     """Signal readiness to the parent process by writing the configured ``ready_file``."""
     if path:
         new = Path(path + ".new")
@@ -78,7 +78,7 @@ def tell_ready(path: str, addresses: list[str]) -> None:
         new.rename(path)
 
 
-def allow_many_files() -> None:
+def raise_file_limit() -> None:
     """Raise the limit of open files to the maximum. Each connection and each open file needs a
     descriptor, and the usual soft limit of 1,024 is low for the sake of programs that call
     select(2)."""
@@ -86,7 +86,7 @@ def allow_many_files() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def use_memory_freely() -> None:
+def tune_memory() -> None:
     """Make the C library retain freed memory, and collect garbage less often.
 
     Each payload arrives in a new buffer of up to 4 MiB. Mapping, faulting in and unmapping that
@@ -95,5 +95,5 @@ def use_memory_freely() -> None:
     gc.set_threshold(*COLLECT_AFTER)
     with contextlib.suppress(AttributeError, OSError):  # another C library
         libc = ctypes.CDLL(None)
-        libc.mallopt(M_MMAP_THRESHOLD, KEPT_BLOCK_BYTES)
-        libc.mallopt(M_TRIM_THRESHOLD, KEPT_TOTAL_BYTES)
+        libc.mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
+        libc.mallopt(M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES)

@@ -43,7 +43,7 @@ from ..limits import (
     SEND_BACKLOG_BUSY_BYTES,
     WAITING_CALLS_MAX,
 )
-from ..messages.base import METHODS, Message, Notice, Request, as_known, as_sent, reply_type
+from ..messages.base import METHODS, Message, Notice, Request, from_wire, reply_type, to_wire
 from ..messages.hello import CLIENT, Hello, Welcome
 from .frames import EMPTY, Frame, encode
 from .handshake import Identity, check_welcome, describe, shown, welcome
@@ -56,7 +56,7 @@ HELLO, WELCOME, REFUSAL, REQUEST, REPLY, ERROR, NOTICE = range(7)
 NO_NUMBER = 0
 """Stands for the number of a notice, which has no reply."""
 
-DEADLINES_KEPT = 256
+STALE_DEADLINES_MAX = 256
 """How many entries of the heap may belong to answered calls before they are removed."""
 
 BULK_BYTES = 64 * KIB
@@ -96,7 +96,7 @@ class Mutation(NamedTuple):
     sequence: int
 
 
-class Asked(msgspec.Struct, eq=False):
+class ReceivedRequest(msgspec.Struct, eq=False):
     """A received notice, or a received request that needs ``answer`` or ``fail`` with its
     number."""
 
@@ -149,17 +149,17 @@ class Connection:
         # Outgoing calls. Invariant: _held is empty, or no credit is left, or too much is unsent.
         self._credits = identity.credits if identity else CREDITS_PER_CONNECTION
         self._last_number = 0
-        self._flying: dict[int, Call] = {}
+        self._in_flight: dict[int, Call] = {}
         self._held: OrderedDict[int, Call] = OrderedDict()
         self._deadlines: list[tuple[int, int]] = []
-        self._deadlines_max = DEADLINES_KEPT
+        self._deadlines_max = STALE_DEADLINES_MAX
         # Incoming requests.
         self._serving: set[int] = set()
         self._serving_max = self._credits
         self._seen_highest = 0
         self._seen = 0  # bit n: request number _seen_highest - n has arrived
         if hello is not None:
-            self._put(encode((HELLO, as_sent(hello))))
+            self._put(encode((HELLO, to_wire(hello))))
 
     @property
     def is_accepted(self) -> bool:
@@ -169,12 +169,12 @@ class Connection:
     @property
     def calling(self) -> int:
         """How many calls of this side have no reply yet."""
-        return len(self._flying) + len(self._held)
+        return len(self._in_flight) + len(self._held)
 
     @property
     def oldest_call(self) -> int:
         """The number of the oldest call that was sent and has no reply yet; 0: none."""
-        return next(iter(self._flying), 0)
+        return next(iter(self._in_flight), 0)
 
     @property
     def serving(self) -> int:
@@ -201,15 +201,15 @@ class Connection:
         if self.state is not _OPEN:
             raise self._disconnected()
         number = self._last_number + 1
-        head = (REQUEST, number, request.METHOD, timeout_ms, as_sent(request))
+        head = (REQUEST, number, request.METHOD, timeout_ms, to_wire(request))
         frame = encode(head if mutation is None else (*head, *mutation), payload)
         deadline_ns = now_ns + timeout_ms * MS
-        is_alone = not (self._flying or self._held or self.out)
+        is_alone = not (self._in_flight or self._held or self.out)
         call = Call(number, request, timeout_ms, deadline_ns, sink, is_alone)
         if payload:
             call.is_bulk = sum(map(len, payload)) >= BULK_BYTES
         if is_alone or self._may_send():
-            self._flying[number] = call
+            self._in_flight[number] = call
             self._put(frame)
         else:
             if len(self._held) >= WAITING_CALLS_MAX:
@@ -228,7 +228,7 @@ class Connection:
 
     def forget(self, call: Call) -> None:
         """Abandon a call, so that its reply is ignored."""
-        if self._flying.pop(call.number, None) is not None:
+        if self._in_flight.pop(call.number, None) is not None:
             self.release_held()
         else:
             self._held.pop(call.number, None)
@@ -238,19 +238,19 @@ class Connection:
         while self._held and self._may_send():
             _, call = self._held.popitem(last=False)
             assert call.frame is not None
-            self._flying[call.number] = call
+            self._in_flight[call.number] = call
             self._put(call.frame)
             call.frame = None
 
     def _may_send(self) -> bool:
-        return len(self._flying) < self._credits and self.unsent_bytes <= SEND_BACKLOG_BUSY_BYTES
+        return len(self._in_flight) < self._credits and self.unsent_bytes <= SEND_BACKLOG_BUSY_BYTES
 
-    def tell(self, notice: Notice, payload: Sequence[Buffer] = ()) -> bool:
+    def notify(self, notice: Notice, payload: Sequence[Buffer] = ()) -> bool:
         """Send a notice. Return False if it was dropped, because the connection is closed or
         backlogged. Raises TOO_LARGE."""
         if self.state is not _OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
             return False
-        self._put(encode((NOTICE, notice.METHOD, as_sent(notice)), payload))
+        self._put(encode((NOTICE, notice.METHOD, to_wire(notice)), payload))
         return True
 
     # --- sending -----------------------------------------------------------------------------
@@ -265,11 +265,11 @@ class Connection:
         if self.unsent_bytes == 0:
             self.out.clear()
         else:
-            self._cut(count)
+            self._consume(count)
         if self._held:
             self.release_held()
 
-    def _cut(self, count: int) -> None:
+    def _consume(self, count: int) -> None:
         """Remove ``count`` bytes, but not all, from the front of ``out``."""
         whole = 0
         for buffer in self.out:
@@ -287,7 +287,7 @@ class Connection:
         """Reply to the request ``number``, and return whether no request is left unanswered. After
         TOO_LARGE, the request is still unanswered."""
         if number in self._serving:
-            self._put(encode((REPLY, number, as_sent(reply)), payload))
+            self._put(encode((REPLY, number, to_wire(reply)), payload))
             self._serving.remove(number)
         return not self._serving
 
@@ -314,7 +314,7 @@ class Connection:
         """Restart the timeouts of the calls numbered above ``after``. Later calls never extend an
         earlier one, so a call that the peer does not answer still times out."""
         self.transferred = 0
-        for call in (*self._flying.values(), *self._held.values()):
+        for call in (*self._in_flight.values(), *self._held.values()):
             if call.number > after:
                 call.deadline_ns = now_ns + call.timeout_ms * MS
 
@@ -322,7 +322,7 @@ class Connection:
         """Fail the calls whose deadline has passed."""
         while (deadline_ns := self.next_deadline()) is not None and deadline_ns <= now_ns:
             _, number = heapq.heappop(self._deadlines)
-            call = self._flying.get(number) or self._held[number]
+            call = self._in_flight.get(number) or self._held[number]
             if call.deadline_ns > now_ns:
                 heapq.heappush(self._deadlines, (call.deadline_ns, number))
                 continue
@@ -337,16 +337,16 @@ class Connection:
 
     def _drop_old_deadlines(self) -> None:
         """Rebuild the heap of deadlines without the entries of answered calls."""
-        calls = (*self._flying.values(), *self._held.values())
+        calls = (*self._in_flight.values(), *self._held.values())
         self._deadlines[:] = sorted((call.deadline_ns, call.number) for call in calls)
-        self._deadlines_max = 2 * len(calls) + DEADLINES_KEPT
+        self._deadlines_max = 2 * len(calls) + STALE_DEADLINES_MAX
 
     def _is_open(self, number: int) -> bool:
-        return number in self._flying or number in self._held
+        return number in self._in_flight or number in self._held
 
     # --- receiving ---------------------------------------------------------------------------
 
-    def received(self, frame: Frame) -> Asked | None:
+    def received(self, frame: Frame) -> ReceivedRequest | None:
         """Process one frame; returns a request or notice that must be served.
 
         BadNoticeError concerns only this frame. After any other TideError the caller sends
@@ -360,10 +360,10 @@ class Connection:
                 self._replied(number, fields, frame.payload)
                 return None
             if what == REQUEST and self.state is _OPEN:
-                return self._asked(header, frame.payload)
+                return self._on_request(header, frame.payload)
             if what == NOTICE and self.state is _OPEN:
                 _, method, fields = header
-                return self._told(method, fields, frame.payload)
+                return self._on_notice(method, fields, frame.payload)
             if what == NOTICE and self._hello is not None:
                 return None  # the preceding Welcome was lost, and a notice may be dropped
             if what == ERROR and self.state is _OPEN:
@@ -372,7 +372,7 @@ class Connection:
                 return None
             if what == REFUSAL:
                 _, code, detail = header
-                raise RefusedError(_code(code), _words(detail))
+                raise RefusedError(_code(code), _detail_text(detail))
             self._greeted(what, header[1])
         except (TypeError, ValueError, LookupError):
             raise TideError(
@@ -384,12 +384,12 @@ class Connection:
         if self.state is _OPEN and what in (HELLO, WELCOME):
             return  # a duplicate
         if what == HELLO and self._identity is not None:
-            hello = as_known(Hello, fields)
+            hello = from_wire(Hello, fields)
             answer = welcome(self._identity, hello)
-            self._put(encode((WELCOME, as_sent(answer))))
+            self._put(encode((WELCOME, to_wire(answer))))
             self._open(hello)
         elif what == WELCOME and self._hello is not None:
-            answer = as_known(Welcome, fields)
+            answer = from_wire(Welcome, fields)
             check_welcome(self._hello, answer, self._expected_role)
             self._credits = self._serving_max = answer.credits
             self._open(answer)
@@ -404,7 +404,7 @@ class Connection:
         self.state = State.OPEN
 
     def _replied(self, number: int, fields: object, payload: memoryview) -> None:
-        call = self._flying.pop(number, None)
+        call = self._in_flight.pop(number, None)
         if call is None:
             return
         if self.follows_progress and (call.is_bulk or len(payload) >= BULK_BYTES):
@@ -413,21 +413,21 @@ class Connection:
             self.release_held()
         outcome: object
         try:
-            outcome = as_known(reply_type(type(call.request)), fields)
+            outcome = from_wire(reply_type(type(call.request)), fields)
         except TideError as error:
             outcome = TideError(error.code, f"the reply of {self.name}: {error.detail}")
         call.sink(outcome, payload)
 
     def _failed(self, number: int, code: object, detail: object, delay_ms: object) -> None:
-        call = self._flying.pop(number, None)
+        call = self._in_flight.pop(number, None)
         if call is None:
             return
         if self._held:
             self.release_held()
         delay = delay_ms if isinstance(delay_ms, int) and delay_ms >= 0 else 0
-        call.sink(TideError(_code(code), _words(detail), delay_ms=delay), EMPTY)
+        call.sink(TideError(_code(code), _detail_text(detail), delay_ms=delay), EMPTY)
 
-    def _asked(self, header: list[Any], payload: memoryview) -> Asked | None:
+    def _on_request(self, header: list[Any], payload: memoryview) -> ReceivedRequest | None:
         _, number, method, _, fields, *mutation = header
         if not self._is_new(number):
             return None
@@ -439,20 +439,20 @@ class Connection:
             self._send_error(number, TideError(Code.UNKNOWN_METHOD, f"method {shown(method)}"))
             return None
         try:
-            request = as_known(kind, fields)
+            request = from_wire(kind, fields)
             wanted = convert(Mutation, mutation) if mutation else None
         except TideError as error:
             self._send_error(number, error)
             return None
         self._serving.add(number)
-        return Asked(number, request, payload, wanted)
+        return ReceivedRequest(number, request, payload, wanted)
 
-    def _told(self, method: Any, fields: object, payload: memoryview) -> Asked:
+    def _on_notice(self, method: Any, fields: object, payload: memoryview) -> ReceivedRequest:
         kind = METHODS.get(method)
         if kind is None or not issubclass(kind, Notice):
             raise BadNoticeError(Code.UNKNOWN_METHOD, f"method {shown(method)} is not a notice")
         try:
-            return Asked(NO_NUMBER, as_known(kind, fields), payload, None)
+            return ReceivedRequest(NO_NUMBER, from_wire(kind, fields), payload, None)
         except TideError as error:
             raise BadNoticeError(error.code, error.detail) from None
 
@@ -500,8 +500,8 @@ class Connection:
         self._serving.clear()
         self.out.clear()
         self.unsent_bytes = 0
-        calls = [*self._flying.values(), *self._held.values()]
-        self._flying.clear()
+        calls = [*self._in_flight.values(), *self._held.values()]
+        self._in_flight.clear()
         self._held.clear()
         self._deadlines.clear()
         for call in calls:
@@ -521,6 +521,6 @@ def _code(number: object) -> Code:
         return Code.INTERNAL
 
 
-def _words(detail: object) -> str:
+def _detail_text(detail: object) -> str:
     """Sanitise the error detail that the peer sent."""
     return detail[:DETAIL_MAX] if isinstance(detail, str) else shown(detail)

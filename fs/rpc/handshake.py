@@ -75,11 +75,11 @@ def check_welcome(hello: Hello, answer: Welcome, role: str | None) -> None:
     _check_cluster(answer.cluster, answer.role, hello.cluster, f"this {hello.role}")
 
 
-def describe(speaker: Hello | Welcome, address: str) -> str:
+def describe(remote: Hello | Welcome, address: str) -> str:
     """The name of the other side in messages."""
-    if speaker.role == CLIENT:
+    if remote.role == CLIENT:
         return f"client at {address}"
-    return f"{speaker.role} {speaker.server:016x} at {address}"
+    return f"{remote.role} {remote.server:016x} at {address}"
 
 
 def shown(value: object) -> str:
@@ -88,10 +88,10 @@ def shown(value: object) -> str:
     return _REPR.repr(value)[:SHOWN_MAX]
 
 
-def _check_cluster(theirs: str, role: str, ours: str, this: str) -> None:
-    if ANY_CLUSTER not in (theirs, ours) and theirs != ours:
+def _check_cluster(remote: str, role: str, local: str, this: str) -> None:
+    if ANY_CLUSTER not in (remote, local) and remote != local:
         raise TideError(
             Code.WRONG_CLUSTER,
-            f"the {role} belongs to cluster {shown(theirs)}, {this} to {ours!r}; "
+            f"the {role} belongs to cluster {shown(remote)}, {this} to {local!r}; "
             f"check the address and the cluster id in the configuration",
         )

@@ -22,11 +22,11 @@ class AllFailedError(Exception):
 async def first_success(
     attempts: Sequence[Callable[[], Awaitable[T]]],
     timeout_ms: int,
-    give_back: Callable[[T], object] = lambda result: None,
+    discard: Callable[[T], object] = lambda result: None,
 ) -> tuple[int, T]:
     """Return the index and the result of the first successful attempt.
 
-    The next attempt starts when one fails, or after ``timeout_ms`` without a result. ``give_back``
+    The next attempt starts when one fails, or after ``timeout_ms`` without a result. ``discard``
     receives any surplus results that arrive simultaneously. Raises AllFailedError if all attempts
     fail.
     """
@@ -37,14 +37,14 @@ async def first_success(
             raise AllFailedError([error]) from None
     results: list[tuple[int, T]] = []
     errors: list[TideError] = []
-    news = trio.Event()
+    attempt_ended = trio.Event()
 
     async def run(number: int) -> None:
         try:
             results.append((number, await attempts[number]()))
         except TideError as error:
             errors.append(error)
-        news.set()
+        attempt_ended.set()
 
     async with trio.open_nursery() as nursery:
         for begun in range(1, len(attempts) + 1):
@@ -52,13 +52,13 @@ async def first_success(
             timeout_s = timeout_ms / 1000 if begun < len(attempts) else math.inf
             with trio.move_on_after(timeout_s):
                 while not results and len(errors) < begun:
-                    await news.wait()
-                    news = trio.Event()
+                    await attempt_ended.wait()
+                    attempt_ended = trio.Event()
             if results:
                 break
         nursery.cancel_scope.cancel()
     for _, result in results[1:]:
-        give_back(result)
+        discard(result)
     if results:
         return results[0]
     raise AllFailedError(errors)

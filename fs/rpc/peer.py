@@ -18,18 +18,27 @@ import trio
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import CALL_TIMEOUT_MS, CONNECT_TIMEOUT_MS, HELLO_TIMEOUT_MS, SEND_BACKLOG_MAX_BYTES
-from ..log import Once
+from ..log import WarningLimiter
 from ..messages.base import Message, Notice, Request
 from ..messages.hello import Hello, Welcome
 from ..ports import Ports
 from ..ports.clock import Clock
-from ..ports.network import STRANGER, Listener, Speaker, Stream
+from ..ports.network import UNAUTHENTICATED, Listener, Principal, Stream
 from ..ports.rounds import at_end_of_round, run_round
-from .connection import MS, Asked, BadNoticeError, Call, Connection, Mutation, RefusedError, State
+from .connection import (
+    MS,
+    BadNoticeError,
+    Call,
+    Connection,
+    Mutation,
+    ReceivedRequest,
+    RefusedError,
+    State,
+)
 from .frames import EMPTY, FrameReader
 from .handshake import Identity
 from .incoming import Handler, Incoming, no_requests
-from .wakeups import Doorbell, Waiter
+from .wakeups import Waiter, WakeupEvent
 
 __all__ = ["Handler", "Identity", "Incoming", "Mutation", "Peer", "connect", "no_requests", "serve"]
 
@@ -54,7 +63,7 @@ class Peer:
         handler: Handler,
         nursery: trio.Nursery,
         on_open: "Callable[[Peer], None] | None" = None,
-        once: Once | None = None,
+        once: WarningLimiter | None = None,
     ) -> None:
         """``once`` deduplicates warnings across several connections."""
         self.closed = False
@@ -74,11 +83,11 @@ class Peer:
         self._in_pass = False
         self._blocked = False  # the network accepts no more; the sending task waits for it
         self._broken = ""  # the reason why sending failed
-        self._send_bell = Doorbell()
-        self._timer_bell = Doorbell()
+        self._send_wakeup = WakeupEvent()
+        self._timer_wakeup = WakeupEvent()
         self._timer_ns: int | None = None
         self._arriving_since_ns: int | None = None  # of the incomplete large frame
-        self._once = once or Once(log)
+        self._once = once or WarningLimiter(log)
 
     @property
     def remote(self) -> Hello | Welcome:
@@ -97,9 +106,9 @@ class Peer:
         return self._connection.address
 
     @property
-    def speaker(self) -> Speaker | None:
+    def principal(self) -> Principal | None:
         """The authenticated identity of the peer: see ``Stream``."""
-        return self._stream.speaker
+        return self._stream.principal
 
     @property
     def oldest_call(self) -> int:
@@ -144,7 +153,7 @@ class Peer:
             mutation=mutation,
             timeout_ms=timeout_ms,
         )
-        self._asked(waiter.call)
+        self._call_started(waiter.call)
         await waiter.wait()
         return waiter.outcome, waiter.payload
 
@@ -180,9 +189,9 @@ class Peer:
         except TideError as error:
             sink(error, EMPTY)
         else:
-            self._asked(call)
+            self._call_started(call)
 
-    def tell(self, notice: Notice, payload: Sequence[Buffer] = (), *, more: bool = False) -> bool:
+    def notify(self, notice: Notice, payload: Sequence[Buffer] = (), *, more: bool = False) -> bool:
         """Send a notice: there is no reply and no deadline, and this does not wait.
 
         Outside of a read pass, the network has the notice when this returns. With ``more``, further
@@ -190,15 +199,15 @@ class Peer:
         connection is closed or has too many unsent bytes. TOO_LARGE when it does not fit into a
         frame.
         """
-        told = self._connection.tell(notice, payload)
-        if told:
+        is_queued = self._connection.notify(notice, payload)
+        if is_queued:
             self._send_soon(alone=not more)
-        return told
+        return is_queued
 
-    def _asked(self, call: Call) -> None:
+    def _call_started(self, call: Call) -> None:
         if self._timer_ns is None or call.deadline_ns < self._timer_ns:
             self._timer_ns = call.deadline_ns
-            self._timer_bell.ring()
+            self._timer_wakeup.trigger()
         self._send_soon(call.is_alone)
 
     # --- replies -----------------------------------------------------------------------------
@@ -214,8 +223,10 @@ class Peer:
     def _fail(self, number: int, error: TideError) -> None:
         self._send_soon(self._connection.fail(number, error))
 
-    def _serve(self, asked: Asked) -> None:
-        incoming = Incoming(asked.number, asked.request, asked.payload, asked.mutation, self)
+    def _serve(self, received: ReceivedRequest) -> None:
+        incoming = Incoming(
+            received.number, received.request, received.payload, received.mutation, self
+        )
         try:
             awaitable = self._handler(incoming)
         except Exception as error:
@@ -241,8 +252,8 @@ class Peer:
         incoming.fail(TideError(Code.INTERNAL, f"{what}: {type(error).__name__}: {error}"))
 
     def _drop_notice(self, what: str, error: TideError) -> None:
-        speaker = self.remote
-        key = f"{speaker.role} {speaker.server} {what} {error.code.name}"
+        remote = self.remote
+        key = f"{remote.role} {remote.server} {what} {error.code.name}"
         self._warn_once(key, "%s: %s is dropped: %s", self.name, what, error)
 
     # --- sending -----------------------------------------------------------------------------
@@ -257,7 +268,7 @@ class Peer:
             # Nothing else is in progress, so waiting for more frames would only add latency.
             self._send()
         elif not at_end_of_round(self._send_unless_blocked):
-            self._send_bell.ring()
+            self._send_wakeup.trigger()
 
     def _send_unless_blocked(self) -> None:
         if self._blocked:
@@ -275,11 +286,11 @@ class Peer:
         except TideError as error:
             # What the other side sent before it closed the connection must still be read.
             self._broken = error.detail
-            self._send_bell.ring()
+            self._send_wakeup.trigger()
             return
         self._blocked = connection.unsent_bytes > 0
         if self._blocked:
-            self._send_bell.ring()
+            self._send_wakeup.trigger()
             self._limit_backlog()
 
     def _limit_backlog(self) -> None:
@@ -293,7 +304,7 @@ class Peer:
 
     async def _keep_sending(self) -> None:
         while not self.closed:
-            await self._send_bell.wait()
+            await self._send_wakeup.wait()
             self._send()
             while self._blocked and not self._broken and not self.closed:
                 try:
@@ -308,16 +319,16 @@ class Peer:
 
     # --- time --------------------------------------------------------------------------------
 
-    async def _keep_time(self) -> None:
+    async def _expire_calls(self) -> None:
         while True:
             self._timer_ns = self._connection.next_deadline()
             if self._timer_ns is None:
-                await self._timer_bell.wait()
+                await self._timer_wakeup.wait()
                 continue
             now_ns = self._clock.monotonic_ns()
             if self._timer_ns > now_ns:
                 with trio.move_on_after((self._timer_ns - now_ns) / (1000 * MS)):
-                    await self._timer_bell.wait()
+                    await self._timer_wakeup.wait()
             self._connection.expire(self._clock.monotonic_ns())
             self._send_soon(alone=True)
 
@@ -344,7 +355,7 @@ class Peer:
             if error.code is Code.DISCONNECTED:
                 self.close(error.detail)
             else:
-                self._break_off(error)
+                self._abort(error)
         except Exception:
             log.exception("%s: closing the connection", self.name)
             self.close("an internal error, see the log")
@@ -368,7 +379,7 @@ class Peer:
         connection = self._connection
         for frame in self._reader.received(count):
             try:
-                asked = connection.received(frame)
+                received = connection.received(frame)
             except BadNoticeError as error:
                 self._drop_notice("a notice", error)
                 continue
@@ -376,13 +387,13 @@ class Peer:
                 self._open()
             else:
                 self._in_use = True
-            if asked is not None:
-                self._serve(asked)
+            if received is not None:
+                self._serve(received)
             if self.closed:
                 return False
         if connection.follows_progress:
             self._note_progress()
-        if self._stream.speaker is STRANGER and self._reader.is_in_large_frame:
+        if self._stream.principal is UNAUTHENTICATED and self._reader.is_in_large_frame:
             # An anonymous peer could otherwise allocate memory by sending only a prefix.
             raise TideError(Code.MALFORMED, "a large frame from a peer without an identity")
         # A short read has emptied the socket; new data wakes the task again.
@@ -408,55 +419,55 @@ class Peer:
             try:
                 self._on_open(self)
             except TideError as error:
-                self._break_off(error)
+                self._abort(error)
             except Exception:
                 log.exception("%s: opening", self.name)
                 self.close("an internal error while opening the connection")
 
     # --- opening and closing -----------------------------------------------------------------
 
-    async def _live(self) -> None:
+    async def _run(self) -> None:
         """Run the connection until it ends."""
         try:
             async with trio.open_nursery() as tasks:
                 tasks.start_soon(self._keep_sending)
-                tasks.start_soon(self._keep_time)
+                tasks.start_soon(self._expire_calls)
                 tasks.start_soon(self._greeted_in_time)
                 await self._keep_reading()
                 tasks.cancel_scope.cancel()
         finally:
             self.close("this side is shutting down")
 
-    def _break_off(self, error: TideError) -> None:
+    def _abort(self, error: TideError) -> None:
         """Close the connection after invalid data. Log the reason, and send it to the peer."""
         # Copy the error, whose traceback would keep the received data alive.
         self._refused = TideError(error.code, error.detail)
         if isinstance(error, RefusedError):
-            self._say("%s: refused by the other side: %s", error)
+            self._log_refusal("%s: refused by the other side: %s", error)
         elif not self.closed:
-            self._say("%s: closing the connection: %s", error)
+            self._log_refusal("%s: closing the connection: %s", error)
             self._connection.refuse(error)
         self.close(str(error))
 
-    def _say(self, message: str, error: TideError) -> None:
-        if self._in_use and self.speaker is not STRANGER:
+    def _log_refusal(self, message: str, error: TideError) -> None:
+        if self._in_use and self.principal is not UNAUTHENTICATED:
             log.warning(message, self.name, error)
         elif self._connection.is_accepted:
             # A refused process tries again and is refused again: log it once. (``connect`` or the
             # first call raises the error.)
             self._warn_once(str(error), message, self.name, error)
 
-    def _warn_once(self, thing: str, message: str, *arguments: object) -> None:
+    def _warn_once(self, key: str, message: str, *arguments: object) -> None:
         """Warn once per key. An anonymous peer could vary its errors, so its key is its host."""
-        if self.speaker is STRANGER:
-            thing = self._stream.remote.rpartition(":")[0]
-        self._once.warn(thing, message, *arguments)
+        if self.principal is UNAUTHENTICATED:
+            key = self._stream.remote.rpartition(":")[0]
+        self._once.warn(key, message, *arguments)
 
     async def _greeted_in_time(self) -> None:
         with trio.move_on_after(HELLO_TIMEOUT_MS / 1000):
             await self._opened.wait()
             return
-        self._break_off(TideError(Code.TIMED_OUT, f"no handshake within {HELLO_TIMEOUT_MS} ms"))
+        self._abort(TideError(Code.TIMED_OUT, f"no handshake within {HELLO_TIMEOUT_MS} ms"))
 
     def close(self, reason: str) -> None:
         """Close the connection. All calls fail with DISCONNECTED and the reason.
@@ -502,9 +513,12 @@ async def connect(
     peer = Peer(ports.clock, stream, connection, handler, nursery)
     try:
         peer._send()
-        nursery.start_soon(peer._live)
+        nursery.start_soon(peer._run)
         await _opened_or_closed(peer)
-        if peer.speaker not in (None, STRANGER) and peer.speaker.role != peer.remote.role:
+        if (
+            peer.principal not in (None, UNAUTHENTICATED)
+            and peer.principal.role != peer.remote.role
+        ):
             raise TideError(Code.WRONG_ROLE, f"{address} has the identity of another server")
     except BaseException:
         peer.close("the connection attempt was abandoned")
@@ -540,11 +554,11 @@ async def serve(
     Awaitables of handlers run in ``nursery``, and continue when their connection has ended.
     """
 
-    once = Once(log)
+    once = WarningLimiter(log)
 
     async def handle(stream: Stream) -> None:
         connection = Connection(stream.remote, identity=identity)
         peer = Peer(ports.clock, stream, connection, handler, nursery, on_open, once)
-        await peer._live()
+        await peer._run()
 
     await listener.accept_forever(handle)

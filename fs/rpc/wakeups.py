@@ -10,23 +10,23 @@ from .connection import Call, Connection
 from .frames import EMPTY
 
 
-class Doorbell:
+class WakeupEvent:
     """An auto-reset event with one waiter. A signal is retained if no task is waiting."""
 
     def __init__(self) -> None:
         self._waiting: trio.lowlevel.Task | None = None
-        self._rung = False
+        self._is_triggered = False
 
-    def ring(self) -> None:
+    def trigger(self) -> None:
         if self._waiting is not None:
             trio.lowlevel.reschedule(self._waiting)
             self._waiting = None
         else:
-            self._rung = True
+            self._is_triggered = True
 
     async def wait(self) -> None:
-        if self._rung:
-            self._rung = False
+        if self._is_triggered:
+            self._is_triggered = False
             await trio.lowlevel.checkpoint()
             return
         self._waiting = trio.lowlevel.current_task()

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from ..errors import Code, TideError
-from ..ports.network import Speaker
+from ..ports.network import Principal
 
 SCHEME = "tidefs://"
 _SINCE = datetime(2000, 1, 1, tzinfo=UTC)
@@ -37,7 +37,7 @@ def new_key() -> bytes:
     )
 
 
-def public_half(key: bytes) -> bytes:
+def public_key_of(key: bytes) -> bytes:
     """The public key that belongs to a private one, both in PEM."""
     return (
         private_key(key)
@@ -82,13 +82,13 @@ def check_public_key(public_key: bytes) -> ec.EllipticCurvePublicKey:
     return public
 
 
-def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
+def issue(authority: Authority, principal: Principal, public_key: bytes) -> bytes:
     """Issue a certificate, in PEM, for the holder of a key. Raises INVALID for an invalid key."""
     public = check_public_key(public_key)
     issuer = x509.load_pem_x509_certificate(authority.certificate).subject
-    uri = x509.UniformResourceIdentifier(uri_of(speaker))
+    uri = x509.UniformResourceIdentifier(uri_of(principal))
     certificate = (
-        _of(_named(f"TideFS {speaker.role}"), issuer, public)
+        _of(_named(f"TideFS {principal.role}"), issuer, public)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(x509.SubjectAlternativeName([uri]), critical=False)
         .sign(private_key(authority.key), hashes.SHA256())
@@ -96,30 +96,30 @@ def issue(authority: Authority, speaker: Speaker, public_key: bytes) -> bytes:
     return certificate.public_bytes(serialization.Encoding.PEM)
 
 
-def uri_of(speaker: Speaker) -> str:
+def uri_of(principal: Principal) -> str:
     """Return the URI that identifies the holder in a certificate."""
-    machine = f".{speaker.machine:016x}" if speaker.machine else ""
-    return f"{SCHEME}{speaker.cluster}/{speaker.role}/{speaker.number:016x}{machine}"
+    machine = f".{principal.machine:016x}" if principal.machine else ""
+    return f"{SCHEME}{principal.cluster}/{principal.role}/{principal.number:016x}{machine}"
 
 
-def speaker_in(uris: list[str]) -> Speaker | None:
+def principal_in(uris: list[str]) -> Principal | None:
     """Return the identity in a certificate's URIs, or None if none is a TideFS URI."""
     for uri in uris:
         parts = uri.removeprefix(SCHEME).rsplit("/", 2)
         if uri.startswith(SCHEME) and len(parts) == 3:
             cluster, role, numbers = parts
-            return Speaker(cluster, role, *(int(number, 16) for number in numbers.split(".")))
+            return Principal(cluster, role, *(int(number, 16) for number in numbers.split(".")))
     return None
 
 
-def holder_of(certificate: bytes) -> Speaker | None:
+def holder_of(certificate: bytes) -> Principal | None:
     """Return the identity in a PEM certificate, or None if it is not a TideFS certificate."""
     try:
         extensions = x509.load_pem_x509_certificate(certificate).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (ValueError, x509.InvalidVersion, x509.ExtensionNotFound):
         return None
-    return speaker_in(names.get_values_for_type(x509.UniformResourceIdentifier))
+    return principal_in(names.get_values_for_type(x509.UniformResourceIdentifier))
 
 
 def fingerprint(certificate: bytes) -> bytes:

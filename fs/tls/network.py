@@ -17,11 +17,11 @@ import trio
 
 from ..errors import Code, TideError
 from ..limits import CALL_TIMEOUT_MS, HELLO_TIMEOUT_MS
-from ..log import Once
+from ..log import WarningLimiter
 from ..messages.hello import CLIENT
-from ..ports.network import STRANGER, Listener, Network, Stream
-from .signatures import Presented, certificates_in, examine
-from .stream import PlainError, TlsStream, UntrustedError
+from ..ports.network import UNAUTHENTICATED, Listener, Network, Stream
+from .signatures import ParsedCertificate, certificates_in, examine
+from .stream import PlaintextError, TlsStream, UntrustedError
 
 NEW_IDENTITY = "`tidefs access add` gives a token for a new identity"
 
@@ -70,14 +70,14 @@ class TlsNetwork:
         inner: Network,
         credentials: Credentials,
         refusal: bytes = b"",
-        admits: Callable[[Presented], bool] | None = None,
+        admits: Callable[[ParsedCertificate], bool] | None = None,
     ) -> None:
         """``refusal`` is sent to a peer that does not use TLS. ``admits`` is an additional
         condition on the peer's certificate, for connections in both directions."""
         self._inner = inner
         self._refusal = refusal
         self._admits = admits
-        self._streams: WeakKeyDictionary[TlsStream, Presented] = WeakKeyDictionary()
+        self._streams: WeakKeyDictionary[TlsStream, ParsedCertificate] = WeakKeyDictionary()
         self._to_clients: ssl.SSLContext | None = None
         self.use(credentials)
 
@@ -105,7 +105,7 @@ class TlsNetwork:
             raise UntrustedError(
                 Code.DISCONNECTED,
                 f"the certificate authority is being replaced, and the key of {stream.remote}"
-                f" ({other.speaker.role} {other.speaker.number:016x}) is not recorded",
+                f" ({other.principal.role} {other.principal.number:016x}) is not recorded",
             )
         self._streams[stream] = other
 
@@ -115,11 +115,11 @@ class TlsNetwork:
             return stream
         secure = TlsStream(stream, self._to_servers, is_server=False)
         try:
-            await secure.shake_hands()
-            if secure.speaker is not None and secure.speaker.role == CLIENT:
+            await secure.handshake()
+            if secure.principal is not None and secure.principal.role == CLIENT:
                 raise TideError(Code.DISCONNECTED, f"{address} is a client, not a server")
             self._check(secure)
-        except PlainError as error:
+        except PlaintextError as error:
             stream.close()
             raise TideError(
                 Code.DISCONNECTED,
@@ -140,7 +140,7 @@ class TlsNetwork:
     async def _accept(self, stream: Stream) -> TlsStream:
         assert self._to_clients is not None
         secure = TlsStream(stream, self._to_clients, is_server=True)
-        await secure.shake_hands()
+        await secure.handshake()
         self._check(secure)
         return secure
 
@@ -152,7 +152,7 @@ class _TlsListener:
         self._inner = inner
         self._accept = accept
         self._refusal = refusal
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     @property
     def address(self) -> str:
@@ -166,15 +166,15 @@ class _TlsListener:
             except trio.TooSlowError:
                 return  # the handshake timed out
             except TideError as error:
-                if isinstance(error, PlainError):
+                if isinstance(error, PlaintextError):
                     with suppress(TideError):  # the peer may have disconnected
                         stream.send_nowait([self._refusal])
                 host = stream.remote.rpartition(":")[0]
                 self._once.warn(host, "refused: %s", error.detail)
                 return
             # An anonymous peer can only request an identity, so its connection time is limited.
-            is_stranger = secure.speaker is STRANGER
-            with trio.move_on_after(CALL_TIMEOUT_MS / 1000 if is_stranger else math.inf):
+            is_anonymous = secure.principal is UNAUTHENTICATED
+            with trio.move_on_after(CALL_TIMEOUT_MS / 1000 if is_anonymous else math.inf):
                 await handle(secure)
 
         await self._inner.accept_forever(secured)

@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from ..codec import pack
 from ..errors import Code, TideError
 from ..messages.authority import KEY_ID_BYTES
-from ..ports.network import Speaker
-from .certificates import private_key, speaker_in
+from ..ports.network import Principal
+from .certificates import principal_in, private_key
 
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL)
 _MALFORMED = (
@@ -29,23 +29,23 @@ _MALFORMED = (
 )
 
 
-class Presented(NamedTuple):
+class ParsedCertificate(NamedTuple):
     """The certificate of a process. ``public_key``: in PEM. ``issuer``: the certificate of the
     authority that signed it; empty: none of those that were considered."""
 
-    speaker: Speaker
+    principal: Principal
     public_key: bytes
     issuer: bytes
 
     @property
     def key(self) -> bytes:
         """The key id."""
-        return key_id(self.speaker, self.public_key)
+        return key_id(self.principal, self.public_key)
 
 
-def key_id(speaker: Speaker, public_key: bytes) -> bytes:
+def key_id(principal: Principal, public_key: bytes) -> bytes:
     """A digest of a public key in PEM and its holder: no key is valid under another name."""
-    return sha256(pack((speaker.role, speaker.number, public_key))).digest()[:KEY_ID_BYTES]
+    return sha256(pack((principal.role, principal.number, public_key))).digest()[:KEY_ID_BYTES]
 
 
 def certificates_in(text: bytes) -> list[bytes]:
@@ -53,20 +53,22 @@ def certificates_in(text: bytes) -> list[bytes]:
     return [found + b"\n" for found in _PEM.findall(text)]
 
 
-def examine(certificate: bytes, authorities: Sequence[bytes]) -> Presented:
+def examine(certificate: bytes, authorities: Sequence[bytes]) -> ParsedCertificate:
     """Parse a certificate in PEM. Raises INVALID unless it belongs to a TideFS process."""
     try:
         parsed = x509.load_pem_x509_certificate(certificate)
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        speaker = speaker_in(names.get_values_for_type(x509.UniformResourceIdentifier))
+        principal = principal_in(names.get_values_for_type(x509.UniformResourceIdentifier))
         public = parsed.public_key()
     except _MALFORMED:
-        speaker = None
-    if speaker is None or not all(0 <= one < 1 << 64 for one in speaker[2:]):
+        principal = None
+    if principal is None or not all(0 <= one < 1 << 64 for one in principal[2:]):
         raise TideError(Code.INVALID, "that is not the certificate of a TideFS process")
     issuer = next((one for one in reversed(authorities) if _has_issued(one, parsed)), b"")
     spki = serialization.PublicFormat.SubjectPublicKeyInfo
-    return Presented(speaker, public.public_bytes(serialization.Encoding.PEM, spki), issuer)
+    return ParsedCertificate(
+        principal, public.public_bytes(serialization.Encoding.PEM, spki), issuer
+    )
 
 
 def _has_issued(authority: bytes, certificate: x509.Certificate) -> bool:

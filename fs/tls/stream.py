@@ -15,15 +15,15 @@ import trio
 from ..codec import Buffer
 from ..errors import Code, TideError
 from ..limits import KIB
-from ..ports.network import STRANGER, Speaker, Stream
-from .certificates import speaker_in
+from ..ports.network import UNAUTHENTICATED, Principal, Stream
+from .certificates import principal_in
 
 ENCRYPTED_AT_ONCE_BYTES = 256 * KIB
-TAKEN_AT_ONCE_BYTES = 64 * KIB
-TAKEN_PER_CALL_MAX = 4
+SOCKET_READ_BYTES = 64 * KIB
+SOCKET_READS_PER_CALL_MAX = 4
 """The most socket reads in one receive call. The input may be many small records or only key
 updates, and other connections wait while it is decrypted."""
-ANSWERS_MAX_BYTES = 64 * KIB
+CONTROL_BACKLOG_MAX_BYTES = 64 * KIB
 """The most unsent data that OpenSSL itself may generate for a peer that does not read."""
 
 _REMEDY = "check the address, or get a new token by `tidefs access add`"
@@ -32,7 +32,7 @@ PLAIN_START = b"TIDE"
 """The first bytes of a connection without TLS (`fs/rpc/frames.py`)."""
 
 
-class PlainError(TideError):
+class PlaintextError(TideError):
     """The peer does not use TLS."""
 
 
@@ -41,18 +41,18 @@ class UntrustedError(TideError):
 
 
 class TlsStream:
-    """One connection. ``shake_hands`` must have returned before it is used."""
+    """One connection. ``handshake`` must have returned before it is used."""
 
     def __init__(self, inner: Stream, context: ssl.SSLContext, *, is_server: bool) -> None:
-        self.speaker: Speaker | None = STRANGER
+        self.principal: Principal | None = UNAUTHENTICATED
         self._inner = inner
         self._is_server = is_server
-        self._arrived = ssl.MemoryBIO()
-        self._leaving = ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._arrived, self._leaving, server_side=is_server)
-        self._scratch = memoryview(bytearray(TAKEN_AT_ONCE_BYTES))
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
+        self._scratch = memoryview(bytearray(SOCKET_READ_BYTES))
         self._unsent = memoryview(b"")
-        self._owed = 0
+        self._encrypted_unsent = 0
         """The number of bytes that are encrypted but not accepted by the network yet. The caller
         will offer them again."""
         self._has_more = False
@@ -62,7 +62,7 @@ class TlsStream:
     def remote(self) -> str:
         return self._inner.remote
 
-    async def shake_hands(self) -> None:
+    async def handshake(self) -> None:
         """Perform the TLS handshake and identify the peer. Raises DISCONNECTED with the cause."""
         while True:
             try:
@@ -77,12 +77,12 @@ class TlsStream:
                 await self._inner.wait_writable()
             if is_done:
                 break
-            while not self._take():
+            while not self._feed():
                 await self._inner.wait_readable()
         found: Any = self._tls.getpeercert() or {}
         names = found.get("subjectAltName", ())
         uris = [value for kind, value in names if kind == "URI"]
-        self.speaker = speaker_in(uris) or STRANGER
+        self.principal = principal_in(uris) or UNAUTHENTICATED
 
     def certificate(self) -> bytes:
         """Return the peer's certificate in PEM, even if unverified, or empty if it has none."""
@@ -95,7 +95,7 @@ class TlsStream:
             try:
                 got = self._tls.read(len(buffer) - count, buffer[count:])
             except ssl.SSLWantReadError:
-                if taken == TAKEN_PER_CALL_MAX or not self._take():
+                if taken == SOCKET_READS_PER_CALL_MAX or not self._feed():
                     break
                 taken += 1
                 continue
@@ -121,14 +121,14 @@ class TlsStream:
     def send_nowait(self, buffers: Sequence[Buffer]) -> int:
         if not self._flush():
             return 0
-        accepted, self._owed = self._owed, 0
+        accepted, self._encrypted_unsent = self._encrypted_unsent, 0
         for piece in _pieces(buffers, accepted):
             try:
                 self._tls.write(piece)
             except ssl.SSLError as error:  # OpenSSL has seen the peer's shutdown
                 raise self._failed(error) from None
             if not self._flush():
-                self._owed = len(piece)
+                self._encrypted_unsent = len(piece)
                 break
             accepted += len(piece)
         return accepted
@@ -141,29 +141,29 @@ class TlsStream:
 
     # --- the memory buffers of OpenSSL
 
-    def _take(self) -> bool:
+    def _feed(self) -> bool:
         """Pass received data, or EOF, to OpenSSL. Return False if nothing has arrived."""
         count = self._inner.receive_nowait(self._scratch)
         if count is None:
             return False
         if not count:
-            self._arrived.write_eof()
+            self._incoming.write_eof()
             return True
         if not self._has_begun:
             self._has_begun = True
             self._check_start(bytes(self._scratch[:count]))
-        self._arrived.write(self._scratch[:count])
+        self._incoming.write(self._scratch[:count])
         return True
 
     def _check_start(self, start: bytes) -> None:
         if start.startswith(PLAIN_START):
-            raise PlainError(Code.DISCONNECTED, f"{self.remote} does not use TLS")
+            raise PlaintextError(Code.DISCONNECTED, f"{self.remote} does not use TLS")
 
     def _flush(self) -> bool:
         """Send the output of OpenSSL. Return whether the network accepted all of it."""
-        while self._unsent or self._leaving.pending:
+        while self._unsent or self._outgoing.pending:
             if not self._unsent:
-                self._unsent = memoryview(self._leaving.read())
+                self._unsent = memoryview(self._outgoing.read())
             count = self._inner.send_nowait([self._unsent])
             if not count:
                 return False
@@ -172,10 +172,10 @@ class TlsStream:
 
     def _answer(self) -> None:
         """Send the records that OpenSSL generates itself, such as replies to key updates."""
-        if self._leaving.pending:
+        if self._outgoing.pending:
             with suppress(TideError):  # data received before the connection broke is still read
                 self._flush()
-            if self._leaving.pending > ANSWERS_MAX_BYTES:
+            if self._outgoing.pending > CONTROL_BACKLOG_MAX_BYTES:
                 raise TideError(Code.DISCONNECTED, f"{self.remote} changes keys and does not read")
 
     def _failed(self, error: ssl.SSLError) -> TideError:

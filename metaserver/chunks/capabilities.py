@@ -13,17 +13,17 @@ from ...fs.access.capabilities import KEY_BYTES, TO_WRITE, Right, allows, capabi
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
 from ...fs.messages.chunk import Keys, SetKeys
-from ...fs.messages.places import ChunkPlace
+from ...fs.messages.places import ChunkLocation
 from ...fs.ports.clock import Clock
 from ...fs.ports.randomness import Randomness
 from ..state.machine import State
 from .connections import ChunkserverConnections
 
-CHANGED_EACH_S = 3_600
+ROTATION_INTERVAL_S = 3_600
 RETIRED_MAX = 8
 """The number of retired keys to retain. A client with a capability of an older key fetches a new
 layout."""
-LOOK_AGAIN_S = 60
+EXPIRY_CHECK_S = 60
 """The longest interval between checks for expired access, because the wall clock may be changed."""
 
 
@@ -45,34 +45,34 @@ class Capabilities:
         self.keys: Keys | None = None
         """The current keys, which a chunkserver receives when it registers."""
         self.retired: tuple[bytes, ...] = ()
-        self._telling = trio.Lock()
+        self._distributing = trio.Lock()
         if state.authority() is not None:
-            self._make_keys([])
+            self._generate_keys([])
 
-    def give(self, places: Sequence[ChunkPlace], right: Right) -> list[bytes]:
+    def issue(self, locations: Sequence[ChunkLocation], right: Right) -> list[bytes]:
         """Issue one capability for each chunk; none in an unsecured cluster."""
         if self.keys is None:
             return []
         key = self.keys.keys[0]
-        return [capability(key, place.handle, right) for place in places]
+        return [capability(key, location.handle, right) for location in locations]
 
-    def check(self, handle: int, shown: bytes) -> None:
-        """Raise NO_CAPABILITY unless ``shown`` is a capability to write this chunk."""
+    def check(self, handle: int, presented: bytes) -> None:
+        """Raise NO_CAPABILITY unless ``presented`` is a capability to write this chunk."""
         if self.keys is None:
             return
-        if not allows(shown, (*self.keys.keys, *self.retired), handle, TO_WRITE):
+        if not allows(presented, (*self.keys.keys, *self.retired), handle, TO_WRITE):
             raise TideError(Code.NO_CAPABILITY, f"chunk {handle:016x}")
 
     def access_changed(self) -> None:
         """Invalidate all issued capabilities, because a machine may have lost access."""
-        self._make_keys([])
+        self._generate_keys([])
         self._changed.set()
 
     async def end_writes(self) -> None:
         """Retire the keys on all chunkservers that stay connected."""
         if self.keys is not None:
-            self._make_keys([], (*self.keys.keys, *self.retired)[:RETIRED_MAX])
-            await self._tell()
+            self._generate_keys([], (*self.keys.keys, *self.retired)[:RETIRED_MAX])
+            await self._distribute()
 
     async def run(self) -> None:
         """Rotate the keys when due and distribute them, until cancelled."""
@@ -86,15 +86,15 @@ class Capabilities:
             elif self.keys is None:
                 continue
             elif self._has_ended_since(now_s):
-                self._make_keys([])
-            elif trio.current_time() - made_s >= CHANGED_EACH_S:
-                self._make_keys(self.keys.keys[:1])
+                self._generate_keys([])
+            elif trio.current_time() - made_s >= ROTATION_INTERVAL_S:
+                self._generate_keys(self.keys.keys[:1])
             else:
                 continue
             made_s = trio.current_time()
-            await self._tell()
+            await self._distribute()
 
-    def _make_keys(self, still_valid: Sequence[bytes], retired: tuple[bytes, ...] = ()) -> None:
+    def _generate_keys(self, still_valid: Sequence[bytes], retired: tuple[bytes, ...] = ()) -> None:
         self.retired = retired
         now_s = self._clock.wall_ns() // 10**9
         living = [one for one in self._state.accesses() if not 0 < one.until_s <= now_s]
@@ -107,16 +107,16 @@ class Capabilities:
         if self.keys is None:
             return float("inf")
         ends = [access.until_s - now_s for access in self._state.accesses()]
-        return min([LOOK_AGAIN_S, *(end for end in ends if end > 0)])
+        return min([EXPIRY_CHECK_S, *(end for end in ends if end > 0)])
 
     def _has_ended_since(self, before_s: int) -> bool:
         now_s = self._clock.wall_ns() // 10**9
         return any(before_s < access.until_s <= now_s for access in self._state.accesses())
 
-    async def _tell(self) -> None:
+    async def _distribute(self) -> None:
         """Send the keys to all chunkservers. A chunkserver that does not reply is disconnected, and
         receives them when it registers again."""
-        async with self._telling:  # older keys must not overtake newer ones
+        async with self._distributing:  # older keys must not overtake newer ones
             assert self.keys is not None
             request = SetKeys(self.keys, self.retired)
             servers = self._connections.servers()

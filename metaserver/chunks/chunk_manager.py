@@ -17,7 +17,7 @@ from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.meta import Commit, NewChunk
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports.randomness import Randomness
 from ...fs.rpc.peer import Peer
 from ..config import MetaserverConfig
@@ -26,12 +26,12 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import AdmitServer, HandlesReserved, ReserveHandles
 from ..state.machine import State
 from .connections import ChunkserverConnections
-from .copy_on_write import WriteCopies
+from .copy_on_write import ChunkCloner
 from .deletion import Deletion
 from .duplicates import Duplicates
 from .handles import HandleAllocator, VersionCounter
 from .locations import Chunkservers, Damage
-from .pending_cuts import PendingCuts
+from .pending_cuts import PendingTruncations
 from .reservations import Reservation, Reservations
 from .write_grants import Grants
 
@@ -76,7 +76,7 @@ class ChunkManager:
             randomness,
             config.replicas_min,
         )
-        self.grants.copy_on_write = WriteCopies(
+        self.grants.copy_on_write = ChunkCloner(
             state,
             driver,
             self.servers,
@@ -85,8 +85,8 @@ class ChunkManager:
             self.handles,
             versions,
             self.grants,
-        ).make
-        self.cuts = PendingCuts(state, self.grants)
+        ).clone_for_write
+        self.truncations = PendingTruncations(state, self.grants)
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False
@@ -122,14 +122,14 @@ class ChunkManager:
 
         Raises IN_USE if another process has the same id.
         """
-        place = request.place
-        known, recorded = self.servers.get(place.server), self._recorded_place(place.server)
-        self.duplicates.admit(place, request.pid, known, recorded, self._clock.now_ns())
-        has_moved = known is not None and known.place != place  # the state may lag behind
-        before = self.connections.set(place.server, peer)
-        self.grants.forget_server(place.server)
+        address = request.place
+        known, recorded = self.servers.get(address.server), self._recorded_address(address.server)
+        self.duplicates.admit(address, request.pid, known, recorded, self._clock.now_ns())
+        has_moved = known is not None and known.address != address  # the state may lag behind
+        before = self.connections.set(address.server, peer)
+        self.grants.forget_server(address.server)
         self.servers.register(
-            place,
+            address,
             request.pid,
             request.total_bytes,
             request.free_bytes,
@@ -138,14 +138,14 @@ class ChunkManager:
         )
         if before is not None:
             before.close("it registered on another connection")
-        log.info("chunkserver %016x on %s is up", place.server, place.host)
-        if has_moved or recorded != place:
-            self._admit(AdmitServer(place.server, CHUNKSERVER, place.host, place.addresses))
+        log.info("chunkserver %016x on %s is up", address.server, address.host)
+        if has_moved or recorded != address:
+            self._admit(AdmitServer(address.server, CHUNKSERVER, address.host, address.addresses))
 
-    def _recorded_place(self, server: int) -> ServerPlace | None:
+    def _recorded_address(self, server: int) -> ServerAddress | None:
         for record in self._state.servers():
             if record.server == server and record.role == CHUNKSERVER:
-                return ServerPlace(server, record.host, record.addresses)
+                return ServerAddress(server, record.host, record.addresses)
         return None
 
     def set_maintenance(self, servers: Iterable[int]) -> None:
@@ -242,7 +242,7 @@ class ChunkManager:
         admitted = [s.server for s in self._state.servers() if s.role == CHUNKSERVER]
         if admitted and self.servers.have_reported(admitted):
             self._settled.set()
-        if self._is_late and not any(s.connected for s in self.servers.listing()):
+        if self._is_late and not any(s.connected for s in self.servers.with_incomplete_report()):
             self._settled.set()
 
     async def _settle_in_time(self) -> None:
@@ -267,32 +267,32 @@ class ChunkManager:
         claimed = [
             handle
             for inode, index, handle in reserved
-            if self._claim_again(session, inode, index, handle)
+            if self._reclaim(session, inode, index, handle)
         ]
         self.reservations.keep_only(session, claimed)
 
-    def _claim_again(self, session: int, inode: int, index: int, handle: int) -> bool:
+    def _reclaim(self, session: int, inode: int, index: int, handle: int) -> bool:
         """Reserve a chunk again, unless the file has a chunk at that index or has dropped one
         since. Return whether the session holds the reservation."""
         before = self.reservations.at(session, inode, index)
         if before is not None or handle in self.reservations:
             return before is not None and before.handle == handle
         if self._state.is_preallocated(inode) and self._state.chunk(handle) is None:
-            self.reservations.reserve(session, inode, index, handle).claimed = True
+            self.reservations.reserve(session, inode, index, handle).is_reclaimed = True
             return True
         try:
             dropped = self._state.dropped_handle(inode, index)
-            is_there = bool(self._state.chunks(inode, index, 1))
+            is_occupied = bool(self._state.chunks(inode, index, 1))
         except TideError:  # the file is deleted, or never existed
             return False
         is_used = self._state.chunk(handle) is not None
-        if is_there or is_used or not dropped < handle < self._state.totals.next_handle:
+        if is_occupied or is_used or not dropped < handle < self._state.totals.next_handle:
             return False
         volume = self._state.volume_of(inode).root
-        self.reservations.reserve(session, inode, index, handle, volume).claimed = True
+        self.reservations.reserve(session, inode, index, handle, volume).is_reclaimed = True
         return True
 
-    def give_back(self, handle: int, session: int) -> bool:
+    def release(self, handle: int, session: int) -> bool:
         """Release a chunk that the session does not need. Return whether the session had reserved
         it."""
         reservation = self.reservations.of(handle)
@@ -365,13 +365,13 @@ class ChunkManager:
             for handle in self.reservations.drop_at(reservation.inode, reservation.index):
                 if handle != chunk.handle:
                     self.grants.dropped(handle)
-        self.grants.made(chunk.handle)
+        self.grants.mark_written(chunk.handle)
         self.servers.changed.add(chunk.handle)
 
     def published(self, inode: int) -> None:
         """Drop the reservations for the chunk indexes that a Publish has filled."""
-        for index, there in self._state.tables.chunks.of_file(inode):
-            self.servers.changed.add(there)
+        for index, new_handle in self._state.tables.chunks.of_file(inode):
+            self.servers.changed.add(new_handle)
             for handle in self.reservations.drop_at(inode, index):
                 self.grants.dropped(handle)
 
@@ -379,13 +379,15 @@ class ChunkManager:
 
     def delete(self, handles: Iterable[int]) -> None:
         """Delete chunks that no longer belong to a file."""
-        gone = list(handles)
-        for handle in gone:
+        deleted_handles = list(handles)
+        for handle in deleted_handles:
             self.grants.dropped(handle)
         holds = self._state.tables.recoveries.holds
-        for handle in filter(holds, gone):  # garbage collection finds them after the hold
+        for handle in filter(
+            holds, deleted_handles
+        ):  # garbage collection finds them after the hold
             self.servers.changed.add(handle)
-        self.deletion.delete(handle for handle in gone if not holds(handle))
+        self.deletion.delete(handle for handle in deleted_handles if not holds(handle))
 
     # --- handles -----------------------------------------------------------------------------
 

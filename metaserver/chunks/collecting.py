@@ -20,7 +20,7 @@ CHUNKS_PER_SLICE = 100
 log = logging.getLogger(__name__)
 
 
-class Collecting:
+class GarbageSweeper:
     """Examines chunks that may have garbage replicas, until they have none."""
 
     def __init__(
@@ -93,7 +93,7 @@ class Collecting:
             chunks.get,
             self._chunks.reservations.__contains__,
             self._in_use,
-            lambda chunk: self._state.copies_in(chunk.volume),
+            lambda chunk: self._state.replica_count_of(chunk.volume),
         )
         garbage: dict[int, list[Garbage]] = {}
         for handle in handles:
@@ -110,13 +110,15 @@ class Collecting:
             self._delete(number, unused)
         return bool(garbage)
 
-    def _may_become_garbage(self, handle: int, chunk: ChunkRecord | None, copies: int) -> bool:
-        """Whether the chunk must be examined again even if nothing changes. ``copies`` is the
-        number of its replicas on servers that are up; none is garbage unless they exceed the
+    def _may_become_garbage(
+        self, handle: int, chunk: ChunkRecord | None, replica_count: int
+    ) -> bool:
+        """Whether the chunk must be examined again even if nothing changes. ``replica_count`` is
+        the number of its replicas on servers that are up; none is garbage unless they exceed the
         replica count."""
         if chunk is None:
-            return copies > 0 and handle not in self._chunks.reservations
-        return copies > self._state.copies_in(chunk.volume)
+            return replica_count > 0 and handle not in self._chunks.reservations
+        return replica_count > self._state.replica_count_of(chunk.volume)
 
     def _in_use(self, handle: int) -> Collection[int]:
         """The servers whose replica must stay, because a grant names it, or because a grant or a

@@ -5,7 +5,7 @@ cause transient findings, so the caller must repeat the request to confirm a fin
 """
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.check import CheckCopies, CopiesChecked, CopiesFound
+from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
 from ..state.keys import NUMBER_MAX
 from ..state.machine import State
 from ..state.records import ChunkRecord
@@ -17,27 +17,27 @@ CHUNKS_AT_ONCE = 500
 """Checking this many chunks takes about 5 ms."""
 
 
-def check_copies(state: State, chunks: ChunkManager, request: CheckCopies) -> CopiesChecked:
+def check_replicas(state: State, chunks: ChunkManager, request: CheckCopies) -> ReplicasChecked:
     """Answer a ``CheckCopies``."""
     if not chunks.settled:
         raise TideError(
             Code.BUSY, "the chunkservers are still reporting to the new leader", delay_ms=500
         )
     if request.handles:
-        asked = request.handles[:CHUNKS_AT_ONCE]
-        found = [_look(state, chunks, handle, state.chunk(handle)) for handle in asked]
-        return CopiesChecked(0, len(asked), [one for one in found if one is not None], True)
+        requested = request.handles[:CHUNKS_AT_ONCE]
+        found = [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in requested]
+        return ReplicasChecked(0, len(requested), [one for one in found if one is not None], True)
     records, last = state.tables.chunks.some(request.after, CHUNKS_AT_ONCE)
     garbage = _without_file(chunks, request.after + 1, last or NUMBER_MAX, records)
     some = garbage.lowest(CHUNKS_AT_ONCE)
     if len(garbage) > len(some):
         last = some[-1]
         records = [(handle, chunk) for handle, chunk in records if handle <= last]
-    found = [_look(state, chunks, handle, chunk) for handle, chunk in records]
-    found += [_look(state, chunks, handle, state.chunk(handle)) for handle in some]
+    found = [_check_chunk(state, chunks, handle, chunk) for handle, chunk in records]
+    found += [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in some]
     wrong = [one for one in found if one is not None]
     rewritten = rewritten_files(state, chunks.servers, records)
-    return CopiesChecked(last, len(records), wrong, is_over=not last, rewritten=rewritten)
+    return ReplicasChecked(last, len(records), wrong, is_over=not last, rewritten=rewritten)
 
 
 def _without_file(
@@ -51,26 +51,28 @@ def _without_file(
     return found
 
 
-def _look(
+def _check_chunk(
     state: State, chunks: ChunkManager, handle: int, chunk: ChunkRecord | None
-) -> CopiesFound | None:
+) -> ChunkReplicas | None:
     """The finding for one chunk, or None if its replicas are as they should be."""
     servers = chunks.servers
     up = [holder.server for holder in servers.holders(handle) if holder.connected]
     if chunk is None:
         if not up or handle in chunks.reservations or state.tables.recoveries.holds(handle):
             return None
-        return CopiesFound(handle, 0, 0, 0, 0, 0, up)
-    wanted = state.copies_in(chunk.volume)
-    if servers.has_all_copies(handle, chunk.version, wanted):
+        return ChunkReplicas(handle, 0, 0, 0, 0, 0, up)
+    wanted = state.replica_count_of(chunk.volume)
+    if servers.is_fully_replicated(handle, chunk.version, wanted):
         return None
-    good = [holder.server for holder in servers.whole(handle, chunk.version)]
-    away = [
+    good = [holder.server for holder in servers.intact(handle, chunk.version)]
+    offline = [
         holder
         for holder in servers.holders(handle)
         if not holder.connected and holder.replicas[handle].version >= chunk.version
     ]
-    useless = [server for server in up if server not in good]
-    if len(good) == wanted and not useless:
+    unusable = [server for server in up if server not in good]
+    if len(good) == wanted and not unusable:
         return None
-    return CopiesFound(handle, chunk.inode, chunk.index, wanted, len(good), len(away), useless)
+    return ChunkReplicas(
+        handle, chunk.inode, chunk.index, wanted, len(good), len(offline), unusable
+    )

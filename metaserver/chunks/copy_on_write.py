@@ -11,7 +11,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.chunk import CloneChunk, Cloned
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ..replication.driver import Driver
 from ..state.entries import CopyOnWrite, GrantChunk
 from ..state.machine import State
@@ -31,7 +31,7 @@ collection."""
 log = logging.getLogger(__name__)
 
 
-class WriteCopies:
+class ChunkCloner:
     """Performs copy-on-write for one leader."""
 
     def __init__(
@@ -54,7 +54,7 @@ class WriteCopies:
         self._versions = versions
         self._grants = grants
 
-    async def make(self, handle: int) -> Grant:
+    async def clone_for_write(self, handle: int) -> Grant:
         """Replace a locked chunk in its file with a clone, and return the grant to write the clone.
 
         Raises LAYOUT_CHANGED if the chunk has left the file, UNAVAILABLE if too few servers can
@@ -68,17 +68,21 @@ class WriteCopies:
         self._reservations.reserve(LEADER, chunk.inode, chunk.index, copy, chunk.volume)
         try:
             length = self._length(handle)
-            request = CloneChunk(copy, copy_version, handle, version, length, self._places(sources))
-            made = await self._clone(request, sources)
+            request = CloneChunk(
+                copy, copy_version, handle, version, length, self._addresses(sources)
+            )
+            cloned = await self._clone(request, sources)
             await self._driver.perform(CopyOnWrite(handle, copy, copy_version, length))
         finally:
             self._reservations.drop(copy)
-        for server in made:
+        for server in cloned:
             self._servers.holds(server, copy, Replica(copy_version, clean=True))
         self._servers.changed.add(copy)
         log.info("%s is in a snapshot: its file now uses %s", name_of(handle), name_of(copy))
-        turn = copy % len(made)
-        return self._grants.given(copy, Grant(copy_version, tuple(made[turn:] + made[:turn])))
+        rotation = copy % len(cloned)
+        return self._grants.record(
+            copy, Grant(copy_version, tuple(cloned[rotation:] + cloned[:rotation]))
+        )
 
     async def _fence(self, handle: int, chunk: ChunkRecord) -> tuple[ChunkVersion, list[int]]:
         """Give the good replicas a new version, so that other replicas, which may have received a
@@ -86,7 +90,7 @@ class WriteCopies:
         version, sources = await self._grants.fence(handle, chunk.version)
         if chunk.in_doubt:
             newer = self._versions.next()
-            version, sources = await self._grants.replicas.make_equal(
+            version, sources = await self._grants.replicas.reconcile(
                 handle, version, newer, sources
             )
         self._grants.check_enough(handle, len(sources))
@@ -102,22 +106,24 @@ class WriteCopies:
         size = self._state.attributes(chunk.inode).size - chunk.index * CHUNK_BYTES
         return max(0, min(size, CHUNK_BYTES if chunk.cut == NO_CUT else chunk.cut))
 
-    def _places(self, servers: list[int]) -> list[ServerPlace]:
+    def _addresses(self, servers: list[int]) -> list[ServerAddress]:
         found = [self._servers.get(server) for server in servers]
-        return [server.place for server in found if server is not None]
+        return [server.address for server in found if server is not None]
 
     async def _clone(self, request: CloneChunk, servers: list[int]) -> list[int]:
         """Clone the chunk. Return the servers that have the clone, all with identical contents."""
         outcomes = await self._connections.call_all(servers, request, COPY_TIMEOUT_MS)
-        made = {
+        cloned = {
             server: outcome.digest
             for server, outcome in outcomes.items()
             if isinstance(outcome, Cloned)
         }
         errors = [one for one in outcomes.values() if isinstance(one, TideError)]
-        if len({*made.values()}) == 1 and len(made) >= self._grants.minimum(request.source_handle):
-            return sorted(made)
-        await self._grants.replicas.delete(request.handle, request.version, [*made])
+        if len({*cloned.values()}) == 1 and len(cloned) >= self._grants.minimum(
+            request.source_handle
+        ):
+            return sorted(cloned)
+        await self._grants.replicas.delete(request.handle, request.version, [*cloned])
         no_space = [error for error in errors if error.code is Code.NO_SPACE]
         if no_space:
             raise no_space[0]

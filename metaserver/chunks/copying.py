@@ -8,7 +8,7 @@ from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .chunk_manager import ChunkManager
-from .lacking import LackingChunks
+from .lacking import UnderReplicatedChunks
 from .locations import Chunkserver
 from .rereplication import CopyOrder, UnderReplicated, due_need, next_copies
 from .write_grants import candidate_of
@@ -24,8 +24,8 @@ TRIED_PER_SLICE = 100
 log = logging.getLogger(__name__)
 
 
-class Copying:
-    """Copies the chunks in ``lacking``, the most urgent first."""
+class Rereplicator:
+    """Copies the chunks in ``under_replicated``, the most urgent first."""
 
     def __init__(
         self,
@@ -36,7 +36,7 @@ class Copying:
         repair_after_ns: int,
     ) -> None:
         """``repair_after_ns``: how long a server that is down is expected to return."""
-        self.lacking = LackingChunks()
+        self.under_replicated = UnderReplicatedChunks()
         self._state = state
         self._chunks = chunks
         self._clock = clock
@@ -48,7 +48,7 @@ class Copying:
         """The number of copies in progress, by target server."""
         self._failed: dict[int, int] = {}
         """The time of the next attempt for each chunk whose copy has failed."""
-        self._situation: object = None
+        self._last_conditions: object = None
         self._work = trio.Event()
         self._copies: trio.Nursery
 
@@ -60,7 +60,7 @@ class Copying:
     @property
     def is_busy(self) -> bool:
         """Whether a copy is in progress or a chunk is under-replicated."""
-        return bool(self.lacking or self._copying)
+        return bool(self.under_replicated or self._copying)
 
     async def run(self) -> None:
         """Start copies whenever there is work, until cancelled."""
@@ -70,36 +70,41 @@ class Copying:
                 self._work = trio.Event()
                 await self._begin_copies()
 
-    def look_again(self) -> None:
+    def schedule(self) -> None:
         """Start the copies that have become possible. Call this periodically."""
         if self._clock.now_ns() - self._began_ns < self._repair_after_ns:
             return  # the replicas of servers that are only late need no replacement
-        situation = (
+        conditions = (
             [
-                (server.server, server.connected, server.is_listing, self._is_expected_back(server))
+                (
+                    server.server,
+                    server.connected,
+                    server.is_report_incomplete,
+                    self._is_expected_back(server),
+                )
                 for server in self._chunks.servers.all()
             ],
             [candidate_of(server).has_space for server in self._chunks.servers.up()],
             self._chunks.servers.in_maintenance,
         )
-        if situation != self._situation:
-            self._situation = situation
-            self.lacking.try_all_again()
+        if conditions != self._last_conditions:
+            self._last_conditions = conditions
+            self.under_replicated.try_all_again()
         now_ns = self._clock.now_ns()
         for handle in [handle for handle, due_ns in self._failed.items() if due_ns <= now_ns]:
             del self._failed[handle]
-            self.lacking.try_again(handle)
+            self.under_replicated.try_again(handle)
         self._work.set()
 
     async def _begin_copies(self) -> None:
         """Start copies up to the concurrency limits."""
         tried = 0
-        while handle := self.lacking.next(len(self._chunks.servers.up())):
+        while handle := self.under_replicated.next(len(self._chunks.servers.up())):
             need = self._due(handle)
             orders = self._orders_for(need) if need is not None else []
             if need is not None and not orders and self._copies_to:
                 return  # a target may become free when another copy finishes
-            self.lacking.tried(handle)
+            self.under_replicated.tried(handle)
             for order in orders:
                 self._begin_copy(order)
             tried += 1
@@ -122,7 +127,7 @@ class Copying:
         if chunk is None or handle in self._copying:
             return None
         servers = self._chunks.servers
-        wanted = self._state.copies_in(chunk.volume)
+        wanted = self._state.replica_count_of(chunk.volume)
         return due_need(handle, chunk.version, servers, wanted, self._is_expected_back)
 
     def _is_expected_back(self, server: Chunkserver) -> bool:
@@ -147,8 +152,10 @@ class Copying:
                 del self._copies_to[order.target]
         if not is_made:
             chunk = self._state.chunk(order.handle)
-            is_hopeless = chunk and not self._chunks.servers.whole(order.handle, chunk.version)
-            pause_ns = RETRY_DAMAGED_MS * 10**6 if is_hopeless else 0
+            is_unrecoverable = chunk and not self._chunks.servers.intact(
+                order.handle, chunk.version
+            )
+            pause_ns = RETRY_DAMAGED_MS * 10**6 if is_unrecoverable else 0
             self._failed[order.handle] = self._clock.now_ns() + pause_ns
         self._work.set()
 

@@ -57,9 +57,11 @@ class Deletion:
     def delete(self, handles: Iterable[int]) -> None:
         """Queue the deletion of chunks that belong to no file. Replicas on chunkservers that are
         down are left to garbage collection."""
-        gone = list(handles)
-        for start in range(0, len(gone), DELETED_AT_ONCE):
-            self._add(partial(self._delete_everywhere, gone[start : start + DELETED_AT_ONCE]))
+        deleted_handles = list(handles)
+        for start in range(0, len(deleted_handles), DELETED_AT_ONCE):
+            self._add(
+                partial(self._delete_everywhere, deleted_handles[start : start + DELETED_AT_ONCE])
+            )
 
     def delete_on(self, server: int, chunks: list[tuple[int, int]]) -> None:
         """Send (handle, version_max) deletions to a chunkserver now, without waiting for the
@@ -72,9 +74,9 @@ class Deletion:
         self._pieces.append(piece)
         self._work.set()
 
-    def _delete_everywhere(self, gone: list[int]) -> None:
-        self._servers.changed.update(HandleSet(gone))
-        for server, held in self._servers.held_by_each(gone).items():
+    def _delete_everywhere(self, deleted_handles: list[int]) -> None:
+        self._servers.changed.update(HandleSet(deleted_handles))
+        for server, held in self._servers.held_by_each(deleted_handles).items():
             chunks = [(handle, VERSION_MAX) for handle in held]
             # These handles are never reused, so processing the reply can be queued as well.
             drop = partial(self._servers.drops_all, server, held)
@@ -103,9 +105,9 @@ class Deletion:
         found = self._servers.get(server)
         assert found is not None, "it was connected, and no server is forgotten"
         held = found.replicas
-        gone = [
+        deleted_handles = [
             handle
             for handle, version_max in chunks
             if (replica := held.get(handle)) is not None and replica.version <= version_max
         ]
-        self._servers.drops_all(server, gone)
+        self._servers.drops_all(server, deleted_handles)

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from .locations import Chunkserver
 
 REFUSALS_MAX = 100
@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class _Refusal:
-    place: ServerPlace
+    address: ServerAddress
     first_ns: int
     last_ns: int
     is_duplicate: bool = False
@@ -40,61 +40,66 @@ class Duplicates:
         self._heartbeat_ns = heartbeat_ns
         self._hold_ns = hold_ns
         self._refusals: list[_Refusal] = []
-        self._displaced: dict[int, tuple[ServerPlace, int]] = {}
+        self._displaced: dict[int, tuple[ServerAddress, int]] = {}
         """By server: its previous address, and until when a process at that address has
         priority."""
 
     def admit(
         self,
-        place: ServerPlace,
+        address: ServerAddress,
         pid: int,
         known: Chunkserver | None,
-        recorded: ServerPlace | None,
+        recorded: ServerAddress | None,
         now_ns: int,
     ) -> None:
         """Raise IN_USE if this process must not register. ``known`` is the server with the same id
         in this term, and ``recorded`` is the address of that id in the state."""
         self._forget_stopped(now_ns)
-        previous, until_ns = self._displaced.get(place.server, (None, 0))
-        if place == previous and now_ns < until_ns:
-            del self._displaced[place.server]
+        previous, until_ns = self._displaced.get(address.server, (None, 0))
+        if address == previous and now_ns < until_ns:
+            del self._displaced[address.server]
         else:
             if known is not None:
-                self._check(place, pid, known, now_ns)
-            if recorded is not None and recorded != place and now_ns >= until_ns:
-                self._displaced[place.server] = recorded, now_ns + self._hold_ns
-        self._refusals = [one for one in self._refusals if one.place != place]
+                self._check(address, pid, known, now_ns)
+            if recorded is not None and recorded != address and now_ns >= until_ns:
+                self._displaced[address.server] = recorded, now_ns + self._hold_ns
+        self._refusals = [one for one in self._refusals if one.address != address]
 
-    def _check(self, place: ServerPlace, pid: int, known: Chunkserver, now_ns: int) -> None:
-        refusal = next((one for one in self._refusals if one.place == place), None)
-        if known.place == place and (known.pid == pid or not known.connected):
+    def _check(self, address: ServerAddress, pid: int, known: Chunkserver, now_ns: int) -> None:
+        refusal = next((one for one in self._refusals if one.address == address), None)
+        if known.address == address and (known.pid == pid or not known.connected):
             return
         is_held = refusal is not None and refusal.is_duplicate
         if not (known.connected or (is_held and now_ns - known.down_since_ns < self._hold_ns)):
             return
         if refusal is None:
-            refusal = _Refusal(place, now_ns, now_ns)
+            refusal = _Refusal(address, now_ns, now_ns)
             self._refusals = [*self._refusals[1 - REFUSALS_MAX :], refusal]
         refusal.last_ns = now_ns
         if not refusal.is_duplicate and known.heard_ns > refusal.first_ns + self._heartbeat_ns:
             refusal.is_duplicate = True
-            log.warning("duplicate id %016x: refusing the process %s", place.server, where(place))
+            log.warning(
+                "duplicate id %016x: refusing the process %s",
+                address.server,
+                format_address(address),
+            )
         raise TideError(
             Code.IN_USE,
-            f"duplicate id: chunkserver {place.server:016x} is registered {where(known.place)}. If"
-            " this process is a copy, stop it, and give it a new id and an empty data directory."
-            " If it is the same server, it is accepted when the old registration has expired",
+            f"duplicate id: chunkserver {address.server:016x} is registered"
+            f" {format_address(known.address)}. If this process is a copy, stop it, and give it a"
+            " new id and an empty data directory. If it is the same server, it is accepted when"
+            " the old registration has expired",
         )
 
     def _forget_stopped(self, now_ns: int) -> None:
         self._refusals = [one for one in self._refusals if now_ns - one.last_ns < FORGET_AFTER_NS]
 
-    def found(self, now_ns: int) -> Iterator[ServerPlace]:
+    def found(self, now_ns: int) -> Iterator[ServerAddress]:
         """The addresses of the duplicates that still try to register."""
         self._forget_stopped(now_ns)
-        return (one.place for one in self._refusals if one.is_duplicate)
+        return (one.address for one in self._refusals if one.is_duplicate)
 
 
-def where(place: ServerPlace) -> str:
+def format_address(address: ServerAddress) -> str:
     """Format an address for a message: ``on alpha at tcp:10.0.0.1:7001``."""
-    return f"{f'on {place.host} ' if place.host else ''}at {', '.join(place.addresses)}"
+    return f"{f'on {address.host} ' if address.host else ''}at {', '.join(address.addresses)}"

@@ -52,12 +52,12 @@ class GarbageCollector:
             if replica is None:
                 continue
             record = view.chunk(handle)
-            place = server.server, handle
+            replica_key = server.server, handle
             if record is None and not view.is_reserved(handle):
-                since_ns = self._unknown_since_ns.setdefault(place, now_ns)
+                since_ns = self._unknown_since_ns.setdefault(replica_key, now_ns)
                 is_garbage = now_ns - since_ns >= self._grace_ns
             else:
-                self._unknown_since_ns.pop(place, None)
+                self._unknown_since_ns.pop(replica_key, None)
                 is_garbage = record is not None and _is_surplus(server, handle, record, view)
             if is_garbage:
                 found.append(Garbage(handle, replica.version))
@@ -72,24 +72,24 @@ def _is_surplus(server: Chunkserver, handle: int, record: ChunkRecord, view: Chu
     """Whether the chunk has enough replicas without the replica on ``server``.
 
     A stale, damaged or unclean replica is deleted only then; until then re-replication decides
-    about it. Surplus good replicas are deleted one at a time, as chosen by ``most_superfluous``.
+    about it. Surplus good replicas are deleted one at a time, as chosen by ``choose_surplus``.
     """
-    good, wanted = view.servers.whole(handle, record.version), view.wanted(record)
+    good, wanted = view.servers.intact(handle, record.version), view.wanted(record)
     if server not in good:
         return len(good) >= wanted
     granted = view.granted(handle)
     idle = [holder for holder in good if holder.server not in granted]
     if len(good) <= wanted or server not in idle:
         return False
-    return server is most_superfluous(good, idle)
+    return server is choose_surplus(good, idle)
 
 
-def most_superfluous(holders: Sequence[Chunkserver], idle: Sequence[Chunkserver]) -> Chunkserver:
+def choose_surplus(holders: Sequence[Chunkserver], idle: Sequence[Chunkserver]) -> Chunkserver:
     """Choose the ``idle`` holder that should lose its replica: a draining server, otherwise the
     server whose removal leaves the best spread, otherwise the fullest."""
 
     def rank(holder: Chunkserver) -> tuple[bool, Spread, float, int]:
         others = [other.site for other in holders if other is not holder]
-        return holder.draining, spread_of(others), holder.use, -holder.server
+        return holder.draining, spread_of(others), holder.utilisation, -holder.server
 
     return max(idle, key=rank)

@@ -84,8 +84,8 @@ class HandleSet:
         found = HandleSet()
         pages = range(first >> _PAGE_BITS, (last >> _PAGE_BITS) + 1)
         # The range that ends at the highest possible handle is long but has few pages.
-        there = self._pages if len(self._pages) < len(pages) else pages
-        for page in there:
+        scanned = self._pages if len(self._pages) < len(pages) else pages
+        for page in scanned:
             bits = self._pages.get(page, 0) if page in pages else 0
             if page == pages[0]:
                 bits &= -1 << (first & _IN_PAGE)

@@ -9,23 +9,23 @@ from ...fs.ids import ChunkHandle, ChunkVersion, version_of
 class HandleAllocator:
     """Allocates handles from ranges that log entries have reserved for this leader."""
 
-    def __init__(self, ask: Callable[[], None], low: int) -> None:
-        """``ask`` is called once to request another range whenever ``low`` or fewer handles
-        remain."""
-        self._ask = ask
+    def __init__(self, request_range: Callable[[], None], low: int) -> None:
+        """``request_range`` is called once to request another range whenever ``low`` or fewer
+        handles remain."""
+        self._request_range = request_range
         self._low = low
         self._next = self._end = 0
         self._later: list[tuple[int, int]] = []
-        self._asked = False
+        self._is_requested = False
 
     def add(self, first: int, count: int) -> None:
         """Add a newly reserved range."""
-        self._asked = False
+        self._is_requested = False
         self._later.append((first, first + count))
 
     def failed(self) -> None:
         """Record a failed reservation, so that the next allocation requests a range again."""
-        self._asked = False
+        self._is_requested = False
 
     def take(self) -> ChunkHandle:
         """Allocate an unused handle. Raises UNAVAILABLE while the next range is not yet
@@ -33,9 +33,9 @@ class HandleAllocator:
         if self._next == self._end and self._later:
             self._next, self._end = self._later.pop(0)
         left = self._end - self._next + sum(end - first for first, end in self._later)
-        if left <= self._low and not self._asked:
-            self._asked = True
-            self._ask()
+        if left <= self._low and not self._is_requested:
+            self._is_requested = True
+            self._request_range()
         if self._next == self._end:
             raise TideError(Code.UNAVAILABLE, "no chunk handles are reserved at the moment")
         self._next += 1

@@ -14,12 +14,12 @@ CHUNKS_PER_SLICE = 500
 async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[int]) -> list[int]:
     """The inodes of files with a chunk that is available on no server outside ``leaving``. A server
     that has not reported to this leader may hold any chunk."""
-    gone = set(leaving)
+    leaving_ids = set(leaving)
     found: set[int] = set()
-    for count, handle in enumerate(_suspects(state, servers, gone)):
+    for count, handle in enumerate(_suspects(state, servers, leaving_ids)):
         chunk = state.chunk(handle)
         if chunk is not None and all(
-            holder.server in gone for holder in servers.good(handle, chunk.version)
+            holder.server in leaving_ids for holder in servers.good(handle, chunk.version)
         ):
             found.add(chunk.inode)
         if count % CHUNKS_PER_SLICE == 0:
@@ -27,9 +27,9 @@ async def files_only_on(state: State, servers: Chunkservers, leaving: Iterable[i
     return sorted(found)
 
 
-def _suspects(state: State, servers: Chunkservers, gone: set[int]) -> Iterator[int]:
+def _suspects(state: State, servers: Chunkservers, leaving_ids: set[int]) -> Iterator[int]:
     """The chunks that these servers hold or may hold. Chunks added meanwhile are not on them."""
-    known = [servers.get(number) for number in gone]
+    known = [servers.get(number) for number in leaving_ids]
     if all(server is not None and server.reported for server in known):
         for server in known:
             assert server is not None

@@ -13,7 +13,7 @@ from ...fs.ids import ROOT
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.base import Done
 from ...fs.messages.meta import GetLayout, Layout, ReportFailure
-from ...fs.messages.places import ChunkPlace, ServerPlace
+from ...fs.messages.places import ChunkLocation, ServerAddress
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..state.machine import State
 from ..state.read_requests import Answer
@@ -32,7 +32,7 @@ PREALLOCATED = Attributes(0, Kind.FILE, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0)
 class _Draft(NamedTuple):
     """A partial layout, and the chunks that must be prepared before it is complete."""
 
-    places: list[ChunkPlace]
+    locations: list[ChunkLocation]
     unready: list[int]
 
 
@@ -93,26 +93,30 @@ class Layouts:
     async def _read_slowly(self, request: GetLayout) -> Answer:
         draft = self._draft_to_read(request)
         assert draft is not None, "settled"
-        is_sure = True
+        is_certain = True
         for handle in draft.unready:
             if self._chunks.grants.is_lost(handle):
-                is_sure &= await self._chunks.grants.search(handle)
+                is_certain &= await self._chunks.grants.search(handle)
             else:
-                await self._cut(handle)
+                await self._apply_truncation(handle)
         draft = self._draft_to_read(request)
         assert draft is not None, "settled"
-        if is_sure and draft.places and all(self._is_lost(place) for place in draft.places):
+        if (
+            is_certain
+            and draft.locations
+            and all(self._is_lost(location) for location in draft.locations)
+        ):
             raise TideError(
                 Code.DEVICE_ERROR,
-                f"inode {request.inode}: chunk {draft.places[0].handle:016x} is on no chunkserver,"
-                " and all of them are up: its data is lost",
+                f"inode {request.inode}: chunk {draft.locations[0].handle:016x} is on no"
+                " chunkserver, and all of them are up: its data is lost",
             )
         return self._answer(request, draft, Right.READ)
 
-    def _is_lost(self, place: ChunkPlace) -> bool:
-        return not place.replicas and self._chunks.grants.is_lost(place.handle)
+    def _is_lost(self, location: ChunkLocation) -> bool:
+        return not location.replicas and self._chunks.grants.is_lost(location.handle)
 
-    async def _cut(self, handle: int) -> None:
+    async def _apply_truncation(self, handle: int) -> None:
         """Apply a pending truncation. If that fails, the chunk gets no replicas in the layout."""
         with contextlib.suppress(TideError):
             await self._chunks.grants.obtain(handle)
@@ -125,14 +129,14 @@ class Layouts:
             if is_preallocated
             else attributes_of(self._state, inode)
         )
-        capabilities = self._capabilities.give(draft.places, right)
-        return Answer(Layout(attributes, draft.places, capabilities))
+        capabilities = self._capabilities.issue(draft.locations, right)
+        return Answer(Layout(attributes, draft.locations, capabilities))
 
     # --- read layouts ------------------------------------------------------------------------
 
     def _draft_to_read(self, request: GetLayout) -> _Draft | None:
         """Return None if a chunk has no replica, but a chunkserver may still report one."""
-        places: list[ChunkPlace] = []
+        locations: list[ChunkLocation] = []
         unready: list[int] = []
         size = attributes_of(self._state, request.inode).size
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
@@ -140,17 +144,17 @@ class Layouts:
             if has_old_bytes or chunk.in_doubt:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.handle)
-                places.append(_place(chunk, chunk.version, []))
+                locations.append(_location(chunk, chunk.version, []))
                 continue
             good = self._chunks.servers.good(chunk.handle, chunk.version)
             if not good and not self._chunks.settled:
                 return None
             if not good and self._chunks.grants.is_lost(chunk.handle):
                 unready.append(chunk.handle)
-            turn = chunk.handle % max(1, len(good))
-            servers = [server.place for server in good[turn:] + good[:turn]]
-            places.append(_place(chunk, chunk.version, servers))
-        return _Draft(places, unready)
+            rotation = chunk.handle % max(1, len(good))
+            servers = [server.address for server in good[rotation:] + good[:rotation]]
+            locations.append(_location(chunk, chunk.version, servers))
+        return _Draft(locations, unready)
 
     # --- write layouts -----------------------------------------------------------------------
 
@@ -158,13 +162,13 @@ class Layouts:
         """Return None if a grant must wait for the chunkservers' reports."""
         self._check_alive(session)  # a reservation of an ended session would never be released
         is_preallocated = self._state.is_preallocated(request.inode)
-        there = (
+        existing = (
             []
             if is_preallocated
             else self._state.chunks(request.inode, request.first, request.count)
         )
-        chunks = {chunk.index: chunk for chunk in there}
-        places: list[ChunkPlace] = []
+        chunks = {chunk.index: chunk for chunk in existing}
+        locations: list[ChunkLocation] = []
         ungranted: list[int] = []
         for index in range(request.first, request.first + request.count):
             chunk = chunks.get(index)
@@ -178,13 +182,13 @@ class Layouts:
             if grant is not None:
                 fresh = chunk is None or grant.fresh
                 self._chunks.grants.used(handle, session)
-                servers = self._places_of(grant)
-                places.append(ChunkPlace(index, handle, grant.version, servers, fresh))
+                servers = self._addresses_of(grant)
+                locations.append(ChunkLocation(index, handle, grant.version, servers, fresh))
             elif self._chunks.settled:
                 ungranted.append(handle)
             else:
                 return None
-        return _Draft(places, ungranted)
+        return _Draft(locations, ungranted)
 
     def _reservation(self, request: GetLayout, index: int, session: int) -> Reservation:
         """The reservation for a missing chunk. A new one replaces any that cannot be committed."""
@@ -217,7 +221,7 @@ class Layouts:
     def _granted(self, reservation: Reservation) -> Grant | None:
         """The grant of a reservation, if available now. A new chunk is placed immediately."""
         grants = self._chunks.grants
-        if reservation.servers or reservation.claimed:
+        if reservation.servers or reservation.is_reclaimed:
             return grants.known(reservation.handle)
         if grants.is_paused:
             return None
@@ -226,21 +230,21 @@ class Layouts:
             return None
         return grants.place_fresh(reservation)
 
-    def _places_of(self, grant: Grant) -> list[ServerPlace]:
+    def _addresses_of(self, grant: Grant) -> list[ServerAddress]:
         found = [self._chunks.servers.get(server) for server in grant.servers]
-        return [server.place for server in found if server is not None]
+        return [server.address for server in found if server is not None]
 
     # --- failures ----------------------------------------------------------------------------
 
     def report_failure(self, request: ReportFailure, session: int, *, limited: bool) -> Answer:
         """Answer a ``ReportFailure``. ``limited``: the sender has limited access."""
         handle, servers = request.handle, request.servers
-        if servers or not self._chunks.give_back(handle, session):
+        if servers or not self._chunks.release(handle, session):
             if limited:
                 self._capabilities.check(handle, request.capability)
             self._chunks.grants.failed(handle, request.version, servers)
         return Answer(Done())
 
 
-def _place(chunk: FileChunk, version: int, servers: list[ServerPlace]) -> ChunkPlace:
-    return ChunkPlace(chunk.index, chunk.handle, version, servers, fresh=False)
+def _location(chunk: FileChunk, version: int, servers: list[ServerAddress]) -> ChunkLocation:
+    return ChunkLocation(chunk.index, chunk.handle, version, servers, fresh=False)

@@ -11,7 +11,7 @@ from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
 from ...fs.messages.disks import FAILED, OK, DiskStatus
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from .domains import Site
 from .handle_sets import HandleSet
 from .replica_table import HeldReplicas, Replica, ReplicaTable
@@ -29,8 +29,8 @@ class Damage(NamedTuple):
 class Chunkserver:
     """What this leader has learned about one chunkserver."""
 
-    def __init__(self, place: ServerPlace, table: ReplicaTable) -> None:
-        self.place = place
+    def __init__(self, address: ServerAddress, table: ReplicaTable) -> None:
+        self.address = address
         self.labels: Collection[str] = ()
         self.domain = ""
         """The failure domain; empty if unknown."""
@@ -45,7 +45,7 @@ class Chunkserver:
         """The disks as last reported; empty if the server has never had a second disk."""
         self.has_reported_disks = False
         """Whether the server has reported its disks since it registered."""
-        self.on_way_bytes = 0
+        self.incoming_bytes = 0
         """The bytes of unfinished moves to this server, minus those of moves from it."""
         self.clock_error_ns = 0
         """How far its wall clock is ahead of the metaservers'; 0 if it does not report its time."""
@@ -63,20 +63,20 @@ class Chunkserver:
 
     @property
     def server(self) -> int:
-        return self.place.server
+        return self.address.server
 
     @property
     def site(self) -> Site:
-        return Site(self.domain, self.place.host)
+        return Site(self.domain, self.address.host)
 
     @property
-    def use(self) -> float:
+    def utilisation(self) -> float:
         """The fraction of its space that will be used when all moves have finished."""
-        free_bytes = self.free_bytes - self.on_way_bytes
+        free_bytes = self.free_bytes - self.incoming_bytes
         return 1 - free_bytes / self.total_bytes if self.total_bytes else 1.0
 
     @property
-    def is_listing(self) -> bool:
+    def is_report_incomplete(self) -> bool:
         """Whether the server may hold chunks that it has not reported yet."""
         return self._reported is not None
 
@@ -104,12 +104,12 @@ class Chunkserver:
     def begin_report(self) -> None:
         self._reported = HandleSet()
 
-    def told_of(self, handle: int) -> None:
+    def mark_reported(self, handle: int) -> None:
         """Record that the unfinished report is up to date for this chunk."""
         if self._reported is not None:
             self._reported.add(handle)
 
-    def told_of_all(self, handles: HandleSet) -> None:
+    def mark_all_reported(self, handles: HandleSet) -> None:
         """Record that the unfinished report is up to date for these chunks."""
         if self._reported is not None:
             self._reported.update(handles)
@@ -145,7 +145,7 @@ class Chunkservers:
 
     def register(
         self,
-        place: ServerPlace,
+        address: ServerAddress,
         pid: int,
         total_bytes: int,
         free_bytes: int,
@@ -156,13 +156,13 @@ class Chunkservers:
 
         Known damage is cleared: it is either repaired or will be found again.
         """
-        server = self._servers.get(place.server)
+        server = self._servers.get(address.server)
         if server is None:
-            server = self._servers[place.server] = Chunkserver(place, self._table)
-        server.place = place
+            server = self._servers[address.server] = Chunkserver(address, self._table)
+        server.address = address
         server.labels = labels
         server.domain = value_of(labels, self._domain_label)
-        server.draining = place.server in self._draining
+        server.draining = address.server in self._draining
         server.forgotten = False
         server.pid = pid
         server.clock_error_ns = 0
@@ -171,7 +171,7 @@ class Chunkservers:
         server.has_reported_disks = False
         server.begin_report()
         self.changed.update(server.replicas.handles)
-        self.heartbeat(place.server, total_bytes, free_bytes, now_ns)
+        self.heartbeat(address.server, total_bytes, free_bytes, now_ns)
 
     def heartbeat(self, server: int, total_bytes: int, free_bytes: int, now_ns: int) -> None:
         found = self._servers[server]
@@ -193,7 +193,7 @@ class Chunkservers:
         usual, others = self._table.add_usual(server, reports, held.unusual)
         self.changed.update(usual - held.handles)
         held.handles.update(usual)
-        found.told_of_all(usual)
+        found.mark_all_reported(usual)
         for report in others:
             self.holds(server, report.handle, Replica(report.version, report.clean))
         if last:
@@ -221,7 +221,7 @@ class Chunkservers:
     def holds(self, server: int, handle: int, replica: Replica) -> None:
         """Record that the server holds this replica."""
         found = self._servers[server]
-        found.told_of(handle)
+        found.mark_reported(handle)
         held, holders = found.replicas, self._table.holders(handle)
         if held.get(handle) == replica:
             return
@@ -248,10 +248,10 @@ class Chunkservers:
 
     def drops_all(self, server: int, handles: Iterable[int]) -> None:
         """Remove the server's replicas of these chunks from the table."""
-        found, told_of = self._servers[server], HandleSet(handles)
+        found, dropped = self._servers[server], HandleSet(handles)
         held = found.replicas
-        found.told_of_all(told_of)
-        gone = told_of - (told_of - held.handles)
+        found.mark_all_reported(dropped)
+        gone = dropped - (dropped - held.handles)
         self._table.remove(server, gone)
         held.handles.subtract(gone)
         self.changed.update(gone)
@@ -300,13 +300,13 @@ class Chunkservers:
         """The servers that are up, sorted by id."""
         return [server for server in self.all() if server.connected]
 
-    def staying(self) -> list[Chunkserver]:
+    def not_draining(self) -> list[Chunkserver]:
         """The servers that are up and not draining, sorted by id."""
         return [server for server in self.up() if not server.draining]
 
-    def listing(self) -> list[Chunkserver]:
+    def with_incomplete_report(self) -> list[Chunkserver]:
         """The servers, up or down, whose chunk report is incomplete."""
-        return [server for server in self.all() if server.is_listing]
+        return [server for server in self.all() if server.is_report_incomplete]
 
     def have_reported(self, servers: Iterable[int]) -> bool:
         """Whether all these servers are up and have completed a chunk report."""
@@ -331,7 +331,7 @@ class Chunkservers:
                     found.setdefault(server, []).extend(some)
         return found
 
-    def has_all_copies(self, handle: int, version_min: int, wanted: int) -> bool:
+    def is_fully_replicated(self, handle: int, version_min: int, wanted: int) -> bool:
         """Whether the chunk has exactly ``wanted`` replicas, all good and on servers that are up.
         This is a fast path: False is inconclusive."""
         holders = self._table.holders(handle)
@@ -354,11 +354,11 @@ class Chunkservers:
             for server in self.holders(handle)
             if server.connected and server.replicas[handle].version >= version_min
         ]
-        whole = [server for server in current if handle not in server.damaged]
-        clean = [server for server in whole if server.replicas[handle].clean]
-        return clean or whole or current
+        undamaged = [server for server in current if handle not in server.damaged]
+        clean = [server for server in undamaged if server.replicas[handle].clean]
+        return clean or undamaged or current
 
-    def whole(self, handle: int, version_min: int) -> list[Chunkserver]:
+    def intact(self, handle: int, version_min: int) -> list[Chunkserver]:
         """The servers that are up and have a clean, undamaged replica of at least that version."""
         return [
             server

@@ -18,19 +18,19 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from ..state.records import ChunkRecord
 from .chunk_manager import ChunkManager
-from .collecting import Collecting
-from .copying import Copying
+from .collecting import GarbageSweeper
+from .copying import Rereplicator
 from .handle_sets import HandleSet
 from .locations import Chunkserver
-from .moving import Moving
+from .moving import ReplicaMover
 from .newer_replicas import NewerReplicas
 from .rereplication import need_of
 
-LOOK_EVERY_MS = 10_000
+IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""
-LOOK_AGAIN_MS = 1_000
+BUSY_INTERVAL_MS = 1_000
 """The interval between passes while there are changes."""
-LOOK_AT_ALL_MS = 24 * 3_600_000
+FULL_SCAN_INTERVAL_MS = 24 * 3_600_000
 SEARCHED_AT_ONCE = 20
 CHUNKS_PER_SLICE = 100
 """The number of chunks to process before yielding to other tasks."""
@@ -41,7 +41,7 @@ class ReplicationSummary(NamedTuple):
 
     chunks: int
     """The number of under-replicated chunks."""
-    without_any: int
+    unavailable: int
     """How many of them have no replica on a server that is up, not counting the lost chunks."""
     lost: int
     """How many of them have no replica on any server, although all servers are up."""
@@ -67,17 +67,19 @@ class Maintenance:
         self._state = state
         self._chunks = chunks
         self._clock = clock
-        self._pause_ms = min(LOOK_EVERY_MS, config.garbage_grace)
-        self._copying = Copying(state, chunks, clock, randomness, config.repair_after * 10**6)
-        self.moving = Moving(
+        self._pause_ms = min(IDLE_INTERVAL_MS, config.garbage_grace)
+        self._rereplicator = Rereplicator(
+            state, chunks, clock, randomness, config.repair_after * 10**6
+        )
+        self.moving = ReplicaMover(
             state,
             driver,
             chunks,
             randomness,
             config.move_rate,
-            lambda: self._copying.is_copying,
+            lambda: self._rereplicator.is_copying,
         )
-        self._collecting = Collecting(
+        self._sweeper = GarbageSweeper(
             state,
             driver,
             chunks,
@@ -87,9 +89,9 @@ class Maintenance:
             self._pause_ms * 10**6,
         )
         self._newer = NewerReplicas(state, driver, chunks.servers)
-        self._copies: dict[int, int] = {}
+        self._replica_counts: dict[int, int] = {}
         """The replica count of each volume (0: the cluster), as of the last full scan."""
-        self._looked_at_all_ns = 0
+        self._full_scan_ns = 0
         self._lost: list[int] = []
         self._lost_in: list[int] = []
         self._lost_since: tuple[int, bool] | None = None
@@ -99,41 +101,41 @@ class Maintenance:
     @property
     def held_chunks(self) -> int:
         """The number of chunks without a file that are retained until a recovery is accepted."""
-        return len(self._collecting.held)
+        return len(self._sweeper.held)
 
     async def run(self) -> None:
         """Run maintenance passes until cancelled."""
         await self._chunks.wait_settled()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._copying.run)
+            nursery.start_soon(self._rereplicator.run)
             nursery.start_soon(self.moving.run)
             while True:
                 changed = self._chunks.next_change()
-                await self._look()
+                await self._examine_changed()
                 if await self._newer.adopt():
                     continue
-                self._copying.look_again()
-                self.moving.look_again()
-                found_garbage = await self._collecting.collect()
-                await trio.sleep(LOOK_AGAIN_MS / 1000)
-                if not (self._copying.is_busy or self.moving.is_busy or found_garbage):
+                self._rereplicator.schedule()
+                self.moving.schedule()
+                found_garbage = await self._sweeper.collect()
+                await trio.sleep(BUSY_INTERVAL_MS / 1000)
+                if not (self._rereplicator.is_busy or self.moving.is_busy or found_garbage):
                     with trio.move_on_after(self._pause_ms / 1000):
                         await changed.wait()
 
-    async def _look(self) -> None:
-        copies = {volume.root: volume.copies for volume in self._state.tables.volumes.all()}
-        copies[0] = self._state.totals.replicas
-        age_ns = self._clock.now_ns() - self._looked_at_all_ns
-        if copies != self._copies or age_ns >= LOOK_AT_ALL_MS * 10**6:
-            self._copies, self._looked_at_all_ns = copies, self._clock.now_ns()
-            await self._look_at_all()
+    async def _examine_changed(self) -> None:
+        replica_counts = {volume.root: volume.copies for volume in self._state.tables.volumes.all()}
+        replica_counts[0] = self._state.totals.replicas
+        age_ns = self._clock.now_ns() - self._full_scan_ns
+        if replica_counts != self._replica_counts or age_ns >= FULL_SCAN_INTERVAL_MS * 10**6:
+            self._replica_counts, self._full_scan_ns = replica_counts, self._clock.now_ns()
+            await self._scan_all()
         while some := self._chunks.servers.changed.take(CHUNKS_PER_SLICE):
             for handle in some:
                 self._examine(handle, self._state.chunk(handle))
             await trio.lowlevel.checkpoint()
         await self._summarize()
 
-    async def _look_at_all(self) -> None:
+    async def _scan_all(self) -> None:
         """Scan all chunks. Chunks that change during the scan are examined again afterwards."""
         servers, known = self._chunks.servers, HandleSet()
         servers.changed.clear()
@@ -146,56 +148,65 @@ class Maintenance:
             is_over = not last
             await trio.lowlevel.checkpoint()
         for server in servers.all():
-            self._collecting.suspect_all(server.replicas.handles - known)
-        self._chunks.cuts.all_examined.set()
+            self._sweeper.suspect_all(server.replicas.handles - known)
+        self._chunks.truncations.all_examined.set()
 
     def _examine(self, handle: int, chunk: ChunkRecord | None) -> None:
         """Queue the work that a chunk needs."""
-        servers, lacking = self._chunks.servers, self._copying.lacking
-        self._chunks.cuts.examine(handle, chunk)
+        servers, under_replicated = self._chunks.servers, self._rereplicator.under_replicated
+        self._chunks.truncations.examine(handle, chunk)
         if chunk is None:
-            lacking.discard(handle)
+            under_replicated.discard(handle)
             self.moving.discard(handle)
             if servers.holders(handle):
-                self._collecting.suspect(handle)
+                self._sweeper.suspect(handle)
             return
-        wanted, holders = self._state.copies_in(chunk.volume), servers.holders(handle)
+        wanted, holders = self._state.replica_count_of(chunk.volume), servers.holders(handle)
         self._newer.examine(handle, chunk)
         need = None
-        if not servers.has_all_copies(handle, chunk.version, wanted):
-            need = need_of(handle, chunk.version, holders, wanted, _nobody)
+        if not servers.is_fully_replicated(handle, chunk.version, wanted):
+            need = need_of(handle, chunk.version, holders, wanted, _never)
         if need is None:
-            lacking.discard(handle)
+            under_replicated.discard(handle)
         else:
-            lacking.put(need, chunk.inode)
+            under_replicated.put(need, chunk.inode)
         if need is None and len(holders) == wanted:
             self.moving.examine(handle, holders)
         else:
             self.moving.discard(handle)
         if len(holders) > wanted:
-            self._collecting.suspect(handle)
+            self._sweeper.suspect(handle)
 
     async def _summarize(self) -> None:
-        lacking, grants = self._copying.lacking, self._chunks.grants
-        situation = lacking.nowhere_changes, grants.have_all_reported()
-        if situation != self._lost_since:
+        under_replicated, grants = self._rereplicator.under_replicated, self._chunks.grants
+        conditions = under_replicated.without_replicas_changes, grants.have_all_reported()
+        if conditions != self._lost_since:
             self._lost = await self._find_lost()
-            is_sure = len(self._lost) == len(lacking.nowhere) or not grants.have_all_reported()
-            self._lost_since = situation if is_sure else None
-            self._lost_in = sorted({lacking.nowhere.get(handle, 0) for handle in self._lost} - {0})
+            is_certain = (
+                len(self._lost) == len(under_replicated.without_replicas)
+                or not grants.have_all_reported()
+            )
+            self._lost_since = conditions if is_certain else None
+            self._lost_in = sorted(
+                {under_replicated.without_replicas.get(handle, 0) for handle in self._lost} - {0}
+            )
         lost = len(self._lost)
         self.summary = ReplicationSummary(
-            len(lacking), lacking.without_any - lost, lost, self._lost_in
+            len(under_replicated), under_replicated.unavailable - lost, lost, self._lost_in
         )
 
     async def _find_lost(self) -> list[int]:
         """The chunks that no server has. The servers are queried, because a chunk that was created
         after its server's report is not in the table."""
         grants = self._chunks.grants
-        lost = [handle for handle in self._copying.lacking.nowhere if grants.is_lost(handle)]
+        lost = [
+            handle
+            for handle in self._rereplicator.under_replicated.without_replicas
+            if grants.is_lost(handle)
+        ]
         unsure = {handle for handle in lost[:SEARCHED_AT_ONCE] if not await grants.search(handle)}
         return [handle for handle in lost if handle not in unsure and grants.is_lost(handle)]
 
 
-def _nobody(server: Chunkserver) -> bool:
+def _never(server: Chunkserver) -> bool:
     return False

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from .domains import spread_of
-from .garbage_collection import most_superfluous
+from .garbage_collection import choose_surplus
 from .locations import Chunkserver
 from .placement import Candidate, place
 
-USE_DIFFERENCE = 0.05
+UTILISATION_DIFFERENCE = 0.05
 """Servers whose utilisation differs by less than this fraction are not rebalanced."""
 
 
@@ -36,7 +36,7 @@ def rank_of(holders: Sequence[Chunkserver]) -> int | None:
 
 def host_rank_of(holders: Sequence[Chunkserver]) -> int | None:
     """The number of hosts, if it is lower than the number of replicas; otherwise None."""
-    hosts = len({holder.place.host for holder in holders})
+    hosts = len({holder.address.host for holder in holders})
     return hosts if hosts < len(holders) else None
 
 
@@ -47,7 +47,7 @@ def move_apart(
     below: Callable[[int], int],
 ) -> Move | None:
     """Choose the move for a misplaced chunk; None if no better server is available now."""
-    first = most_superfluous(holders, holders)
+    first = choose_surplus(holders, holders)
     sources = [first] if first.draining else sorted(holders, key=lambda one: one is not first)
     moves = (_move_from(source, handle, holders, candidates, below) for source in sources)
     return next(filter(None, moves), None)
@@ -61,8 +61,8 @@ def _move_from(
     below: Callable[[int], int],
 ) -> Move | None:
     others = [holder.site for holder in holders if holder is not source]
-    there = {holder.server for holder in holders}
-    free = [candidate for candidate in candidates if candidate.server not in there]
+    existing = {holder.server for holder in holders}
+    free = [candidate for candidate in candidates if candidate.server not in existing]
     chosen = place(free, 1, below, beside=others)
     if not chosen:
         return None
@@ -79,20 +79,20 @@ def uneven_pairs(servers: Sequence[Chunkserver]) -> Iterator[tuple[Chunkserver, 
         (full, empty)
         for full in servers
         for empty in servers
-        if full.use - empty.use >= USE_DIFFERENCE
+        if full.utilisation - empty.utilisation >= UTILISATION_DIFFERENCE
     ]
-    yield from sorted(found, key=lambda pair: pair[1].use - pair[0].use)
+    yield from sorted(found, key=lambda pair: pair[1].utilisation - pair[0].utilisation)
 
 
-def levels(
+def improves_balance(
     length: int, holders: Sequence[Chunkserver], source: Chunkserver, target: Chunkserver
 ) -> bool:
     """Whether moving a chunk of this length brings the utilisation of two servers closer without
     reducing the spread of its replicas."""
     if source not in holders or target in holders or not source.total_bytes:
         return False
-    after = source.use - length / source.total_bytes
-    if after < target.use + length / target.total_bytes:
+    after = source.utilisation - length / source.total_bytes
+    if after < target.utilisation + length / target.total_bytes:
         return False
     others = [holder.site for holder in holders if holder is not source]
     return spread_of([*others, target.site]) >= spread_of([*others, source.site])

@@ -13,26 +13,26 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from ...fs.limits import FETCHED_AHEAD_MIN_BYTES, MIB
+from ...fs.limits import FETCH_AHEAD_MIN_BYTES, MIB
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
 from ..state.machine import State
 from .chunk_manager import ChunkManager
 from .locations import Chunkserver
-from .moves import Move, host_rank_of, levels, move_apart, rank_of, uneven_pairs
+from .moves import Move, host_rank_of, improves_balance, move_apart, rank_of, uneven_pairs
 from .ranked_chunks import RankedChunks
 from .write_grants import candidate_of
 
 MOVES_AT_ONCE = 4
 LENGTH_MIN = MIB // 4
 """The minimum length charged against the rate limit: syncs dominate the cost of a short chunk."""
-LOOKED_AT = 200
+CHUNKS_PER_SLICE = 200
 """The number of chunks to examine before yielding, or before giving up on a pair of servers."""
 
 log = logging.getLogger(__name__)
 
 
-class Moving:
+class ReplicaMover:
     """The moves of one term."""
 
     def __init__(
@@ -49,7 +49,7 @@ class Moving:
         """Chunks on draining servers or in too few domains, ranked by ``moves.rank_of``."""
         self._sharing_hosts = RankedChunks()
         """Chunks with several replicas on one host, ranked by ``moves.host_rank_of``."""
-        self.levelling: tuple[Chunkserver, Chunkserver] | None = None
+        self.rebalancing: tuple[Chunkserver, Chunkserver] | None = None
         """The source and target that are being rebalanced."""
         self._state = state
         self._driver = driver
@@ -59,7 +59,7 @@ class Moving:
         self._is_repairing = is_repairing
         self._moving: dict[int, Move] = {}
         self._failed: set[int] = set()
-        self._situation: object = None
+        self._last_conditions: object = None
         self._work = trio.Event()
 
     @property
@@ -68,7 +68,7 @@ class Moving:
         return bool(self._moving)
 
     @property
-    def too_close(self) -> int:
+    def sharing_domain(self) -> int:
         """The number of chunks with replicas that share a failure domain, although others exist."""
         return sum(self.misplaced.count(rank) for rank in range(1, self._domains()))
 
@@ -94,17 +94,17 @@ class Moving:
         self.misplaced.discard(handle)
         self._sharing_hosts.discard(handle)
 
-    def look_again(self) -> None:
+    def schedule(self) -> None:
         """Start the moves that have become possible. Call this periodically."""
-        situation = (
+        conditions = (
             [
                 (server.server, server.connected, server.draining, server.site)
                 for server in self._chunks.servers.all()
             ],
             [candidate_of(server).has_space for server in self._chunks.servers.up()],
         )
-        if situation != self._situation:
-            self._situation = situation
+        if conditions != self._last_conditions:
+            self._last_conditions = conditions
             self.misplaced.try_all_again()
             self._sharing_hosts.try_all_again()
         while self._failed:
@@ -120,7 +120,7 @@ class Moving:
                 await self._work.wait()
                 self._work = trio.Event()
                 while len(self._moving) < MOVES_AT_ONCE and not self._is_repairing():
-                    move = await self._next_misplaced() or self._next_to_level()
+                    move = await self._next_misplaced() or self._next_to_rebalance()
                     if move is None:
                         break
                     self._moving[move.handle] = move
@@ -141,38 +141,40 @@ class Moving:
             chunks.tried(handle)
             holders = self._chunks.servers.holders(handle)
             if self._is_complete(handle, holders):
-                staying = [candidate_of(server) for server in self._chunks.servers.staying()]
-                move = move_apart(handle, holders, staying, self._randomness.below)
+                remaining = [candidate_of(server) for server in self._chunks.servers.not_draining()]
+                move = move_apart(handle, holders, remaining, self._randomness.below)
                 if move is not None:
                     return move
             tried += 1
-            if tried % LOOKED_AT == 0:
+            if tried % CHUNKS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
         return None
 
     def _domains(self) -> int:
         """The number of failure domains that accept replicas. A chunk that spans as many is not
         moved."""
-        servers = self._chunks.servers.staying()
+        servers = self._chunks.servers.not_draining()
         known = {server.domain for server in servers if server.domain}
         return max(1, len(known) + any(not server.domain for server in servers))
 
     def _hosts(self) -> int:
         """The number of hosts that accept replicas."""
-        return len({server.place.host for server in self._chunks.servers.staying()})
+        return len({server.address.host for server in self._chunks.servers.not_draining()})
 
-    def _next_to_level(self) -> Move | None:
+    def _next_to_rebalance(self) -> Move | None:
         """The next move from a fuller server to an emptier one."""
-        self.levelling = None
+        self.rebalancing = None
         if self._chunks.servers.in_maintenance:
             return None
-        for source, target in uneven_pairs(self._chunks.servers.staying()):
-            only_there = source.replicas.handles - target.replicas.handles
-            for handle in only_there.take(LOOKED_AT):
+        for source, target in uneven_pairs(self._chunks.servers.not_draining()):
+            only_on_source = source.replicas.handles - target.replicas.handles
+            for handle in only_on_source.take(CHUNKS_PER_SLICE):
                 holders = self._chunks.servers.holders(handle)
                 length = self._state.length_of_chunk(handle)
-                if self._is_complete(handle, holders) and levels(length, holders, source, target):
-                    self.levelling = source, target
+                if self._is_complete(handle, holders) and improves_balance(
+                    length, holders, source, target
+                ):
+                    self.rebalancing = source, target
                     return Move(handle, source.server, target.server)
         return None
 
@@ -182,7 +184,7 @@ class Moving:
         return (
             chunk is not None
             and handle not in self._moving
-            and len(holders) == self._state.copies_in(chunk.volume)
+            and len(holders) == self._state.replica_count_of(chunk.volume)
             and len(self._chunks.servers.good(handle, chunk.version)) == len(holders)
         )
 
@@ -194,7 +196,7 @@ class Moving:
         earliest_end = trio.current_time() + max(length, LENGTH_MIN) / share
         self._expect(move, length)
         try:
-            if not 0 < length < FETCHED_AHEAD_MIN_BYTES:
+            if not 0 < length < FETCH_AHEAD_MIN_BYTES:
                 await self._fetch_ahead(move, int(share))
             async with self._chunks.grants.exclusively(move.handle):
                 is_done = await self._move_exclusively(move)
@@ -210,7 +212,7 @@ class Moving:
         for number, sign in ((move.source, -1), (move.target, 1)):
             server = self._chunks.servers.get(number)
             assert server is not None, "the source and the target of a move are known servers"
-            server.on_way_bytes += sign * length
+            server.incoming_bytes += sign * length
 
     async def _fetch_ahead(self, move: Move, bytes_per_s: int) -> None:
         chunk = self._state.chunk(move.handle)
@@ -231,12 +233,19 @@ class Moving:
         )
         if chunk is None:
             return True
-        wanted = self._state.copies_in(chunk.volume)
+        wanted = self._state.replica_count_of(chunk.volume)
         version, sources = await grants.fence(handle, chunk.version)
-        there = servers.get(target)
-        if source not in sources or len(sources) < wanted or target in sources or there is None:
+        target_server = servers.get(target)
+        if (
+            source not in sources
+            or len(sources) < wanted
+            or target in sources
+            or target_server is None
+        ):
             return False
-        if there.draining or not await grants.replicas.copy(handle, version, sources, [target]):
+        if target_server.draining or not await grants.replicas.copy(
+            handle, version, sources, [target]
+        ):
             return False
         if len(servers.good(handle, version)) <= wanted:
             return False  # another replica was lost meanwhile, so the source is needed

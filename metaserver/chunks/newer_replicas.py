@@ -77,6 +77,6 @@ class NewerReplicas:
         recovery = self._state.tables.recoveries.last
         if recovery is None or chunk.in_doubt:  # the next grant compares the replicas
             return 0
-        intact = self._servers.whole(handle, chunk.version + 1)
+        intact = self._servers.intact(handle, chunk.version + 1)
         newest = max((holder.replicas[handle].version for holder in intact), default=0)
         return newest if newest < version_of(recovery.term, 0) else 0

@@ -18,7 +18,7 @@ CHUNKS_PER_SLICE = 100
 """The number of chunks to process before yielding to other tasks."""
 
 
-class PendingCuts:
+class PendingTruncations:
     """The pending truncations that one leader knows."""
 
     def __init__(self, state: State, grants: Grants) -> None:
@@ -35,7 +35,7 @@ class PendingCuts:
         else:
             self._suspects.add(handle)
 
-    async def carry_out(self, volume: int) -> None:
+    async def apply(self, volume: int) -> None:
         """Apply the pending truncations in a volume. Raises UNAVAILABLE or NO_SPACE if a chunk
         cannot be written."""
         await self.all_examined.wait()
@@ -44,15 +44,18 @@ class PendingCuts:
             if chunk is None or not self._hides_bytes(handle, chunk):
                 self._suspects.discard(handle)
             elif chunk.volume == volume and not self._state.has_no_name(chunk.inode):
-                await self._carry_out(handle, chunk)
+                await self._apply_one(handle, chunk)
             if count % CHUNKS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
 
     def _hides_bytes(self, handle: int, chunk: ChunkRecord) -> bool:
-        cut, file = self._state.cut_of(handle), self._state.tables.inodes.get(chunk.inode)
+        cut, file = (
+            self._state.pending_truncation_of(handle),
+            self._state.tables.inodes.get(chunk.inode),
+        )
         return cut != NO_CUT and file is not None and file.size > chunk.index * CHUNK_BYTES + cut
 
-    async def _carry_out(self, handle: int, chunk: ChunkRecord) -> None:
+    async def _apply_one(self, handle: int, chunk: ChunkRecord) -> None:
         if self._grants.is_lost(handle):
             return  # a grant would recreate the chunk and hide the loss
         try:

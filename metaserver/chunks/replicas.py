@@ -23,7 +23,7 @@ from ..state.tables.chunks import NO_CUT
 from .connections import ChunkserverConnections
 from .locations import Chunkservers, Replica
 
-ASK_TIMEOUT_MS = 3_000
+REQUEST_TIMEOUT_MS = 3_000
 COPY_TIMEOUT_MS = 60_000
 REFUSALS = frozenset({Code.NO_CHUNK, Code.STALE_VERSION})
 """The errors that prove that a server has not accepted a version."""
@@ -55,7 +55,7 @@ class Replicas:
         self._refused_as_full.discard(handle)
         return found
 
-    def may_be_elsewhere(self, handle: int, version: int) -> bool:
+    def may_be_accepted_unanswered(self, handle: int, version: int) -> bool:
         """Whether a server may have accepted this version without replying. If so, the chunk must
         not be written at it: that server would return with the same version but without the writes.
         The call clears the record, so call it only once."""
@@ -72,17 +72,17 @@ class Replicas:
         if error.code not in REFUSALS:
             self._unanswered[handle] = max(version, self._unanswered.get(handle, 0))
 
-    async def ask(
+    async def set_version(
         self, request: SetVersion, servers: Sequence[int], *, quietly: bool = False
     ) -> VersionOutcome:
         """Set a version on these servers. ``quietly``: refusals are expected, and are not
         logged."""
         taken = VersionOutcome([], [], [])
-        outcomes = await self._connections.call_all(servers, request, ASK_TIMEOUT_MS)
+        outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         for server in servers:
             outcome = outcomes[server]
             if not isinstance(outcome, TideError):
-                self._took(server, request)
+                self._record_accepted(server, request)
                 taken.accepted.append(server)
                 continue
             if outcome.code is Code.NO_CHUNK:
@@ -98,7 +98,7 @@ class Replicas:
                 )
         return taken
 
-    def _took(self, server: int, request: SetVersion) -> None:
+    def _record_accepted(self, server: int, request: SetVersion) -> None:
         found = self._servers.get(server)
         before = found.replicas.get(request.handle) if found else None
         clean = before.clean if before else True
@@ -120,7 +120,7 @@ class Replicas:
         if peer is not None:
             # Setting the expected version again changes nothing.
             request = SetVersion(handle, version, version, NO_CUT)
-            peer.post(request, timeout_ms=ASK_TIMEOUT_MS, done=done)
+            peer.post(request, timeout_ms=REQUEST_TIMEOUT_MS, done=done)
 
     async def copy(
         self, handle: int, version: int, sources: Sequence[int], targets: Sequence[int]
@@ -128,8 +128,8 @@ class Replicas:
         """Copy a locked chunk at a version that its sources have. Return the targets that
         succeeded."""
         found = [self._servers.get(server) for server in sources]
-        places = [server.place for server in found if server is not None]
-        request = CopyChunk(handle, version, places)
+        addresses = [server.address for server in found if server is not None]
+        request = CopyChunk(handle, version, addresses)
         copied: list[int] = []
         outcomes = await self._connections.call_all(targets, request, COPY_TIMEOUT_MS)
         for server in targets:
@@ -150,13 +150,13 @@ class Replicas:
         """Prefetch most of a chunk to the target while it is still writable, to shorten the later
         ``copy``. Failures are ignored."""
         found = [self._servers.get(server) for server in sources]
-        places = [server.place for server in found if server is not None]
-        request = FetchAhead(handle, places, bytes_per_s)
+        addresses = [server.address for server in found if server is not None]
+        request = FetchAhead(handle, addresses, bytes_per_s)
         timeout_ms = COPY_TIMEOUT_MS + 2_000 * CHUNK_BYTES // bytes_per_s
         with contextlib.suppress(TideError):
             await self._connections.call(target, request, timeout_ms)
 
-    async def make_equal(
+    async def reconcile(
         self, handle: int, version: ChunkVersion, newer: ChunkVersion, servers: list[int]
     ) -> tuple[ChunkVersion, list[int]]:
         """Make the replicas of a locked chunk identical on these servers, which have just accepted
@@ -173,7 +173,7 @@ class Replicas:
             "the replicas of %s differ because its writer was lost: reconciling them",
             name_of(handle),
         )
-        taken = await self.ask(SetVersion(handle, version, newer, NO_CUT), equal)
+        taken = await self.set_version(SetVersion(handle, version, newer, NO_CUT), equal)
         copied = await self.copy(handle, newer, taken.accepted, others)
         return newer, sorted(taken.accepted + copied)
 
@@ -182,7 +182,7 @@ class Replicas:
         if len(servers) < 2:
             return servers
         request = DigestChunk(handle, version)
-        outcomes = await self._connections.call_all(servers, request, ASK_TIMEOUT_MS)
+        outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         found: dict[int, list[int]] = {}
         for server in servers:
             outcome = outcomes[server]
@@ -193,7 +193,7 @@ class Replicas:
     async def delete(self, handle: int, version_max: int, servers: Sequence[int]) -> list[int]:
         """Delete unneeded replicas. Return the servers that succeeded."""
         request = DeleteChunks([(handle, version_max)])
-        outcomes = await self._connections.call_all(servers, request, ASK_TIMEOUT_MS)
+        outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         done = [server for server in servers if not isinstance(outcomes[server], TideError)]
         for server in done:
             self._servers.drops(server, handle)

@@ -17,10 +17,10 @@ SAFE_REPLICAS = 2
 class UnderReplicated(NamedTuple):
     """A chunk with too few replicas. Instances sort by urgency."""
 
-    copies: int  # good replicas that are up; 1 if there are only damaged ones
+    available: int  # good replicas that are up; 1 if there are only damaged ones
     handle: int
     missing: int
-    useless: tuple[int, ...]  # servers that are up and hold an unusable replica
+    unusable: tuple[int, ...]  # servers that are up and hold an unusable replica
     holders: tuple[int, ...]  # servers, up or expected back, that hold or may hold a good replica
 
 
@@ -43,8 +43,8 @@ def need_of(
     """The replicas that the chunk at ``version`` lacks, or None if it lacks none.
 
     ``is_expected_back`` identifies the servers that are down but will return soon: no replica is
-    created if a restart would restore it. Nor is one created while a server in ``listing``, whose
-    report is incomplete, may turn out to hold it.
+    created if a restart would restore it. Nor is one created while a server in
+    ``with_incomplete_report``, whose report is incomplete, may turn out to hold it.
 
     A replica is unusable if it is stale or damaged, or if a crash left it unclean and clean
     replicas exist. If all replicas are damaged, a new one is assembled from them and then replaces
@@ -63,13 +63,13 @@ def need_of(
     missing = wanted - len(good) - len(expected)
     if missing <= 0:
         return None
-    useless = tuple(s.server for s in holders if s.connected and s not in good)
+    unusable = tuple(s.server for s in holders if s.connected and s not in good)
     damaged = (s for s in holders if s.connected and s.replicas[handle].version >= version)
     return UnderReplicated(
         len(good) or any(damaged),
         handle,
         missing,
-        useless,
+        unusable,
         tuple(server.server for server in good + expected),
     )
 
@@ -86,7 +86,11 @@ def due_need(
 
     A server in maintenance that has not registered with this leader may hold any chunk.
     """
-    holders, listing, planned = servers.holders(handle), servers.listing(), servers.in_maintenance
+    holders, listing, planned = (
+        servers.holders(handle),
+        servers.with_incomplete_report(),
+        servers.in_maintenance,
+    )
     if not planned:
         return need_of(handle, version, holders, wanted, is_expected_back, listing)
 
@@ -115,12 +119,12 @@ def next_copies(
     load = dict(running)
     orders: list[CopyOrder] = []
     sites = {candidate.server: candidate.site for candidate in candidates}
-    for need in sorted(need for need in needs if need.copies):
+    for need in sorted(need for need in needs if need.available):
         free = [c for c in candidates if load.get(c.server, 0) < parallel_per_server]
-        fresh = [c for c in free if c.server not in need.holders + need.useless]
+        fresh = [c for c in free if c.server not in need.holders + need.unusable]
         beside = [sites[server] for server in need.holders if server in sites]
         targets = place(fresh, need.missing, below, beside=beside)
-        again = [c.server for c in free if c.server in need.useless]
+        again = [c.server for c in free if c.server in need.unusable]
         chosen = [(target, False) for target in targets] + [(target, True) for target in again]
         for target, replace in chosen[: need.missing]:
             if sum(load.values()) >= parallel_total:

@@ -28,7 +28,7 @@ class Reservation:
         """The last granted version; 0 if unknown because the reservation was reclaimed."""
         self.servers: tuple[int, ...] = ()
         """The servers that were named in the grant."""
-        self.claimed = False
+        self.is_reclaimed = False
         """Whether the reservation was reclaimed from an earlier leader, so its chunk may be
         written."""
 
@@ -39,13 +39,13 @@ class Reservations:
     def __init__(self, dropped: Callable[[int], None] = lambda handle: None) -> None:
         """``dropped`` is called with the handle of each dropped reservation."""
         self._dropped = dropped
-        self._by_place: dict[tuple[int, int], dict[int, Reservation]] = {}
+        self._by_slot: dict[tuple[int, int], dict[int, Reservation]] = {}
         self._by_handle: dict[int, Reservation] = {}
         self._by_session: dict[int, set[int]] = {}
 
     def at(self, session: int, inode: int, index: int) -> Reservation | None:
         """The session's reservation for this chunk map slot."""
-        return self._by_place.get((inode, index), {}).get(session)
+        return self._by_slot.get((inode, index), {}).get(session)
 
     def of(self, handle: int) -> Reservation | None:
         return self._by_handle.get(handle)
@@ -61,7 +61,7 @@ class Reservations:
     ) -> Reservation:
         """Reserve an unused handle for a chunk map slot where the session has no reservation."""
         assert handle not in self._by_handle, f"chunk {handle} is reserved already"
-        sessions = self._by_place.setdefault((inode, index), {})
+        sessions = self._by_slot.setdefault((inode, index), {})
         assert session not in sessions, f"session {session} has chunk {index} of inode {inode}"
         found = Reservation(session, inode, index, handle, volume)
         sessions[session] = self._by_handle[handle] = found
@@ -73,16 +73,16 @@ class Reservations:
         found = self._by_handle.pop(handle, None)
         if found is None:
             return
-        sessions = self._by_place[found.inode, found.index]
+        sessions = self._by_slot[found.inode, found.index]
         del sessions[found.session]
         if not sessions:
-            del self._by_place[found.inode, found.index]
+            del self._by_slot[found.inode, found.index]
         self._by_session[found.session].discard(handle)
         self._dropped(handle)
 
     def drop_at(self, inode: int, index: int) -> list[int]:
         """Drop all reservations for a chunk map slot that is now filled. Return their handles."""
-        sessions = self._by_place.get((inode, index), {})
+        sessions = self._by_slot.get((inode, index), {})
         return self._drop_all(found.handle for found in sessions.values())
 
     def end(self, session: int) -> list[int]:

@@ -94,8 +94,8 @@ class Grants:
         """The replica count of the chunk's volume."""
         chunk, reservation = self._state.chunk(handle), self._reservations.of(handle)
         if chunk is not None:
-            return self._state.copies_in(chunk.volume)
-        return self._state.copies_in(ROOT if reservation is None else reservation.volume)
+            return self._state.replica_count_of(chunk.volume)
+        return self._state.replica_count_of(ROOT if reservation is None else reservation.volume)
 
     def minimum(self, handle: int) -> int:
         """The number of replicas that a write needs."""
@@ -176,7 +176,7 @@ class Grants:
         self._refused_as_full.pop(handle, None)
         self.replicas.dropped(handle)
 
-    def given(self, handle: int, grant: Grant) -> Grant:
+    def record(self, handle: int, grant: Grant) -> Grant:
         """Record a grant as valid, and return it."""
         self._remember(handle, grant)
         return grant
@@ -221,12 +221,12 @@ class Grants:
         """Lock the chunk, so that no other grant of it is created or given to a client."""
         while (other := self._locked.get(handle)) is not None:
             await other.wait()
-        mine = self._locked[handle] = trio.Event()
+        unlocked = self._locked[handle] = trio.Event()
         try:
             yield
         finally:
             del self._locked[handle]
-            mine.set()
+            unlocked.set()
 
     async def obtain(self, handle: int) -> Grant:
         """Get or create the grant of a chunk that is in a file or reserved. Concurrent callers
@@ -244,7 +244,7 @@ class Grants:
             if grant is not None:
                 return grant
             for _ in range(ATTEMPTS):
-                grant = await self._make(handle)
+                grant = await self._attempt_grant(handle)
                 if grant is not None:
                     self._remember(handle, grant)
                     return grant
@@ -286,9 +286,9 @@ class Grants:
 
     def _choose(self, handle: int, avoided: set[int]) -> list[int]:
         wanted, minimum = self.wanted(handle), self.minimum(handle)
-        up, staying = self._servers.up(), self._servers.staying()
-        others = [server for server in staying if server.server not in avoided]
-        for candidates in (others, staying, up):
+        up, remaining = self._servers.up(), self._servers.not_draining()
+        others = [server for server in remaining if server.server not in avoided]
+        for candidates in (others, remaining, up):
             chosen = place(
                 [candidate_of(server) for server in candidates], wanted, self._randomness.below
             )
@@ -307,16 +307,16 @@ class Grants:
 
     # --- new grants --------------------------------------------------------------------------
 
-    async def _make(self, handle: int) -> Grant | None:
+    async def _attempt_grant(self, handle: int) -> Grant | None:
         """Attempt one grant. Return None if a concurrent truncation has invalidated it."""
-        await self._cut_tail(handle)
+        await self._truncate_tail(handle)
         chunk = self._state.chunk(handle)
         reservation = self._reservations.of(handle)
         if chunk is None and reservation is None:
             raise TideError(Code.LAYOUT_CHANGED, f"{name_of(handle)} is deleted")
-        cut = self._state.cut_of(handle)
+        cut = self._state.pending_truncation_of(handle)
         if chunk is not None and self.is_lost(handle) and not await self._is_found(chunk, handle):
-            return await self._make_lost(handle, chunk.cut)
+            return await self._recreate_lost(handle, chunk.cut)
         version = self._next_version(handle)  # above the version that a search has used
         if chunk is not None:
             candidates = [server.server for server in self._servers.good(handle, chunk.version)]
@@ -333,29 +333,31 @@ class Grants:
             return self.place_fresh(reservation)
         if chunk is not None and chunk.in_doubt:
             newer = self._versions.next()
-            version, accepted = await self.replicas.make_equal(handle, version, newer, accepted)
+            version, accepted = await self.replicas.reconcile(handle, version, newer, accepted)
             request = replace(request, version=version)
-        request, accepted = await self._leave_unanswered_behind(request, accepted)
+        request, accepted = await self._advance_past_unanswered(request, accepted)
         version = ChunkVersion(request.version)
         self.check_enough(handle, len(accepted))
-        turn = handle % len(accepted)
-        grant = Grant(version, tuple(accepted[turn:] + accepted[:turn]))
+        rotation = handle % len(accepted)
+        grant = Grant(version, tuple(accepted[rotation:] + accepted[:rotation]))
         if reservation is not None:
             # Set before the entry is logged: a Commit proposed after it is given this version.
             reservation.version, reservation.servers = grant.version, grant.servers
         return grant if await self._log(request) else None
 
-    async def _leave_unanswered_behind(
+    async def _advance_past_unanswered(
         self, request: SetVersion, accepted: list[int]
     ) -> tuple[SetVersion, list[int]]:
         """Advance the version until no unresponsive server can have it. Every server at a version
         must have all writes at that version."""
-        while accepted and self.replicas.may_be_elsewhere(request.handle, request.version):
+        while accepted and self.replicas.may_be_accepted_unanswered(
+            request.handle, request.version
+        ):
             request = replace(request, version_min=request.version, version=self._versions.next())
-            accepted = (await self.replicas.ask(request, accepted)).accepted
+            accepted = (await self.replicas.set_version(request, accepted)).accepted
         return request, accepted
 
-    async def _cut_tail(self, handle: int) -> None:
+    async def _truncate_tail(self, handle: int) -> None:
         """Have the grant discard the data beyond the end of the file, which was written but not
         committed, perhaps by a dead client. The truncation is logged first, so that a later Commit
         of that data fails."""
@@ -383,19 +385,19 @@ class Grants:
         does not reply may have it."""
         request = SetVersion(handle, chunk.version, self._versions.next(), NO_CUT)
         up = [server.server for server in self._servers.up()]
-        taken = await self.replicas.ask(request, up, quietly=True)
+        taken = await self.replicas.set_version(request, up, quietly=True)
         if not taken.accepted and len(taken.absent) + len(taken.outdated) < len(up):
             raise self._too_few(handle, 0)
         return bool(taken.accepted)
 
-    async def _make_lost(self, handle: int, cut: int) -> Grant | None:
+    async def _recreate_lost(self, handle: int, cut: int) -> Grant | None:
         """Recreate a lost chunk. It reads as zeros wherever it is not written again."""
         grant = self._place(handle)
         log.warning("%s is lost: no server has it any more. It is created again", name_of(handle))
         request = SetVersion(handle, 0, grant.version, cut)
         return grant if await self._log(request) else None
 
-    def made(self, handle: int) -> None:
+    def mark_written(self, handle: int) -> None:
         """Record that the chunk has been written, so that its grant is not fresh."""
         grant = self._grants.get(handle)
         if grant is not None and grant.fresh:
@@ -435,11 +437,11 @@ class Grants:
         acknowledged.
         """
         failed, minimum = self._failed.get(request.handle, set()), self.minimum(request.handle)
-        taken = await self.replicas.ask(request, [s for s in candidates if s not in failed])
+        taken = await self.replicas.set_version(request, [s for s in candidates if s not in failed])
         if 0 < len(taken.accepted) < minimum:
             taken.accepted.extend(await self._copy_elsewhere(request, taken, candidates))
         if len(taken.accepted) < minimum:
-            late = await self.replicas.ask(request, [s for s in candidates if s in failed])
+            late = await self.replicas.set_version(request, [s for s in candidates if s in failed])
             taken.accepted.extend(late.accepted)
             taken.absent.extend(late.absent)
             taken.outdated.extend(late.outdated)
@@ -467,7 +469,9 @@ class Grants:
         self.forget(handle)
         version = self._next_version(handle)
         sources = [server.server for server in self._servers.good(handle, version_min)]
-        taken = await self.replicas.ask(SetVersion(handle, version_min, version, NO_CUT), sources)
+        taken = await self.replicas.set_version(
+            SetVersion(handle, version_min, version, NO_CUT), sources
+        )
         return version, taken.accepted
 
     async def _copy_elsewhere(
@@ -477,8 +481,8 @@ class Grants:
         if the server is not a candidate or has reported the replica as stale."""
         sources = taken.accepted
         count = self.minimum(request.handle) - len(sources)
-        kept = set(candidates) - set(taken.outdated) - set(taken.absent)
-        spare = [server for server in self._servers.staying() if server.server not in kept]
+        retained = set(candidates) - set(taken.outdated) - set(taken.absent)
+        spare = [server for server in self._servers.not_draining() if server.server not in retained]
         beside = [server.site for server in self._servers.up() if server.server in sources]
         targets = place(
             [candidate_of(server) for server in spare], count, self._randomness.below, beside=beside
@@ -500,19 +504,19 @@ class Grants:
         if self.replicas.was_refused_as_full(handle):
             self._refused_as_full[handle] = self._refused_as_full.get(handle, 0) + 1
         is_refused = self._refused_as_full.get(handle, 0) >= FULL_ATTEMPTS
-        if is_refused or self._lacks_space_for_copies(handle):
+        if is_refused or self._lacks_space_for_replicas(handle):
             self._refused_as_full.pop(handle, None)
             return TideError(Code.NO_SPACE, f"{detail}: delete something, or add disks or servers")
         return TideError(Code.UNAVAILABLE, detail)
 
-    def _lacks_space_for_copies(self, handle: int) -> bool:
+    def _lacks_space_for_replicas(self, handle: int) -> bool:
         """Whether a chunk has too few replicas, all servers are up, and the other servers are
         full."""
         chunk = self._state.chunk(handle)
         if chunk is None or not self.have_all_reported():
             return False
         good = self._servers.good(handle, chunk.version)
-        others = [candidate_of(one) for one in self._servers.staying() if one not in good]
+        others = [candidate_of(one) for one in self._servers.not_draining() if one not in good]
         missing = self.minimum(handle) - len(good)
         return bool(good) and sum(one.has_space for one in others) < missing <= len(others)
 
@@ -521,7 +525,7 @@ def candidate_of(server: Chunkserver) -> Candidate:
     """Describe a chunkserver as a placement candidate."""
     return Candidate(
         server.server,
-        server.place.host,
+        server.address.host,
         server.total_bytes,
         server.free_bytes,
         server.domain,

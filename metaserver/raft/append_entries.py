@@ -51,7 +51,7 @@ def _missing(log: RaftLog, records: Sequence[Record]) -> Sequence[Record]:
         return ()
     if records[0].index == log.last_index + 1:
         return records
-    for place, record in enumerate(records):
+    for position, record in enumerate(records):
         if record.index > log.commit_index and log.terms.at(record.index) != record.term:
-            return records[place:]
+            return records[position:]
     return ()

@@ -21,7 +21,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration, RaftMessage
 from .terms import Terms
 
@@ -225,7 +225,7 @@ class Core(Protocol):
         self,
         voters: Sequence[int],
         learners: Sequence[int],
-        places: Sequence[ServerPlace],
+        places: Sequence[ServerAddress],
         now_ns: int,
     ) -> None:
         """Start a change to these members, by joint consensus if the voters change (Raft section

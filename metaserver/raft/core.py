@@ -11,7 +11,7 @@ Practice".
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import (
     Append,
     AppendReply,
@@ -115,7 +115,7 @@ class Member(Core):
         state = self._state
         check_envelope(envelope, state.server)
         sender, _, message, records = envelope
-        if state.membership.is_removed(sender) and not self._hears_removed(sender):
+        if state.membership.is_removed(sender) and not self._accepts_removed(sender):
             raise TideError(
                 Code.INVALID, f"{sender:016x} was removed from the group; reformat it to join"
             )
@@ -137,9 +137,9 @@ class Member(Core):
             reply = append_entries(state.log, state.membership, message, records, configurations)
             state.outbox.acknowledge(sender, reply)
         else:
-            self._take(sender, message)
+            self._dispatch(sender, message)
 
-    def _hears_removed(self, sender: int) -> bool:
+    def _accepts_removed(self, sender: int) -> bool:
         """Whether to accept messages from a removed member. It may be the leader until its removal
         is committed, or may still be receiving the record of its removal."""
         state = self._state
@@ -156,7 +156,7 @@ class Member(Core):
         elif state.leadership is not None and not terms_ahead:
             check_reply(envelope, state.log.last_index, state.leadership.last_round)
 
-    def _take(self, sender: int, message: RaftMessage) -> None:
+    def _dispatch(self, sender: int, message: RaftMessage) -> None:
         """Handle a message of the current term."""
         state = self._state
         match message:
@@ -217,7 +217,7 @@ class Member(Core):
         self,
         voters: Sequence[int],
         learners: Sequence[int],
-        places: Sequence[ServerPlace],
+        places: Sequence[ServerAddress],
         now_ns: int,
     ) -> None:
         self._state.now_ns = now_ns
@@ -230,8 +230,8 @@ class Member(Core):
     def _own_leadership(self) -> Leadership:
         leadership, leader_id = self._state.leadership, self._state.leader_id
         if leadership is None:
-            who = f"{leader_id:016x} leads" if leader_id else "the leader is unknown"
-            raise TideError(Code.NOT_LEADER, who)
+            detail = f"{leader_id:016x} leads" if leader_id else "the leader is unknown"
+            raise TideError(Code.NOT_LEADER, detail)
         return leadership
 
     def read(self, token: int, now_ns: int) -> None:
@@ -278,8 +278,8 @@ class Member(Core):
         if state.leadership is not None:
             state.leadership.prepare(state.now_ns)
         else:
-            for question in state.forwarded_reads.questions(state.term, state.now_ns):
-                outbox.send(state.leader_id, question)
+            for request in state.forwarded_reads.due_requests(state.term, state.now_ns):
+                outbox.send(state.leader_id, request)
         committed_index = self._committable_index
         changed = state.hard_state != state.stored_hard_state
         if not (changed or log.unstable or outbox or committed_index > log.applied_index):
@@ -330,7 +330,7 @@ class Member(Core):
         state.log.forget_unstable()
         membership.truncated_from(state.log.last_index + 1)
         if state.leadership is not None:
-            state.leadership.unstable_forgotten(alone=was_sole and membership.is_sole)
+            state.leadership.unstable_forgotten(is_sole_voter=was_sole and membership.is_sole)
             if state.leadership.must_step_down:
                 state.become_follower(0)
                 if not membership.is_sole:

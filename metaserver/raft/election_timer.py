@@ -19,7 +19,7 @@ class ElectionTimer:
         before the restart may depend on this member (thesis section 6.4.1)."""
         self._not_before_ns = now_ns
         """The earliest time at which this member may start an election."""
-        self._excused = False
+        self._is_extended = False
         """Whether a late tick has extended the deadline since the last message of a leader."""
         self._wait_ns = 0
         """One to two times the minimum election timeout, chosen again for each election."""
@@ -39,7 +39,7 @@ class ElectionTimer:
     def leader_heard(self, now_ns: int) -> None:
         """Record that a message of a leader has arrived."""
         self._heard_ns = now_ns
-        self._excused = False
+        self._is_extended = False
         self._restart(now_ns)
 
     def stop(self) -> None:
@@ -53,7 +53,7 @@ class ElectionTimer:
     def leadership_ended(self, now_ns: int) -> None:
         """Record that this member has stepped down. It need not protect its own leader lease."""
         self._heard_ns = now_ns - self._timing.election_min_ns
-        self._excused = False
+        self._is_extended = False
 
     def may_stand(self, now_ns: int) -> bool:
         """Whether this member may start an election on request."""
@@ -68,9 +68,9 @@ class ElectionTimer:
         interval, to read the messages that the leader has sent meanwhile."""
         if self.deadline_ns is None or now_ns < self.deadline_ns:
             return False
-        if now_ns - self.deadline_ns > self._timing.heartbeat_ns and not self._excused:
-            self._excused = True
+        if now_ns - self.deadline_ns > self._timing.heartbeat_ns and not self._is_extended:
+            self._is_extended = True
             self.deadline_ns = now_ns + self._timing.heartbeat_ns
             return False
-        self._excused = False
+        self._is_extended = False
         return True

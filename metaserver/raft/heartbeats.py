@@ -63,9 +63,9 @@ class Heartbeats:
         self.due_ns = now_ns
         """When the next round is due."""
         self._lease_ns = 0
-        self._excused_ns = now_ns
+        self._grace_start_ns = now_ns
         """The silence of followers before this time is not counted."""
-        self._excused_heard_ns = -1
+        self._grace_heard_ns = -1
 
     @property
     def last_round(self) -> int:
@@ -98,8 +98,10 @@ class Heartbeats:
         separately. A voter that reports no timeout is assumed to have this member's."""
         own_ns = self._timing.election_min_ns
         voters = (self._followers.get(one) for one in self._membership.voters)
-        told_ns = [one.vote_timeout_ns for one in voters if one is not None and one.vote_timeout_ns]
-        self._lease_ns = lease_ns(self._timing, min([own_ns, *told_ns]))
+        reported_ns = [
+            one.vote_timeout_ns for one in voters if one is not None and one.vote_timeout_ns
+        ]
+        self._lease_ns = lease_ns(self._timing, min([own_ns, *reported_ns]))
 
     # --- contact with a majority -----------------------------------------------------------------
 
@@ -120,15 +122,15 @@ class Heartbeats:
         A process that was paused gets this time once more, to read the replies that have arrived.
         """
         heard_ns = self._quorum_heard_ns(now_ns)
-        late_ns = now_ns - max(heard_ns, self._excused_ns) - self._timing.election_min_ns
+        late_ns = now_ns - max(heard_ns, self._grace_start_ns) - self._timing.election_min_ns
         if late_ns < 0:
             return False
-        if late_ns > self._timing.heartbeat_ns and heard_ns != self._excused_heard_ns:
-            self._excused_ns, self._excused_heard_ns = now_ns, heard_ns
+        if late_ns > self._timing.heartbeat_ns and heard_ns != self._grace_heard_ns:
+            self._grace_start_ns, self._grace_heard_ns = now_ns, heard_ns
             return False
         return True
 
     def deadline_ns(self, now_ns: int) -> int:
         """Return when the next round is due or the majority counts as lost, whichever is first."""
-        quorum_ns = max(self._quorum_heard_ns(now_ns), self._excused_ns)
+        quorum_ns = max(self._quorum_heard_ns(now_ns), self._grace_start_ns)
         return min(self.due_ns, quorum_ns + self._timing.election_min_ns)

@@ -8,7 +8,7 @@ linearisable reads (thesis section 6.4). Parts: ``replication``, ``heartbeats``,
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import AppendReply, HeartbeatReply, ReadIndex
 from .contract import Kind, Progress, ReadReady, Record, Timing
 from .heartbeats import Heartbeats
@@ -67,7 +67,7 @@ class Leadership:
 
     def propose(self, bodies: Sequence[bytes]) -> Sequence[Record]:
         """See ``Core.propose``."""
-        self._transfer.check_none()
+        self._transfer.check_not_in_progress()
         first, term = self._log.last_index + 1, self._term
         records = [Record(term, index, body) for index, body in enumerate(bodies, first)]
         self._log.append(records)
@@ -89,7 +89,7 @@ class Leadership:
         last_index = log.stable_index if sole else log.last_index
         last_round = self._heartbeats.last_round
         for server, follower in self._followers.items():
-            if follower.has_all(last_index):
+            if follower.is_fully_sent(last_index):
                 continue
             for append in follower.appends(self._term, last_index, last_round):
                 self._outbox.send_early(server, append)
@@ -100,11 +100,11 @@ class Leadership:
         if follower is None:
             return  # it was removed meanwhile
         follower.heard_ns = now_ns
-        rose = follower.append_answered(reply)
+        advanced = follower.append_answered(reply)
         if self._reconfiguration.knows_removal(sender):
             self._send_commit_index(sender, follower)  # its removal is committed
             self._reconfiguration.forget(sender)
-        if rose:
+        if advanced:
             if sender == self._transfer.successor:
                 self._transfer.proceed()
             self.advance_commit_index(now_ns)
@@ -124,16 +124,16 @@ class Leadership:
             return self._log.stable_index
         return self._followers[server].match_index
 
-    def unstable_forgotten(self, *, alone: bool) -> None:
-        """Handle the loss of the latest records to a full disk. ``alone``: no other member can have
-        them, and this member remains the leader without them."""
-        if alone and self._log.last_term == self._term:
+    def unstable_forgotten(self, *, is_sole_voter: bool) -> None:
+        """Handle the loss of the latest records to a full disk. ``is_sole_voter``: no other member
+        can have them, and this member remains the leader without them."""
+        if is_sole_voter and self._log.last_term == self._term:
             self._reconfiguration.rolled_back()
             for follower in self._followers.values():
                 follower.rolled_back()
             return
         successor = self._transfer.most_up_to_date()
-        if successor and not alone:
+        if successor and not is_sole_voter:
             # The successor may have the discarded records, which may then be committed.
             self._transfer.send_timeout_now(successor)
         self.must_step_down = True
@@ -238,7 +238,7 @@ class Leadership:
                 self._send_commit_index(server, follower)
 
     def _send_commit_index(self, server: int, follower: Follower) -> None:
-        heartbeat = follower.commit_notice(self._term, self._heartbeats.last_round)
+        heartbeat = follower.commit_heartbeat(self._term, self._heartbeats.last_round)
         self._outbox.send_early(server, heartbeat)
 
     # --- membership changes and leadership transfer ----------------------------------------------
@@ -247,11 +247,11 @@ class Leadership:
         self,
         voters: Sequence[int],
         learners: Sequence[int],
-        places: Sequence[ServerPlace],
+        places: Sequence[ServerAddress],
         now_ns: int,
     ) -> None:
         """See ``Core.change_members``."""
-        self._transfer.check_none()
+        self._transfer.check_not_in_progress()
         self._reconfiguration.change_members(voters, learners, places, now_ns)
 
     def settle_membership(self, now_ns: int) -> None:
@@ -272,7 +272,7 @@ class Leadership:
         """See ``Core.transfer``."""
         if server == self._transfer.successor:
             return
-        self._transfer.check_none()
+        self._transfer.check_not_in_progress()
         if server == self._server:
             raise TideError(Code.INVALID, f"{server:016x} leads already")
         self._transfer.begin(server, now_ns)

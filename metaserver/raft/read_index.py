@@ -74,7 +74,7 @@ class _Batch(NamedTuple):
 
     tokens: list[int]
     repeat_ns: int
-    give_up_ns: int
+    expiry_ns: int
 
 
 class FollowerReads:
@@ -82,50 +82,50 @@ class FollowerReads:
 
     def __init__(self, timing: Timing, now_ns: int) -> None:
         self._repeat_after_ns = 2 * timing.heartbeat_ns
-        self._give_up_after_ns = timing.election_min_ns
+        self._timeout_ns = timing.election_min_ns
         self._number = now_ns
         """The number of the last batch. It starts at the current time, so that a reply to a request
         from before a restart never matches a new request."""
         self._new: list[int] = []
-        self._asked: dict[int, _Batch] = {}
+        self._pending: dict[int, _Batch] = {}
 
     @property
     def deadline_ns(self) -> int | None:
         """When ``tick`` must be called next."""
-        batches = self._asked.values()
-        return min((min(one.repeat_ns, one.give_up_ns) for one in batches), default=None)
+        batches = self._pending.values()
+        return min((min(one.repeat_ns, one.expiry_ns) for one in batches), default=None)
 
     def add(self, token: int) -> None:
         self._new.append(token)
 
-    def questions(self, term: int, now_ns: int) -> list[AskReadIndex]:
+    def due_requests(self, term: int, now_ns: int) -> list[AskReadIndex]:
         """Return the requests that are due to be sent to the leader, and mark them as sent."""
         if self._new:
             self._number += 1
-            self._asked[self._number] = _Batch(self._new, now_ns, now_ns + self._give_up_after_ns)
+            self._pending[self._number] = _Batch(self._new, now_ns, now_ns + self._timeout_ns)
             self._new = []
-        questions = []
-        for number, batch in self._asked.items():
+        requests = []
+        for number, batch in self._pending.items():
             if batch.repeat_ns <= now_ns:
-                self._asked[number] = batch._replace(repeat_ns=now_ns + self._repeat_after_ns)
-                questions.append(AskReadIndex(term, number))
-        return questions
+                self._pending[number] = batch._replace(repeat_ns=now_ns + self._repeat_after_ns)
+                requests.append(AskReadIndex(term, number))
+        return requests
 
     def answered(self, number: int, index: int) -> list[ReadReady]:
         """Handle the reply to one request. ``index`` -1: the queried member is not the leader."""
-        batch = self._asked.pop(number, None)
+        batch = self._pending.pop(number, None)
         if batch is None:
             return []  # already answered, or abandoned
         return [ReadReady(token, index if index >= 0 else None) for token in batch.tokens]
 
     def tick(self, now_ns: int) -> list[ReadReady]:
         """Fail the requests that have timed out."""
-        late = [number for number, batch in self._asked.items() if batch.give_up_ns <= now_ns]
+        late = [number for number, batch in self._pending.items() if batch.expiry_ns <= now_ns]
         return [ready for number in late for ready in self.answered(number, -1)]
 
     def fail(self) -> list[ReadReady]:
         """Fail all reads, because the queried member has stopped being the leader."""
-        tokens = [token for batch in self._asked.values() for token in batch.tokens] + self._new
-        self._asked.clear()
+        tokens = [token for batch in self._pending.values() for token in batch.tokens] + self._new
+        self._pending.clear()
         self._new = []
         return [ReadReady(token, None) for token in tokens]

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBERS_MAX
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
 from .contract import Kind, Record, Timing
 from .heartbeats import Heartbeats
@@ -45,7 +45,7 @@ class Reconfiguration:
         self,
         voters: Sequence[int],
         learners: Sequence[int],
-        places: Sequence[ServerPlace],
+        places: Sequence[ServerAddress],
         now_ns: int,
     ) -> None:
         """See ``Core.change_members``."""
@@ -53,10 +53,10 @@ class Reconfiguration:
             raise TideError(Code.BUSY, "another membership change is under way; wait for its end")
         if not self._log.has_committed(self._term):
             raise TideError(Code.BUSY, "this leader has only just been elected; try again")
-        now = self._membership.current
-        then = plan_change(now, voters, learners, places)
-        if not is_same_group(now, then):
-            self.append(then, now_ns)
+        current = self._membership.current
+        target = plan_change(current, voters, learners, places)
+        if not is_same_group(current, target):
+            self.append(target, now_ns)
 
     def append(self, configuration: Configuration, now_ns: int) -> None:
         """Append a configuration, which is in force at once."""
@@ -128,68 +128,72 @@ class Reconfiguration:
 
 
 def plan_change(
-    now: Configuration,
+    current: Configuration,
     voters: Sequence[int],
     learners: Sequence[int],
-    places: Sequence[ServerPlace],
+    places: Sequence[ServerAddress],
 ) -> Configuration:
-    """Return the next configuration on the way from ``now`` to these members; it is joint if the
-    voters change (Raft section 6). INVALID if the requested group is not allowed.
+    """Return the next configuration on the way from ``current`` to these members; it is joint if
+    the voters change (Raft section 6). INVALID if the requested group is not allowed.
 
     A voter that becomes a learner is in both lists of the joint configuration, and votes until that
     configuration is replaced.
     """
-    _check_members(now, voters, learners, places)
+    _check_members(current, voters, learners, places)
     staying = {*voters, *learners}
-    if set(voters) == set(now.voters):
-        gone = [server for server in now.learners if server not in staying]
+    if set(voters) == set(current.voters):
+        removed = [server for server in current.learners if server not in staying]
         return Configuration(
-            list(voters), [], list(learners), _places(places, staying), [*now.removed, *gone]
+            list(voters),
+            [],
+            list(learners),
+            _addresses_of(places, staying),
+            [*current.removed, *removed],
         )
-    gone = [server for server in now.learners if server not in staying]
-    everybody = {place.server: place for place in (*now.places, *places)}
+    removed = [server for server in current.learners if server not in staying]
+    by_server = {address.server: address for address in (*current.places, *places)}
     return Configuration(
         list(voters),
-        list(now.voters),
+        list(current.voters),
         list(learners),
-        _places(everybody.values(), staying | set(now.voters)),
-        [*now.removed, *gone],
+        _addresses_of(by_server.values(), staying | set(current.voters)),
+        [*current.removed, *removed],
     )
 
 
 def after_joint(joint: Configuration) -> Configuration:
     """Return the C_new that follows a committed C_old,new."""
     staying = {*joint.voters, *joint.learners}
-    gone = [server for server in joint.voters_before if server not in staying]
+    removed = [server for server in joint.voters_before if server not in staying]
     return Configuration(
         joint.voters,
         [],
         joint.learners,
-        _places(joint.places, staying),
-        [*joint.removed, *gone],
+        _addresses_of(joint.places, staying),
+        [*joint.removed, *removed],
     )
 
 
-def is_same_group(now: Configuration, then: Configuration) -> bool:
-    """Whether a change from ``now`` to ``then`` would have no effect."""
+def is_same_group(current: Configuration, target: Configuration) -> bool:
+    """Whether a change from ``current`` to ``target`` would have no effect."""
     return (
-        set(now.voters) == set(then.voters)
-        and not now.voters_before
-        and set(now.learners) == set(then.learners)
-        and {place.server: place for place in now.places}
-        == {place.server: place for place in then.places}
+        set(current.voters) == set(target.voters)
+        and not current.voters_before
+        and set(current.learners) == set(target.learners)
+        and {address.server: address for address in current.places}
+        == {address.server: address for address in target.places}
     )
 
 
-def _places(places: Iterable[ServerPlace], servers: Iterable[int]) -> list[ServerPlace]:
-    return [place for place in places if place.server in servers]
+def _addresses_of(places: Iterable[ServerAddress], servers: Iterable[int]) -> list[ServerAddress]:
+    return [address for address in places if address.server in servers]
 
 
 def _check_members(
-    now: Configuration,
+    current: Configuration,
     voters: Sequence[int],
     learners: Sequence[int],
-    places: Sequence[ServerPlace],
+    places: Sequence[ServerAddress],
 ) -> None:
     members = [*voters, *learners]
     if not voters:
@@ -199,7 +203,7 @@ def _check_members(
             raise _invalid(f"{server:016x} is listed twice; list each member once")
         if server <= 0:
             raise _invalid(f"{server} is not the id of a server")
-        if server in now.removed:
+        if server in current.removed:
             raise _invalid(
                 f"{server:016x} was removed from the group, and its id is never used again; "
                 "reformat its data directory to get a new id"
@@ -211,9 +215,9 @@ def _check_members(
         )
     if len(members) > MEMBERS_MAX:
         raise _invalid(f"{len(members)} members are too many; at most {MEMBERS_MAX} are possible")
-    if sorted(place.server for place in places) != sorted(members):
+    if sorted(address.server for address in places) != sorted(members):
         raise _invalid("each member needs exactly one address record")
 
 
-def _invalid(why: str) -> TideError:
-    return TideError(Code.INVALID, why)
+def _invalid(reason: str) -> TideError:
+    return TideError(Code.INVALID, reason)

@@ -88,7 +88,7 @@ class Follower:
 
     # --- sending -------------------------------------------------------------------------------
 
-    def has_all(self, last_index: int) -> bool:
+    def is_fully_sent(self, last_index: int) -> bool:
         """Whether all records have been sent, so that ``appends`` need not be called."""
         return self.next_index > last_index and self._flow is Flow.REPLICATE
 
@@ -127,9 +127,9 @@ class Follower:
         """The heartbeat of a new round."""
         if self._checked_round <= self.round:
             self._checked_round, self._checked_next = round_, self.next_index
-        return self.commit_notice(term, round_)
+        return self.commit_heartbeat(term, round_)
 
-    def commit_notice(self, term: int, round_: int) -> Heartbeat:
+    def commit_heartbeat(self, term: int, round_: int) -> Heartbeat:
         """Return an extra heartbeat of the current round, which only conveys the commit index."""
         # At most the match index: the follower's later records may differ from the leader's.
         commit_index = min(self._log.commit_index, self.match_index)
@@ -144,16 +144,16 @@ class Follower:
             self._refused(reply)
             return False
         index = reply.index
-        rose = index > self.match_index
-        if rose:
+        advanced = index > self.match_index
+        if advanced:
             self.match_index = index
             self.next_index = max(self.next_index, index + 1)
         if self._flow is Flow.REPLICATE:
             while self._in_flight and self._in_flight[0] <= index:
                 self._in_flight.popleft()
-        elif rose or index >= self.next_index - 1:
+        elif advanced or index >= self.next_index - 1:
             self._replicate()
-        return rose
+        return advanced
 
     def _replicate(self) -> None:
         if self.match_index + 1 >= self._log.terms.first_index:

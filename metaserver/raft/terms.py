@@ -74,17 +74,17 @@ class Terms:
         term_before = self.at(index - 1)
         assert term_before is not None
         at = bisect_right(self._runs, index, key=lambda run: run.first_index)
-        kept = self._runs[at:]
+        retained = self._runs[at:]
         if at and index <= self._last_index:
-            kept.insert(0, TermRun(index, self._runs[at - 1].term))
-        self._runs = kept
+            retained.insert(0, TermRun(index, self._runs[at - 1].term))
+        self._runs = retained
         self._first_index, self._term_before = index, term_before
 
     def copy(self) -> "Terms":
         """An independent copy."""
-        twin = Terms(self._first_index, self._term_before)
-        twin._last_index, twin._runs = self._last_index, list(self._runs)
-        return twin
+        clone = Terms(self._first_index, self._term_before)
+        clone._last_index, clone._runs = self._last_index, list(self._runs)
+        return clone
 
     def _run_of(self, index: int) -> int:
         if index >= self._runs[-1].first_index:  # nearly always

@@ -37,7 +37,7 @@ class Transfer:
         """However late a TimeoutNow arrives, it starts an election in which voters do not protect
         this leader. So there is no leader lease for the rest of the term."""
 
-    def check_none(self) -> None:
+    def check_not_in_progress(self) -> None:
         """Raise UNAVAILABLE while a transfer is in progress: the log must not grow."""
         if self.successor:
             raise TideError(Code.UNAVAILABLE, f"{self.successor:016x} is about to lead; try again")

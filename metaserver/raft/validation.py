@@ -141,9 +141,9 @@ def check_reply(envelope: Envelope, last_index: int, last_round: int) -> None:
         )
 
 
-def _invalid(why: str) -> TideError:
-    return TideError(Code.INVALID, why)
+def _invalid(reason: str) -> TideError:
+    return TideError(Code.INVALID, reason)
 
 
-def _malformed(why: str) -> TideError:
-    return TideError(Code.MALFORMED, why)
+def _malformed(reason: str) -> TideError:
+    return TideError(Code.MALFORMED, reason)

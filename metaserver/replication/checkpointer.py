@@ -11,8 +11,8 @@ from collections.abc import Callable
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import MIB, SPACE_LOOK_MS
-from ...fs.log import Once
+from ...fs.limits import MIB, SPACE_CHECK_MS
+from ...fs.log import WarningLimiter
 from ...fs.ports.clock import Clock
 from ..storage.recovery import Recovered
 from .driver import Driver
@@ -59,21 +59,21 @@ class Checkpointer:
         started."""
         self.problem = ""
         """Why a checkpoint that is due could not be created."""
-        self.is_cramped = False
+        self.is_low_on_space = False
         """Whether the disk lacks space for the usual number of checkpoints."""
         self._installed_count = 0
         self._needed_from = 0
         """The first record that the retained checkpoints require, as last passed to the log."""
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
         self._plan()
 
     def _plan(self) -> None:
         """Schedule the next checkpoint. Members are staggered, so that their disks are not all busy
         at the same time."""
         voters = sorted(self._driver.core.configuration.voters)
-        place = voters.index(self._server) if self._server in voters else 0
-        every, turn = self._every_entries, place * self._every_entries // max(1, len(voters))
-        self._due_index = turn + ((self.checkpoint_index - turn) // every + 1) * every
+        position = voters.index(self._server) if self._server in voters else 0
+        every, offset = self._every_entries, position * self._every_entries // max(1, len(voters))
+        self._due_index = offset + ((self.checkpoint_index - offset) // every + 1) * every
 
     def _is_due(self) -> bool:
         return self._driver.state.totals.applied_index >= self._due_index
@@ -99,7 +99,7 @@ class Checkpointer:
         then exit."""
         self._plan()
         while True:
-            with trio.move_on_after(SPACE_LOOK_MS / 1000):
+            with trio.move_on_after(SPACE_CHECK_MS / 1000):
                 await self._driver.until(self._has_work)
             self._note_installed()
             try:
@@ -114,7 +114,7 @@ class Checkpointer:
                 await trio.sleep(RETRY_MS / 1000)
             else:
                 self.problem = ""
-                self._once.well("checkpoint", "checkpoints can be made again")
+                self._once.recovered("checkpoint", "checkpoints can be made again")
 
     def _is_nearly_full(self) -> bool:
         """The condition that ``SpaceGuard.nearly_full`` describes."""
@@ -125,13 +125,13 @@ class Checkpointer:
         """Drop the older checkpoint and the log that it needs, before changes are refused for lack
         of space. Return whether changes are refused nevertheless and a new checkpoint should
         replace the rest of the log."""
-        self.is_cramped = True
+        self.is_low_on_space = True
         needed_from = await self._checkpoints.drop_spare() + 1
         if needed_from > self._needed_from:
             self._shorten_log(needed_from)
             return False
         return self._checkpoints.space().spare_bytes < 0 and bool(
-            self._driver.oplog.bytes_behind(self._copy_index)
+            self._driver.oplog.bytes_after(self._copy_index)
         )
 
     async def _add_changes(self) -> bool:
@@ -140,7 +140,7 @@ class Checkpointer:
         store, space = self._driver.store, self._checkpoints.space()
         copy_bytes = store.copy_bytes()
         is_log_long = (
-            self._driver.oplog.bytes_behind(self._copy_index) * COPY_BYTES_FOR_LOG > copy_bytes
+            self._driver.oplog.bytes_after(self._copy_index) * COPY_BYTES_FOR_LOG > copy_bytes
         )
         if is_log_long or space.spare_bytes < copy_bytes + space.reserve_bytes:
             return False
@@ -175,8 +175,8 @@ class Checkpointer:
         needed_bytes = self._driver.store.copy_bytes()
         space = self._checkpoints.space()
         # The log grows during the copy, so the reserve should remain free afterwards.
-        self.is_cramped = space.spare_bytes < needed_bytes + space.reserve_bytes
-        if not self.is_cramped:
+        self.is_low_on_space = space.spare_bytes < needed_bytes + space.reserve_bytes
+        if not self.is_low_on_space:
             return
         self._shorten_log(await self._checkpoints.drop_spare() + 1)
         space = self._checkpoints.space()

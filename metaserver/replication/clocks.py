@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 _SECOND_NS = 10**9
-OFF_NS = 10 * _SECOND_NS
+SKEW_MAX_NS = 10 * _SECOND_NS
 """Clocks that differ by less than this agree. NTP keeps clocks within milliseconds. Without NTP
 they are off by seconds after some weeks, with a wrong time zone by hours, and with an empty battery
 by years."""
@@ -28,23 +28,23 @@ class Clocks(NamedTuple):
     it."""
 
     @property
-    def right_ns(self) -> int | None:
+    def reference_ns(self) -> int | None:
         """The offset on which more than half of the voters agree, or None."""
         known = sorted(self.offsets[server] for server in self.voters if server in self.offsets)
         if not known:
             return None
         median = known[len(known) // 2]
-        agreeing = sum(abs(offset - median) <= OFF_NS for offset in known)
+        agreeing = sum(abs(offset - median) <= SKEW_MAX_NS for offset in known)
         return median if agreeing > len(self.voters) // 2 else None
 
     def error_ns(self, server: int) -> int | None:
         """How far a member's clock is ahead of the correct time (negative: behind); 0 if it agrees,
         None if unknown."""
-        right_ns, offset = self.right_ns, self.offsets.get(server)
-        if right_ns is None or offset is None:
+        reference_ns, offset = self.reference_ns, self.offsets.get(server)
+        if reference_ns is None or offset is None:
             return None
-        error_ns = offset - right_ns
-        return error_ns if abs(error_ns) > OFF_NS else 0
+        error_ns = offset - reference_ns
+        return error_ns if abs(error_ns) > SKEW_MAX_NS else 0
 
     @property
     def spread_ns(self) -> int:
@@ -55,10 +55,10 @@ class Clocks(NamedTuple):
 
 def ahead_or_behind(error_ns: int) -> str:
     """Format a clock error for a message: ``3 days ahead of``."""
-    return f"{how_long(abs(error_ns))} {'ahead of' if error_ns > 0 else 'behind'}"
+    return f"{format_time_span(abs(error_ns))} {'ahead of' if error_ns > 0 else 'behind'}"
 
 
-def how_long(time_ns: int) -> str:
+def format_time_span(time_ns: int) -> str:
     """Format a duration in the largest unit that it contains at least twice."""
     seconds = round(time_ns / _SECOND_NS)
     name, unit = next((one for one in _UNITS if seconds >= 2 * one[1]), _UNITS[-1])

@@ -15,7 +15,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.base import Message, Request
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports.clock import Clock, elapsed_ns
 from ..raft.contract import Core, Timing
 from ..state.effects import Effect
@@ -194,7 +194,7 @@ class Driver:
             raise failed[0]
 
     async def change_members(
-        self, voters: Sequence[int], learners: Sequence[int], places: Sequence[ServerPlace]
+        self, voters: Sequence[int], learners: Sequence[int], places: Sequence[ServerAddress]
     ) -> None:
         """Call ``Core.change_members``, and wait until the final, non-joint configuration is
         committed.

@@ -14,7 +14,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.recovery import FenceMember, Founded
 from ...fs.rpc.peer import Incoming, Peer
 from ..raft.contract import Envelope
@@ -63,7 +63,7 @@ class Fencing:
         recovery, server = self._recovery, peer.remote.server
         if recovery is None or peer.remote.role != METASERVER:
             return
-        if server in self._stale or any(place.server == server for place in recovery.fenced):
+        if server in self._stale or any(member.server == server for member in recovery.fenced):
             self._note(server, is_stopped=True)
             raise TideError(Code.FENCED, _cause(self._server, recovery.term))
 
@@ -73,7 +73,7 @@ class Fencing:
         if recovery is None or envelope.message.term >= recovery.term:
             return True
         sender = envelope.sender
-        if sender in (place.server for place in self._driver.core.configuration.places):
+        if sender in (member.server for member in self._driver.core.configuration.places):
             return True  # a new member that has not learned the term yet
         self._stale.add(sender)
         return False
@@ -84,27 +84,27 @@ class Fencing:
             recovery = self._recovery
             if recovery is not None:
                 async with trio.open_nursery() as nursery:
-                    for place in recovery.fenced:
-                        nursery.start_soon(self._tell, place, recovery.term, host)
+                    for member in recovery.fenced:
+                        nursery.start_soon(self._notify, member, recovery.term, host)
             is_held = recovery is not None and recovery.is_held
             await trio.sleep(SEARCH_DURING_HOLD_S if is_held else SEARCH_LATER_S)
 
-    async def _tell(self, place: ServerPlace, term: int, host: str) -> None:
+    async def _notify(self, member: ServerAddress, term: int, host: str) -> None:
         """Notify whichever metaserver has a former member's address: it may belong to an earlier
         restoration."""
         members = self._driver.core.configuration.places
         taken = {(one.host, address) for one in members for address in one.addresses}
-        for address in place.addresses:
-            is_reachable = place.host == host or not address.startswith("unix:")
-            if is_reachable and (place.host, address) not in taken:
+        for address in member.addresses:
+            is_reachable = member.host == host or not address.startswith("unix:")
+            if is_reachable and (member.host, address) not in taken:
                 with suppress(TideError):
-                    return await self._tell_at(address, term)
-        is_stopped, _ = self._driver.former_members.get(place.server, (True, 0))
+                    return await self._notify_at(address, term)
+        is_stopped, _ = self._driver.former_members.get(member.server, (True, 0))
         if not is_stopped:
-            self._note(place.server, is_stopped=True)
+            self._note(member.server, is_stopped=True)
         return None
 
-    async def _tell_at(self, address: str, term: int) -> None:
+    async def _notify_at(self, address: str, term: int) -> None:
         peer = await self._transport.connect_to(address)
         server = peer.remote.server
         try:

@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.messages.raft import Configuration, Heartbeat, HeartbeatReply
 from ...fs.ports.clock import Clock, elapsed_ns
 from ..raft.contract import Envelope
 from .clocks import Clocks, ahead_or_behind
 
-ROUNDS_KEPT = 20
+ROUNDS_RETAINED = 20
 """A reply that arrives after this many later heartbeats is too imprecise to use."""
 
 log = logging.getLogger(__name__)
@@ -32,11 +32,11 @@ class GroupClock:
         self._sent_ns: dict[tuple[int, int], int] = {}
         """When the last rounds of heartbeats began, by term and round."""
         self._error_ns = 0
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     # --- the clocks of other members ---------------------------------------------------------
 
-    def tell(self, envelopes: Sequence[Envelope]) -> Sequence[Envelope]:
+    def stamp(self, envelopes: Sequence[Envelope]) -> Sequence[Envelope]:
         """Add the wall time to the heartbeats and heartbeat replies. Send the result
         immediately."""
         return [self._dated(envelope) for envelope in envelopes]
@@ -45,14 +45,14 @@ class GroupClock:
         message = envelope.message
         if isinstance(message, Heartbeat):
             self._sent_ns.setdefault((message.term, message.round), elapsed_ns(self._clock))
-            if len(self._sent_ns) > ROUNDS_KEPT:
+            if len(self._sent_ns) > ROUNDS_RETAINED:
                 del self._sent_ns[next(iter(self._sent_ns))]
         elif not isinstance(message, HeartbeatReply):
             return envelope
         dated = msgspec.structs.replace(message, wall_ns=self._clock.wall_ns())
         return envelope._replace(message=dated)
 
-    def hear(self, envelope: Envelope, now_ns: int) -> None:
+    def observe(self, envelope: Envelope, now_ns: int) -> None:
         """Record the sender's time. The time in a reply is taken to be from halfway between its
         heartbeat and now (Cristian's algorithm)."""
         message = envelope.message
@@ -87,7 +87,7 @@ class GroupClock:
                 ahead_or_behind(error_ns),
             )
         elif error_ns == 0:
-            self._once.well("clock", "the clock of this machine is right again")
+            self._once.recovered("clock", "the clock of this machine is right again")
 
     def wall_ns(self) -> int:
         return self._clock.wall_ns() - self._error_ns

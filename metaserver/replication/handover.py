@@ -10,7 +10,7 @@ from collections.abc import Mapping
 import trio
 
 from ...fs.errors import TideError
-from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SPACE_LOOK_MS
+from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS, SPACE_CHECK_MS
 from ...fs.messages.raft import GetMember
 from ...fs.ports.disk import DiskSpace
 from .driver import Driver
@@ -44,7 +44,7 @@ class SpaceHandover:
     async def run(self) -> None:
         """Check the disk periodically, until cancelled."""
         while True:
-            await trio.sleep(SPACE_LOOK_MS / 1000)
+            await trio.sleep(SPACE_CHECK_MS / 1000)
             space = self._driver.space
             if space is None or not self._driver.leads():
                 continue
@@ -69,10 +69,10 @@ class SpaceHandover:
             async with trio.open_nursery() as nursery:
                 for server in self._driver.core.configuration.voters:
                     if server != self._server:
-                        nursery.start_soon(self._ask, server, found)
+                        nursery.start_soon(self._query, server, found)
         return found
 
-    async def _ask(self, server: int, found: dict[int, int]) -> None:
+    async def _query(self, server: int, found: dict[int, int]) -> None:
         try:
             peer = await self._transport.reach(server)
         except TideError:

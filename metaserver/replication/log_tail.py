@@ -119,7 +119,7 @@ class AppendSender:
         queue = self._queues.get(envelope.receiver)
         if queue is None:
             queue = self._queues[envelope.receiver] = deque()
-            self._tasks.start_soon(self._work_off, envelope.receiver, queue)
+            self._tasks.start_soon(self._drain, envelope.receiver, queue)
         first, _ = _range(envelope)
         if queue and queue[0].message.term != envelope.message.term:
             queue.clear()
@@ -129,7 +129,7 @@ class AppendSender:
             queue.clear()
         queue.append(envelope)
 
-    async def _work_off(self, receiver: int, queue: deque[Envelope]) -> None:
+    async def _drain(self, receiver: int, queue: deque[Envelope]) -> None:
         try:
             while queue:
                 envelope = queue.popleft()

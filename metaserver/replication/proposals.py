@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES, LOG_BATCH_MAX_ENTRIES, MIB
-from ...fs.messages.base import Message, Request, as_sent
+from ...fs.messages.base import Message, Request, to_wire
 from ...fs.ports.clock import Clock
 from ..raft.contract import Record
 from ..state.entries import Entry, RaiseVersion
@@ -91,7 +91,7 @@ class Proposals:
             slot=origin.slot,
             sequence=origin.sequence,
             method=request.METHOD,
-            fields=list(as_sent(request)),
+            fields=list(to_wire(request)),
             payload=bytes(proposal.payload),
             wall_ns=wall_ns,
         ).packed()

@@ -14,9 +14,9 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.ports.clock import Clock, elapsed_ns
-from ...fs.rpc.wakeups import Doorbell
+from ...fs.rpc.wakeups import WakeupEvent
 from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
 from ..state.effects import Effect
 from ..state.machine import State
@@ -33,7 +33,7 @@ from .log_tail import AppendSender, LogTail, Send
 from .proposals import Proposal, Proposals
 from .read_index import ReadIndex, ReadRound
 
-RETRY_LEASE_MS = 1_000
+RETRY_HARD_STATE_MS = 1_000
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +76,7 @@ class ReadyLoop:
         self._inbox: list[Envelope] = []
         self._calls: list[Callable[[int], None]] = []
         self._snapshots: list[tuple[Checkpoint, Store, trio.Event]] = []
-        self._wake = Doorbell()
+        self._wake = WakeupEvent()
         self.conditions = Conditions()
         self._timer = CoreTimer(core, clock, self.conditions, self.wake)
         self.leading_term = 0
@@ -85,45 +85,45 @@ class ReadyLoop:
         """See ``Driver.effects_to``."""
         self._log_needed_from = 0
         self._preparing_log = False
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     # --- inputs ------------------------------------------------------------------------------
 
     def wake(self) -> None:
         """Schedule an iteration of the loop."""
-        self._wake.ring()
+        self._wake.trigger()
 
     def deliver(self, envelope: Envelope) -> None:
         """Queue a message from another member."""
         self._inbox.append(envelope)
-        self._wake.ring()
+        self._wake.trigger()
 
     def propose(self, proposal: Proposal) -> None:
         """Queue a change for the log."""
         self._proposals.waiting.append(proposal)
-        self._wake.ring()
+        self._wake.trigger()
 
     def call(self, call: Callable[[int], None]) -> None:
         """Queue ``call`` to run between two Readies. It receives the time, and must not raise."""
         self._calls.append(call)
-        self._wake.ring()
+        self._wake.trigger()
 
     def join_read(self) -> ReadRound:
         """Join the ReadIndex round that all reads of this iteration share."""
-        self._wake.ring()
+        self._wake.trigger()
         return self._read_index.join()
 
     async def install(self, checkpoint: Checkpoint, store: Store) -> None:
         """Replace the state and the log with a checkpoint that is open as ``store``."""
         installed = trio.Event()
         self._snapshots.append((checkpoint, store, installed))
-        self._wake.ring()
+        self._wake.trigger()
         await installed.wait()
 
     def drop_log_before(self, index: int) -> None:
         """Allow the records before ``index`` to be dropped, because a checkpoint covers them."""
         self._log_needed_from = index
-        self._wake.ring()
+        self._wake.trigger()
 
     def leads(self) -> bool:
         """Whether this member is the leader, as far as it knows."""
@@ -146,15 +146,15 @@ class ReadyLoop:
             )
             self._tasks.start_soon(self.applier.keep_committing)
             self._tasks.start_soon(self._timer.run)
-            self._wake.ring()
+            self._wake.trigger()
             while True:
                 await self._wake.wait()
-                await self._turn()
+                await self._iterate()
 
-    async def _turn(self) -> None:
+    async def _iterate(self) -> None:
         """Process inputs and Readies until no work remains."""
         while True:
-            self._hear(elapsed_ns(self._clock))
+            self._process_inputs(elapsed_ns(self._clock))
             if self._snapshots:
                 await self._install(*self._snapshots.pop(0))
             ready = self._core.ready()
@@ -174,7 +174,7 @@ class ReadyLoop:
         self.conditions.check()
         self._timer.arm()
 
-    def _hear(self, now_ns: int) -> None:
+    def _process_inputs(self, now_ns: int) -> None:
         """Pass all queued inputs to the core. Messages precede the tick, so that a member that was
         paused reads its messages before it starts an election."""
         core = self._core
@@ -202,7 +202,7 @@ class ReadyLoop:
                 f"{sender} {what} {error.code}", "%s of %s is refused: %s", what, sender, error
             )
         else:
-            self._group_clock.hear(envelope, now_ns)
+            self._group_clock.observe(envelope, now_ns)
 
     def _propose_waiting(self, now_ns: int) -> None:
         """Move waiting proposals into the core, as many as fit in one batch."""
@@ -259,7 +259,7 @@ class ReadyLoop:
 
     def _post(self, envelopes: Sequence[Envelope]) -> None:
         if self.applier.state.totals.version >= WALL_TIMES:  # older members may not know the field
-            envelopes = self._group_clock.tell(envelopes)
+            envelopes = self._group_clock.stamp(envelopes)
         self._appends.post(envelopes)
 
     async def _store_hard_state(self, state: HardState) -> None:
@@ -275,9 +275,9 @@ class ReadyLoop:
                     PATH, "cannot take part in elections until the disk has space: %s", error
                 )
             else:
-                self._once.well(PATH, "the disk has space for the term and vote again")
+                self._once.recovered(PATH, "the disk has space for the term and vote again")
                 return
-            await trio.sleep(RETRY_LEASE_MS / 1000)
+            await trio.sleep(RETRY_HARD_STATE_MS / 1000)
             self._inbox.clear()
 
     async def _answer_early(self, ready: Ready) -> None:

@@ -8,7 +8,7 @@ import logging
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import ChangeMembers, Configuration
 from ...fs.ports.clock import Clock, elapsed_ns
 from ...fs.rpc.peer import Peer
@@ -16,13 +16,13 @@ from ..raft.contract import Progress
 from .driver import Driver
 from .reconfiguration_plan import Plan, check_majority, name_of, names_of, plan_change
 
-HEARD_WITHIN_MS = 2_000
+ACTIVE_WITHIN_MS = 2_000
 """A member counts as up if a message from it has arrived within this time."""
 NEAR_ENTRIES = 100
 """A new member becomes a voter when it has all entries that were committed when it was added, and
 lacks at most this many later ones. However short the log is, a member without it gives no
 protection against the next lost disk."""
-LOOK_EVERY_MS = 20
+POLL_INTERVAL_MS = 20
 LOG_EVERY_NS = 10 * 10**9
 
 log = logging.getLogger(__name__)
@@ -71,7 +71,7 @@ class Reconfiguration:
             if plan is None:
                 return
             step = plan.as_learners(self._configuration)
-            if step.learners != self._configuration.learners or not _same_places(
+            if step.learners != self._configuration.learners or not _same_addresses(
                 step.places, self._configuration.places
             ):
                 log.info("%s receives the log, and has no vote yet", names_of(plan.new))
@@ -98,7 +98,7 @@ class Reconfiguration:
             if self._clock.monotonic_ns() - logged_ns > LOG_EVERY_NS:
                 logged_ns = self._clock.monotonic_ns()
                 log.info("still waiting for %s to catch up", names_of(behind))
-            await trio.sleep(LOOK_EVERY_MS / 1000)
+            await trio.sleep(POLL_INTERVAL_MS / 1000)
 
     def _has_caught_up(self, server: int, target_index: int) -> bool:
         """Whether the member has the log up to ``target_index``, and nearly to its end."""
@@ -109,7 +109,7 @@ class Reconfiguration:
         return (
             progress is not None
             and not progress.needs_snapshot
-            and self._is_heard(progress)
+            and self._is_active(progress)
             and progress.match_index >= max(target_index, core.next_index - 1 - NEAR_ENTRIES)
         )
 
@@ -131,7 +131,7 @@ class Reconfiguration:
         found = [
             (progress.match_index, server)
             for server, progress in core.progress().items()
-            if server in core.configuration.voters and self._is_heard(progress)
+            if server in core.configuration.voters and self._is_active(progress)
         ]
         if not found:
             raise TideError(
@@ -148,7 +148,7 @@ class Reconfiguration:
                 f"{name_of(server)} has no vote and cannot lead; the voters are {names_of(voters)}",
             )
         progress = self._driver.core.progress().get(server)
-        if progress is None or not self._is_heard(progress):
+        if progress is None or not self._is_active(progress):
             raise TideError(Code.UNAVAILABLE, f"{name_of(server)} is down: start it first")
 
     @property
@@ -157,16 +157,16 @@ class Reconfiguration:
 
     def _up(self) -> set[int]:
         progress = self._driver.core.progress()
-        return {self._server, *(one for one in progress if self._is_heard(progress[one]))}
+        return {self._server, *(one for one in progress if self._is_active(progress[one]))}
 
-    def _is_heard(self, progress: Progress) -> bool:
+    def _is_active(self, progress: Progress) -> bool:
         silent_ns = elapsed_ns(self._clock) - progress.heard_ns
-        return progress.heard_ns > 0 and silent_ns <= HEARD_WITHIN_MS * 10**6
+        return progress.heard_ns > 0 and silent_ns <= ACTIVE_WITHIN_MS * 10**6
 
 
-def _same_places(some: list[ServerPlace], others: list[ServerPlace]) -> bool:
+def _same_addresses(some: list[ServerAddress], others: list[ServerAddress]) -> bool:
     return sorted(some, key=_id_of) == sorted(others, key=_id_of)
 
 
-def _id_of(place: ServerPlace) -> int:
-    return place.server
+def _id_of(member: ServerAddress) -> int:
+    return member.server

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MEMBERS_MAX
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
 
 SERVER_END = 1 << 63
@@ -17,29 +17,29 @@ class Plan(NamedTuple):
 
     voters: list[int]
     learners: list[int]
-    places: list[ServerPlace]  # of all voters and learners
+    places: list[ServerAddress]  # of all voters and learners
     new: list[int]  # future voters, which must catch up first
 
     def as_learners(self, now: Configuration) -> "Plan":
         """The preparatory step: no member is removed, and the new members join as learners."""
         learners = [*now.learners, *(one for one in self.new if one not in now.learners)]
-        places = {place.server: place for place in [*now.places, *self.places]}
+        places = {member.server: member for member in [*now.places, *self.places]}
         return Plan(
             now.voters, learners, [places[one] for one in [*now.voters, *learners]], self.new
         )
 
 
 def plan_change(
-    now: Configuration, add: Sequence[ServerPlace], remove: Sequence[int]
+    now: Configuration, add: Sequence[ServerAddress], remove: Sequence[int]
 ) -> Plan | None:
     """The membership after changing ``now``, which must not be joint; None if nothing changes.
 
     Raises INVALID with the reason.
     """
     _check_request(add, remove)
-    adding = [place.server for place in add]
+    adding = [member.server for member in add]
     _check_ids(now, adding, remove)
-    places = {place.server: place for place in [*now.places, *add]}
+    places = {member.server: member for member in [*now.places, *add]}
     voters = [one for one in now.voters if one not in remove]
     voters += [one for one in adding if one not in voters]
     learners = [one for one in now.learners if one not in remove and one not in adding]
@@ -56,7 +56,7 @@ def plan_change(
         [places[one] for one in [*voters, *learners]],
         [one for one in voters if one not in now.voters],
     )
-    return None if _is_now(plan, now) else plan
+    return None if _is_current(plan, now) else plan
 
 
 def check_majority(voters: Sequence[int], up: Collection[int], now: Configuration) -> None:
@@ -65,7 +65,7 @@ def check_majority(voters: Sequence[int], up: Collection[int], now: Configuratio
     needed = len(voters) // 2 + 1
     if len(voters) - len(down) >= needed:
         return
-    hosts = {place.server: place.host for place in now.places}
+    hosts = {member.server: member.host for member in now.places}
     raise TideError(
         Code.UNAVAILABLE,
         f"{needed} of the {len(voters)} metaservers that would be left must be up, and"
@@ -84,20 +84,20 @@ def names_of(servers: Iterable[int], hosts: Mapping[int, str] | None = None) -> 
     return ", ".join(name_of(server, (hosts or {}).get(server, "")) for server in servers)
 
 
-def _check_request(add: Sequence[ServerPlace], remove: Sequence[int]) -> None:
-    adding = [place.server for place in add]
+def _check_request(add: Sequence[ServerAddress], remove: Sequence[int]) -> None:
+    adding = [member.server for member in add]
     for server in adding:
         if not 0 < server < SERVER_END:
             raise TideError(Code.INVALID, f"{server} is not a server id: it must be 1 to 2^63 - 1")
         if server in remove:
             raise TideError(Code.INVALID, f"{name_of(server)} is to be added and to be removed")
-    for asked, word in ((adding, "added"), (list(remove), "removed")):
-        for server in asked:
-            if asked.count(server) > 1:
-                raise TideError(Code.INVALID, f"{name_of(server)} is to be {word} twice")
-    for place in add:
-        if not place.addresses:
-            raise TideError(Code.INVALID, f"{name_of(place.server)} needs an address")
+    for requested, action in ((adding, "added"), (list(remove), "removed")):
+        for server in requested:
+            if requested.count(server) > 1:
+                raise TideError(Code.INVALID, f"{name_of(server)} is to be {action} twice")
+    for member in add:
+        if not member.addresses:
+            raise TideError(Code.INVALID, f"{name_of(member.server)} needs an address")
 
 
 def _check_ids(now: Configuration, adding: Sequence[int], remove: Sequence[int]) -> None:
@@ -130,10 +130,10 @@ def _check_size(before: int, after: int) -> None:
         )
 
 
-def _is_now(plan: Plan, now: Configuration) -> bool:
-    where = {place.server: place for place in now.places}
+def _is_current(plan: Plan, now: Configuration) -> bool:
+    by_server = {member.server: member for member in now.places}
     return (
         sorted(plan.voters) == sorted(now.voters)
         and sorted(plan.learners) == sorted(now.learners)
-        and all(where.get(place.server) == place for place in plan.places)
+        and all(by_server.get(member.server) == member for member in plan.places)
     )

@@ -11,14 +11,14 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.messages.raft import Configuration, GetClusterVersion
 from ..state.entries import RaiseVersion
 from ..state.versions import NEWEST
 from .driver import Driver
 from .peers.transport import Transport
 
-ASK_AGAIN_MS = 1_000
+RETRY_MS = 1_000
 
 log = logging.getLogger(__name__)
 
@@ -32,7 +32,7 @@ class Upgrade:
         self._driver = driver
         self._server = server
         self._lease_ms = lease_ms
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     async def run(self) -> None:
         """Try to raise the version in each term that this member leads, until cancelled."""
@@ -40,13 +40,13 @@ class Upgrade:
             term = await self._driver.wait_leading()
             while self._driver.leads() and self._driver.state.totals.version < NEWEST:
                 if not await self._raise():
-                    await trio.sleep(ASK_AGAIN_MS / 1000)
+                    await trio.sleep(RETRY_MS / 1000)
             await self._driver.wait_not_leading(term)
 
     async def _raise(self) -> bool:
         """Raise the version as far as all members support. Return whether it is now the newest."""
         configuration = self._driver.core.configuration
-        version = await self._known_to_all(configuration)
+        version = await self._supported_by_all(configuration)
         if version <= self._driver.state.totals.version:
             return False
         if configuration is not self._driver.core.configuration:
@@ -61,16 +61,16 @@ class Upgrade:
         log.info("the cluster is at version %d from now on", version)
         return version == NEWEST
 
-    async def _known_to_all(self, now: Configuration) -> int:
+    async def _supported_by_all(self, now: Configuration) -> int:
         """The newest version that every member supports."""
         others = {*now.voters, *now.voters_before, *now.learners} - {self._server}
         versions = [NEWEST]
         async with trio.open_nursery() as nursery:
             for server in sorted(others):
-                nursery.start_soon(self._ask, server, versions)
+                nursery.start_soon(self._query, server, versions)
         return min(versions)
 
-    async def _ask(self, server: int, versions: list[int]) -> None:
+    async def _query(self, server: int, versions: list[int]) -> None:
         peer = self._transport.peer(server)
         try:
             if peer is None:

@@ -18,7 +18,7 @@ from ...fs.access.trust import wanted_stage
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import (
     Access,
-    AuthorityIs,
+    AuthorityCertificate,
     Enrol,
     Enrolled,
     GetAuthority,
@@ -29,7 +29,7 @@ from ...fs.messages.authority import GetReplacement, KeyRecord, Readmit, Renew, 
 from ...fs.messages.base import Request
 from ...fs.messages.hello import CLIENT
 from ...fs.ports import Ports
-from ...fs.ports.network import Speaker
+from ...fs.ports.network import Principal
 from ...fs.rpc.peer import Handler, Incoming
 from ...fs.tls.certificates import Authority, check_public_key, issue
 from ...fs.tls.signatures import examine
@@ -68,7 +68,7 @@ class Admission:
     def handlers(self) -> dict[type[Request[Any]], Handler]:
         """The requests that any member passes to this class."""
         return {
-            GetAuthority: self._tell_authority,
+            GetAuthority: self._answer_authority,
             Enrol: self._answer_enrol,
             Identify: self._identify,
             Renew: self._renewals.answer,
@@ -77,26 +77,26 @@ class Admission:
             Readmit: self._replacement.readmit,
         }
 
-    def access(self, speaker: Speaker) -> Access | None:
+    def access(self, principal: Principal) -> Access | None:
         """The access of a client, or of a server's machine; None if it has no access."""
         state = self._driver.state
         if state.authority() is None:
             # A metaserver that has just joined has no access records, and no data to protect.
-            return Access(speaker.number, "", read_only=True)
-        if speaker.role == CLIENT:
-            return state.access(speaker.number)
-        access = state.access(speaker.machine)
-        is_known = access is not None and (speaker.role, speaker.number) in access.servers
+            return Access(principal.number, "", read_only=True)
+        if principal.role == CLIENT:
+            return state.access(principal.number)
+        access = state.access(principal.machine)
+        is_known = access is not None and (principal.role, principal.number) in access.servers
         return access if is_known else None
 
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._take_over_files)
+            nursery.start_soon(self._import_authority)
             nursery.start_soon(self._renewals.run)
             nursery.start_soon(self._replacement.run)
 
-    async def _take_over_files(self) -> None:
+    async def _import_authority(self) -> None:
         """Import the authority from its files once this member leads and the cluster version allows
         it."""
         while True:
@@ -116,9 +116,9 @@ class Admission:
 
     # --- identities --------------------------------------------------------------------------
 
-    def _tell_authority(self, incoming: Incoming) -> None:
+    def _answer_authority(self, incoming: Incoming) -> None:
         """Answer a ``GetAuthority``."""
-        incoming.reply(AuthorityIs(self._authority().certificate))
+        incoming.reply(AuthorityCertificate(self._authority().certificate))
 
     async def _answer_enrol(self, incoming: Incoming) -> None:
         """Answer an ``Enrol``, or forward it to the leader."""
@@ -137,25 +137,25 @@ class Admission:
         check_public_key(request.public_key)  # before the token is used up
         access = await self._driver.perform(UseToken(sha256(request.secret).digest()))
         assert isinstance(access, Access)
-        speaker = Speaker(self._cluster, CLIENT, access.number)
+        principal = Principal(self._cluster, CLIENT, access.number)
         log.info("%s has received an identity", access.name)
-        certificate = issue(authority, speaker, request.public_key)
+        certificate = issue(authority, principal, request.public_key)
         await self._record(certificate)
         return Enrolled(self._cluster, certificate, access.root, access.read_only, access.servers)
 
     async def _identify(self, incoming: Incoming) -> None:
         """Answer an ``Identify``."""
-        request, speaker = incoming.request, incoming.peer.speaker
+        request, principal = incoming.request, incoming.peer.principal
         assert isinstance(request, Identify)
         await self._driver.confirm()
         check_no_replacement(self._driver.state.tables)
-        access = None if speaker is None else self._driver.state.access(speaker.number)
+        access = None if principal is None else self._driver.state.access(principal.number)
         server = {} if access is None else dict(access.servers)
         if access is not None and (request.role, request.server) in access.servers:
             server[request.role] = request.server
         elif access is None or request.role not in server or request.server:
             raise TideError(Code.ACCESS_DENIED, f"this machine may not have a {request.role}")
-        its = Speaker(self._cluster, request.role, server[request.role], access.number)
+        its = Principal(self._cluster, request.role, server[request.role], access.number)
         log.info("%s has %s %016x", access.name, its.role, its.number)
         certificate = issue(self._authority(), its, request.public_key)
         if self._driver.leads():  # otherwise the key is recorded when the server first reports
@@ -169,7 +169,9 @@ class Admission:
             return
         holder = examine(certificate, [])
         stage = wanted_stage(trust_in(state, state.tables.key_records.rotation()))
-        record = KeyRecord(holder.speaker.role, holder.speaker.number, holder.key, stage, "token")
+        record = KeyRecord(
+            holder.principal.role, holder.principal.number, holder.key, stage, "token"
+        )
         try:
             await self._driver.perform(RecordKey(record, is_vouched=False))
         except TideError as error:

@@ -42,10 +42,10 @@ class Authorization:
     def limits(self, peer: Peer) -> Access | None:
         """The limits of the peer, or None if it is unlimited. Raises ACCESS_DENIED if its access
         was removed."""
-        speaker = peer.speaker
-        if speaker is None or speaker.role != CLIENT or speaker.number == OWNER:
+        principal = peer.principal
+        if principal is None or principal.role != CLIENT or principal.number == OWNER:
             return None
-        access = self._known.get(speaker.number) or self._state.access(speaker.number)
+        access = self._known.get(principal.number) or self._state.access(principal.number)
         if access is None:
             raise TideError(Code.ACCESS_DENIED, "this machine has no access any more")
         self._known[access.number] = access
@@ -90,7 +90,7 @@ class Authorization:
 
     def replying(self, peer: Peer, reply: Message) -> bool:
         """Record a reply that is about to be sent. Return whether it may grant leases."""
-        access = None if peer.speaker is None else self._known.get(peer.speaker.number)
+        access = None if peer.principal is None else self._known.get(peer.principal.number)
         if access is None or not access.is_limited:
             return True
         self._paths.note_reply(access, reply)
@@ -114,7 +114,7 @@ class Authorization:
             return replace(request, ended=0)
         if isinstance(request, modlog.Reintegrate):
             if not self._owns_log(access, request.log):
-                raise TideError(Code.INVALID, f"there is no write-back log {request.log}")
+                raise TideError(Code.INVALID, f"there is no modification log {request.log}")
             for one in request.changes:
                 rights.check_volume(one.request)
         if isinstance(request, meta.CreateUnnamed) and not request.linkable and access.groups:
@@ -166,7 +166,7 @@ class Authorization:
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _owns_log(self, access: Access, log: int) -> bool:
-        found = self._state.tables.modlogs.get(log)
+        found = self._state.tables.write_back_logs.get(log)
         return found is not None and found.machine == access.number
 
 

@@ -28,7 +28,7 @@ class _Backup:
         self.run = run
         self.peer = peer
         self.next_piece = 0
-        self.asked_s = trio.current_time()
+        self.requested_s = trio.current_time()
         self._stack = ExitStack()
         self._pairs: Iterator[tuple[bytes, bytes]] = self._stack.enter_context(
             driver.store.all_pairs()
@@ -36,7 +36,7 @@ class _Backup:
 
     def read(self) -> BackupPiece:
         self.next_piece += 1
-        self.asked_s = trio.current_time()
+        self.requested_s = trio.current_time()
         pairs, size = [], 0
         for pair in self._pairs:
             pairs.append(pair)
@@ -64,7 +64,7 @@ class Backups:
                 await self._begun.wait()
                 self._begun = trio.Event()
                 while (backup := self._backup) is not None:
-                    if backup.peer.closed or trio.current_time() - backup.asked_s > ABANDONED_S:
+                    if backup.peer.closed or trio.current_time() - backup.requested_s > ABANDONED_S:
                         self._end()
                     await trio.sleep(1)
         finally:
@@ -116,6 +116,6 @@ class Backups:
         await perform_with_retry(self._driver, entry)
         incoming.reply(Done())
 
-    def tell_log_end(self, incoming: Incoming) -> None:
+    def answer_log_end(self, incoming: Incoming) -> None:
         """Answer a ``GetLogEnd``."""
         incoming.reply(LogEnd(self._driver.oplog.last_term, self._driver.oplog.last_index))

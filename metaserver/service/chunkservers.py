@@ -79,18 +79,18 @@ class ChunkserverAdministration:
         await self._leader.chunks.wait_settled()
         async with self._deciding:
             for server in request.servers:
-                await self._check_needless(server, request)
+                await self._check_removable(server, request)
             if not request.check_only:
                 await self._leader.driver.perform(ForgetServers(request.servers))
         return Answer(Done())
 
-    async def _check_needless(self, number: int, request: ForgetChunkservers) -> None:
+    async def _check_removable(self, number: int, request: ForgetChunkservers) -> None:
         """Raise IN_USE if the server is still running, or if data would be lost with it."""
         server, name = self._servers.get(number), _names([number])
         if server is not None and server.connected:
             if not request.check_only:
                 raise TideError(Code.IN_USE, f"{name} still runs: stop it first")
-            if server.replicas or server.is_listing:
+            if server.replicas or server.is_report_incomplete:
                 raise TideError(
                     Code.IN_USE,
                     f"{name} has {len(server.replicas):,} chunks: drain it first, with `tidefs"
@@ -115,9 +115,9 @@ class ChunkserverAdministration:
 def _described(server: locations.Chunkserver) -> Chunkserver:
     return Chunkserver(
         server.server,
-        server.place.host,
+        server.address.host,
         tuple(server.labels),
-        (REPORTING if server.is_listing else UP) if server.connected else DOWN,
+        (REPORTING if server.is_report_incomplete else UP) if server.connected else DOWN,
         server.draining,
         server.total_bytes,
         server.free_bytes,

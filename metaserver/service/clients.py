@@ -39,7 +39,7 @@ class ClientAdministration:
         self._leader = leader
         self._evicted: dict[int, None] = {}
         """The evicted sessions, the oldest eviction first."""
-        self._told: dict[Peer, int] = {}
+        self._refused_on: dict[Peer, int] = {}
         """The evicted session that was last refused on a connection."""
 
     def list_all(self, request: ListClients) -> Answer:
@@ -72,25 +72,25 @@ class ClientAdministration:
         session."""
         if session in self._evicted:
             if not peer.closed:
-                self._told[peer] = session
+                self._refused_on[peer] = session
             raise TideError(Code.SESSION_EXPIRED, _sentence(session))
 
     def opening(self, peer: Peer) -> None:
         """End the evicted session of a client that opens a new one, and so has stopped relying on
         it."""
-        if session := self._told.pop(peer, 0):
+        if session := self._refused_on.pop(peer, 0):
             self._leader.sessions.expire_now(session)
 
     def disconnected(self, peer: Peer) -> None:
         """Forget a closed connection."""
-        self._told.pop(peer, None)
+        self._refused_on.pop(peer, None)
 
     def _described(self, record: SessionRecord) -> ClientSession:
         leader, session = self._leader, record.session
         sessions, tables, now_ns = leader.sessions, leader.state.tables, leader.clock.now_ns()
         peer = leader.connections.peer_of(session)
-        speaker = None if peer is None else peer.speaker
-        number = tables.sessions.machine(session) if speaker is None else speaker.number
+        principal = None if peer is None else peer.principal
+        number = tables.sessions.machine(session) if principal is None else principal.number
         access = leader.state.access(number) if number else None
         return ClientSession(
             session=session,

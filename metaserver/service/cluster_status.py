@@ -24,10 +24,10 @@ def space(leader: Leader, request: GetSpace) -> Space:
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))
-    copies = max(1, leader.state.copies_in(volume.root))
+    replica_count = max(1, leader.state.replica_count_of(volume.root))
     servers = leader.chunks.servers.all()
-    total_bytes = sum(server.total_bytes for server in servers) // copies
-    free_bytes = sum(server.free_bytes for server in servers if server.connected) // copies
+    total_bytes = sum(server.total_bytes for server in servers) // replica_count
+    free_bytes = sum(server.free_bytes for server in servers if server.connected) // replica_count
     free_bytes = min(total_bytes, free_bytes + trash.stored_bytes())
     free_inodes, by_quota = -1, False
     if volume.bytes_max and not request.without_quotas:
@@ -43,7 +43,7 @@ def space(leader: Leader, request: GetSpace) -> Space:
             free_bytes, by_quota = left, True
     if volume.inodes_max:
         free_inodes = max(0, volume.inodes_max - volume.inodes)
-    grows_soon = request.was_refused and leader.trash.gives_space
+    grows_soon = request.was_refused and leader.trash.frees_space
     return Space(total_bytes, free_bytes, volume.inodes, free_inodes, by_quota, grows_soon)
 
 

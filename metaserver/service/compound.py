@@ -12,9 +12,9 @@ import msgspec
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer, convert
 from ...fs.errors import Code, TideError
-from ...fs.limits import STEPS_MAX
+from ...fs.limits import COMPOUND_STEPS_MAX
 from ...fs.messages.base import METHODS, Message, Request
-from ...fs.messages.meta import CURRENT, Change, Compound, Compounded, Outcome, Step
+from ...fs.messages.meta import CURRENT, Change, Compound, CompoundReply, Outcome, Step
 from ..state.read_requests import Answer
 
 _INODE_FIELDS = frozenset({"inode", "parent", "new_parent"})
@@ -36,9 +36,10 @@ Perform = Callable[[Request[Any]], Answer | Awaitable[Answer]]
 def parse(compound: Compound) -> list[Step]:
     """Return the steps. Raises INVALID if they do not form a valid compound."""
     steps = compound.steps
-    if not 0 < len(steps) <= STEPS_MAX:
+    if not 0 < len(steps) <= COMPOUND_STEPS_MAX:
         raise TideError(
-            Code.INVALID, f"a compound of {len(steps)} steps; it must have 1 to {STEPS_MAX}"
+            Code.INVALID,
+            f"a compound of {len(steps)} steps; it must have 1 to {COMPOUND_STEPS_MAX}",
         )
     kinds = [METHODS.get(step.method) for step in steps]
     if Compound in kinds:
@@ -98,10 +99,10 @@ class Execution:
 
     def _end(self, error: TideError | None) -> Answer:
         if error is None:
-            return Answer(Compounded(self._outcomes, 0, ""), self._payload)
+            return Answer(CompoundReply(self._outcomes, 0, ""), self._payload)
         if error.code in _ENDS_CALL:
             raise error
-        return Answer(Compounded(self._outcomes, int(error.code), error.detail), self._payload)
+        return Answer(CompoundReply(self._outcomes, int(error.code), error.detail), self._payload)
 
 
 def _inode_of(message: Message) -> int:

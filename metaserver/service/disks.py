@@ -13,14 +13,14 @@ from ...fs.messages.disks import (
     ChangeDisk,
     ClusterDisks,
     Disks,
-    DisksNoted,
+    DisksReported,
     GetDisks,
     ListDisks,
     ReportDisks,
     ServerDisks,
 )
 from ...fs.messages.hello import CHUNKSERVER
-from ...fs.ports.network import Speaker
+from ...fs.ports.network import Principal
 from ..chunks.last_copies import files_only_on
 from ..chunks.locations import Chunkserver
 from ..state.read_requests import Answer
@@ -47,13 +47,13 @@ class DiskRequests:
         chunks = self._leader.chunks
         if self._servers.set_disks(server, request.disks):
             chunks.changed()
-        return Answer(DisksNoted(chunks.versions.next() if request.after_loss else 0))
+        return Answer(DisksReported(chunks.versions.next() if request.after_loss else 0))
 
     async def list_all(self, request: ListDisks) -> Answer:
         """Answer a ``ListDisks``."""
         records = self._leader.state.servers()
         hosts = {one.server: one.host for one in records if one.role == CHUNKSERVER}
-        hosts |= {one.server: one.place.host for one in self._servers.all()}
+        hosts |= {one.server: one.address.host for one in self._servers.all()}
         wanted = [server for server in sorted(hosts) if request.server in (0, server)]
         outcomes = await self._connections.call_all(wanted, GetDisks(), LIST_TIMEOUT_MS)
         found = []
@@ -68,12 +68,12 @@ class DiskRequests:
             found.append(ServerDisks(server, hosts[server], is_up, error, disks))
         return Answer(ClusterDisks(found))
 
-    async def change(self, request: ChangeDisk, speaker: Speaker | None) -> Answer:
+    async def change(self, request: ChangeDisk, principal: Principal | None) -> Answer:
         """Answer a ``ChangeDisk``."""
         if len(request.path) > PATH_MAX_BYTES or len(request.action) > PATH_MAX_BYTES:
             raise TideError(Code.INVALID, f"the path of a disk has at most {PATH_MAX_BYTES} bytes")
         if request.action == ADD:
-            self._check_may_add(request.server, speaker)
+            self._check_may_add(request.server, principal)
         server = self._servers.get(request.server)
         name = f"chunkserver {server_name(ServerId(request.server))}"
         if server is None or not server.connected:
@@ -88,12 +88,12 @@ class DiskRequests:
                 raise TideError(Code.NOT_SUPPORTED, f"{name} {OLD_RELEASE}") from None
             raise
 
-    def _check_may_add(self, server: int, speaker: Speaker | None) -> None:
+    def _check_may_add(self, server: int, principal: Principal | None) -> None:
         """Check who adds a disk: access to files does not permit writing to another machine's
         directories."""
-        if speaker is None or speaker.number == OWNER:
+        if principal is None or principal.number == OWNER:
             return
-        access = self._leader.state.access(speaker.number)
+        access = self._leader.state.access(principal.number)
         if access is None or not (access.is_owner or (CHUNKSERVER, server) in access.servers):
             raise TideError(
                 Code.ACCESS_DENIED,
@@ -109,7 +109,9 @@ class DiskRequests:
         if not failed or any(one.path == path and one.id not in failed for one in disks):
             return
         await self._leader.chunks.wait_settled()
-        if server.is_listing or not failed <= {d.id for d in server.disks if d.state == FAILED}:
+        if server.is_report_incomplete or not failed <= {
+            d.id for d in server.disks if d.state == FAILED
+        }:
             raise TideError(Code.BUSY, "the chunkserver is reporting its replicas", delay_ms=200)
         if files := await files_only_on(self._leader.state, self._servers, [NO_SERVER]):
             shown = ", ".join(map(str, files[:10])) + ", ..." * (len(files) > 10)

@@ -16,20 +16,20 @@ SAMPLE = 200
 def obstacle(leader: Leader, leaving: Collection[int]) -> str:
     """Why ``leaving`` and the servers already draining cannot be drained; empty if they can."""
     servers, state = leader.chunks.servers, leader.state
-    going = [one for one in servers.all() if one.draining or one.server in leaving]
-    if not leaving and not any(one.replicas for one in going):
+    departing = [one for one in servers.all() if one.draining or one.server in leaving]
+    if not leaving and not any(one.replicas for one in departing):
         return ""
-    staying = [one for one in servers.staying() if one not in going]
-    wanted = max(state.copies_in(volume.root) for volume in state.volumes())
+    remaining = [one for one in servers.not_draining() if one not in departing]
+    wanted = max(state.replica_count_of(volume.root) for volume in state.volumes())
     if not leader.config.move_rate:
         return "the metaservers are configured with `move_rate = 0`, so nothing is moved"
-    if len(staying) < wanted:
+    if len(remaining) < wanted:
         return (
-            f"{len(staying)} chunkservers that are up would be left for {wanted} replicas; add"
+            f"{len(remaining)} chunkservers that are up would be left for {wanted} replicas; add"
             " others first, with `tidefs chunkserver add`"
         )
-    needed_bytes = sum(_stored_bytes(leader, one) for one in going)
-    candidates = [candidate_of(one) for one in staying]
+    needed_bytes = sum(_stored_bytes(leader, one) for one in departing)
+    candidates = [candidate_of(one) for one in remaining]
     free_bytes = sum(one.free_bytes for one in candidates if one.has_space)
     if needed_bytes > free_bytes:
         return (
@@ -53,16 +53,16 @@ def notes(leader: Leader) -> Iterator[str]:
     for server in leader.chunks.servers.all():
         if server.draining and server.connected:
             left = f"being drained: {len(server.replicas):,} chunks are left"
-            is_empty = not (server.replicas or server.is_listing)
+            is_empty = not (server.replicas or server.is_report_incomplete)
             yield f"{_name(server)} is {'empty, and can be removed' if is_empty else left}"
-    if count := moving.too_close:
+    if count := moving.sharing_domain:
         label = leader.config.domain_label
         when = "will be" if leader.chunks.servers.in_maintenance else "are being"
         yield f"{count:,} chunks have replicas with the same {label}: they {when} moved apart"
-    if moving.levelling is not None:
-        full, empty = moving.levelling
+    if moving.rebalancing is not None:
+        full, empty = moving.rebalancing
         yield f"chunks are being moved from {_name(full)} to {_name(empty)}, which has more space"
 
 
 def _name(server: Chunkserver) -> str:
-    return server_title(CHUNKSERVER, server.server, server.place.host)
+    return server_title(CHUNKSERVER, server.server, server.address.host)

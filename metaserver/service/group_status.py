@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ...fs.messages.health import NOTICE, WARNING, Alert
 from ...fs.messages.raft import Configuration
 from ..raft.contract import Progress
-from ..replication.clocks import OFF_NS, Clocks, ahead_or_behind, how_long
+from ..replication.clocks import SKEW_MAX_NS, Clocks, ahead_or_behind, format_time_span
 from ..replication.reconfiguration_plan import name_of
 
 DOWN_AFTER_NS = 2 * 10**9
@@ -54,7 +54,7 @@ class GroupView(NamedTuple):
     @property
     def clocks_disagree(self) -> bool:
         """Whether the clocks differ and no majority agrees on the time."""
-        return self.clocks.right_ns is None and self.clocks.spread_ns > OFF_NS
+        return self.clocks.reference_ns is None and self.clocks.spread_ns > SKEW_MAX_NS
 
     def alerts(self) -> Iterator[Alert]:
         """The findings about the group."""
@@ -80,8 +80,8 @@ class GroupView(NamedTuple):
             yield Alert(
                 "CLOCK_SKEW",
                 WARNING,
-                f"the clocks of the metaservers are {how_long(self.clocks.spread_ns)} apart, and no"
-                " majority agrees",
+                f"the clocks of the metaservers are {format_time_span(self.clocks.spread_ns)}"
+                " apart, and no majority agrees",
                 "set those that are wrong, for instance with timedatectl. Until then files get the"
                 " time of the leader",
             )
@@ -93,7 +93,7 @@ class GroupView(NamedTuple):
                 yield Alert("CLOCK_SKEW", WARNING, cause, SET_CLOCK)
 
     def _name(self, server: int) -> str:
-        hosts = {place.server: place.host for place in self.configuration.places}
+        hosts = {member.server: member.host for member in self.configuration.places}
         return name_of(server, hosts.get(server, ""))
 
     def _alerts_of(self, server: int) -> Iterator[Alert]:

@@ -43,7 +43,7 @@ def replacement_in(state: State, group: Configuration, now_s: int, owner: bytes)
     accesses = state.accesses()
     enrolled = [one for one in accesses if not one.token]
 
-    hosts = {place.server: place.host for place in group.places}
+    hosts = {member.server: member.host for member in group.places}
     machines = {(METASERVER, server): hosts.get(server, "") for server in members}
     chunkservers = (one for one in state.servers() if one.role == CHUNKSERVER)
     machines |= {(CHUNKSERVER, one.server): one.host for one in chunkservers}

@@ -32,7 +32,7 @@ class IncidentLog:
         self.number += 1
         self._incidents.append(incident)
 
-    def behind(self, number: int, most: int) -> list[Incident]:
+    def after(self, number: int, most: int) -> list[Incident]:
         """Up to ``most`` incidents after the incident with this number."""
         start = max(0, len(self._incidents) - max(0, self.number - number))
         return list(islice(self._incidents, start, start + most))

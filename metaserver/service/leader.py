@@ -27,7 +27,7 @@ from ..state.effects import (
     ChunksDropped,
     ChunkserversChanged,
     Effect,
-    GrownOverCut,
+    GrownPastTruncation,
     LocksGranted,
     Orphaned,
     SessionEnded,
@@ -42,9 +42,9 @@ from .member_status import MemberView
 from .migration import Migration
 from .mutations import Mutations
 from .reachability import Reachability
-from .snapshot_schedule import SnapshotKeeper
-from .snapshots import SnapshotMaker
-from .trash_keeper import TrashKeeper
+from .snapshot_schedule import SnapshotScheduler
+from .snapshots import SnapshotCreator
+from .trash_keeper import TrashPurger
 from .volume_removal import VolumeRemover
 
 log = logging.getLogger(__name__)
@@ -95,15 +95,15 @@ class Leader:
             reservations_known=lambda: not self.sessions.grace_period.is_active,
         )
         self.volume_remover = VolumeRemover(state, driver, self.coherence)
-        self.snapshots = SnapshotMaker(
+        self.snapshots = SnapshotCreator(
             state, driver, clock, self.coherence, self.chunks, self.capabilities
         )
-        self.snapshot_keeper = SnapshotKeeper(
+        self.snapshot_scheduler = SnapshotScheduler(
             state, driver, driver.group_clock, self.coherence, self.snapshots
         )
         self.migration = Migration(state, driver)
         self.corrections = Corrections(driver, self.coherence)
-        self.trash = TrashKeeper(
+        self.trash = TrashPurger(
             state,
             driver,
             driver.group_clock,
@@ -122,7 +122,7 @@ class Leader:
             self.chunks,
             self.coherence,
             self.volume_remover,
-            self.snapshot_keeper,
+            self.snapshot_scheduler,
             self.budgets,
         )
 
@@ -144,7 +144,7 @@ class Leader:
             nursery.start_soon(self.maintenance.run)
             nursery.start_soon(self.windows.run)
             nursery.start_soon(self.volume_remover.run)
-            nursery.start_soon(self.snapshot_keeper.run)
+            nursery.start_soon(self.snapshot_scheduler.run)
             nursery.start_soon(self.trash.run)
             nursery.start_soon(self.migration.run)
 
@@ -163,8 +163,8 @@ class Leader:
                 self.sessions.orphans.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
-            elif isinstance(effect, GrownOverCut):
-                self.chunks.cuts.examine(effect.handle, self.state.chunk(effect.handle))
+            elif isinstance(effect, GrownPastTruncation):
+                self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
             elif isinstance(effect, SessionStarted):
                 self.sessions.started(effect.session)
             elif isinstance(effect, SessionEnded):
@@ -176,7 +176,7 @@ class Leader:
             elif isinstance(effect, LocksGranted):
                 # A client that misses the notification polls.
                 notice = locks.LocksGranted(effect.session, effect.grants)
-                self.connections.tell(effect.session, notice)
+                self.connections.notify(effect.session, notice)
 
     def _end_session(self, session: int, *, expired: bool) -> None:
         """Remove a session from all tables. Changes that wait for it are woken last."""

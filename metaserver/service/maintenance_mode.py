@@ -19,7 +19,7 @@ from ..chunks.last_copies import files_only_on
 from ..state.entries import SetWindows
 from ..state.read_requests import Answer
 from .leader import Leader
-from .server_list import all_servers, group_of, inode_list, live_places, server_title
+from .server_list import all_servers, group_of, inode_list, live_addresses, server_title
 
 
 class MaintenanceMode:
@@ -45,7 +45,7 @@ class MaintenanceMode:
             if server not in known:
                 raise TideError(Code.NO_ENTRY, f"the cluster has no server {server:016x}")
         await self._leader.chunks.wait_settled()
-        unreachable = set(await self._leader.reachability.probe(live_places(self._leader)))
+        unreachable = set(await self._leader.reachability.probe(live_addresses(self._leader)))
         async with self._deciding:
             before = set(self._windows.remaining_ms())
             new, absent = set(request.servers) - before, before | unreachable
@@ -83,7 +83,7 @@ class MaintenanceMode:
             return []
         absent, risks = (new | before) & chunkservers, []
         left = sum(one.server not in absent for one in servers.up())
-        wanted = max(state.copies_in(volume.root) for volume in state.volumes())
+        wanted = max(state.replica_count_of(volume.root) for volume in state.volumes())
         needed = min(wanted, self._leader.config.replicas_min)
         if left < needed:
             risks.append(f"a write needs {needed} chunkservers, and {left} would be left")

@@ -11,7 +11,7 @@ from collections.abc import Collection
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ..chunks.chunk_manager import ChunkManager
 from ..replication.driver import Driver
 from ..replication.pause_aware_clock import PauseAwareClock
@@ -37,7 +37,7 @@ class MaintenanceWindows:
         self._chunks = chunks
         self._logging = trio.Lock()
         self._changed = trio.Event()
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
         now_ns, logged = clock.now_ns(), maintenance_windows(state.tables.kv)
         self._ends_ns = {server: now_ns + left_ms * _MS for server, left_ms in logged.items()}
         chunks.set_maintenance(self._ends_ns)

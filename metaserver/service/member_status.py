@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration, MemberStatus, Metrics
 from ...fs.ports.clock import Clock, elapsed_ns
 from ..config import MetaserverConfig
@@ -43,8 +43,8 @@ class MemberView:
         self._sender = sender
         self._clock = clock
         self.pid = pid
-        self._places = {place.server: place for place in config.places}
-        self._places.setdefault(self.server, ServerPlace(self.server, config.host, addresses))
+        self._addresses = {member.server: member for member in config.member_addresses}
+        self._addresses.setdefault(self.server, ServerAddress(self.server, config.host, addresses))
 
     def host_of(self, server: int) -> str:
         """The name of a member's machine, if it is known."""
@@ -54,7 +54,7 @@ class MemberView:
         """The configuration in force. Addresses in this member's configuration file take
         precedence."""
         now = self._driver.core.configuration
-        places = [self._places.get(place.server, place) for place in now.places]
+        places = [self._addresses.get(member.server, member) for member in now.places]
         return msgspec.structs.replace(now, places=places)
 
     def status(self) -> MemberStatus:
@@ -87,7 +87,7 @@ class MemberView:
 
     def storage_note(self) -> str:
         """A note that space for checkpoints is low; empty if there is enough."""
-        if not self._checkpointer.is_cramped:
+        if not self._checkpointer.is_low_on_space:
             return ""
         return (
             f"the disk with the metadata ({self._config.data}) is low on space: it holds no"

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.process.quantities import format_size
 from ..replication.driver import Driver
 from ..state.entries import Migrate, PropagateSizes
@@ -28,7 +28,7 @@ class Migration:
     def __init__(self, state: State, driver: Driver) -> None:
         self._state = state
         self._driver = driver
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
 
     async def run(self) -> None:
         """Migrate and propagate periodically, until cancelled."""

@@ -16,7 +16,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import BUSY_DELAY_MS, ENTRY_PAYLOAD_MAX_BYTES, SESSION_SLOTS
 from ...fs.messages.base import Message
 from ...fs.messages.meta import Change, Commit, Create, CreateUnnamed, Entry, Node, Publish
-from ...fs.messages.modlog import MAKING, Reintegrate, Reintegrated
+from ...fs.messages.modlog import CREATING_CHANGES, Reintegrate, Reintegrated
 from ...fs.messages.snapshots import SetSchedule
 from ...fs.messages.volumes import RemoveVolume, SetVolume
 from ...fs.rpc.peer import Mutation
@@ -30,14 +30,14 @@ from ..sessions.orphan_reaper import REAP_TIMEOUT_MS
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
 from ..state.tables.quotas import ReservedError
-from .snapshot_schedule import SnapshotKeeper
+from .snapshot_schedule import SnapshotScheduler
 from .validation import check_files, for_log, validate
 from .volume_removal import VolumeRemover
 
 Done = Callable[[Message | TideError, bool], None]
 """Receives the outcome, and whether it is new rather than a replay of an earlier reply."""
 
-_SENT_AGAIN = frozenset(
+_RETRIED = frozenset(
     {Code.BUSY, Code.UNAVAILABLE, Code.NOT_LEADER, Code.TIMED_OUT, Code.DISCONNECTED}
 )
 """The errors after which a client resends the same mutation."""
@@ -76,7 +76,7 @@ class Mutations:
         chunks: ChunkManager,
         coherence: Coherence,
         volume_remover: VolumeRemover,
-        snapshot_keeper: SnapshotKeeper,
+        snapshot_scheduler: SnapshotScheduler,
         budgets: BudgetRecalls,
     ) -> None:
         self._state = state
@@ -86,7 +86,7 @@ class Mutations:
         self._chunks = chunks
         self._coherence = coherence
         self._volume_remover = volume_remover
-        self._snapshot_keeper = snapshot_keeper
+        self._snapshot_scheduler = snapshot_scheduler
         self._budgets = budgets
         self._in_flight: dict[tuple[int, int], _InFlight] = {}
         self._refused: dict[int, dict[int, _Refused]] = {}
@@ -174,7 +174,7 @@ class Mutations:
         try:
             self._precheck(mutation, request, payload)
         except TideError as error:
-            if self._coherence.can_judge(mutation.session, request):
+            if self._coherence.can_precheck(mutation.session, request):
                 self._remember(mutation, error)
                 raise
         pending = self._coherence.begin(mutation.session, request)
@@ -221,7 +221,7 @@ class Mutations:
             self._state.precheck(request, payload, mutation.session)
             self._budgets.check(mutation.session, request)
         except ReservedError as error:
-            raise self._budgets.take_back(error) from None
+            raise self._budgets.recall_budgets(error) from None
         except TideError as error:
             if error.code is Code.OVER_QUOTA and self._may_fit_soon(mutation):
                 raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
@@ -245,7 +245,7 @@ class Mutations:
             del self._in_flight[mutation.session, mutation.slot]
             self._coherence.end(in_flight.pending)
             if isinstance(outcome, ReservedError):
-                outcome = self._budgets.take_back(outcome)
+                outcome = self._budgets.recall_budgets(outcome)
             if isinstance(outcome, TideError):
                 if index == 0:
                     self._remember(mutation, outcome)
@@ -254,15 +254,17 @@ class Mutations:
             in_flight.answer(outcome)
 
         if isinstance(request, Reintegrate):
-            made = [one.inode for one in request.changes if isinstance(one.request, MAKING)]
-            self._coherence.claim_created(mutation.session, made)
+            created = [
+                one.inode for one in request.changes if isinstance(one.request, CREATING_CHANGES)
+            ]
+            self._coherence.grant_on_created(mutation.session, created)
         logged = for_log(self._state, request)
         self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
         self._coherence.proposed(in_flight.pending)
 
     def _remember(self, mutation: Mutation, error: TideError) -> None:
         """Cache a refusal, so that a delayed retry of the mutation is not applied later."""
-        if error.code not in _SENT_AGAIN:
+        if error.code not in _RETRIED:
             slots = self._refused.setdefault(mutation.session, {})
             slots[mutation.slot] = _Refused(mutation.sequence, error)
 
@@ -276,7 +278,7 @@ class Mutations:
         elif isinstance(request, RemoveVolume):
             self._volume_remover.volume_removed()
         elif isinstance(request, SetSchedule):
-            self._snapshot_keeper.schedule_changed(request.directory)
+            self._snapshot_scheduler.schedule_changed(request.directory)
         for step in _steps(request, reply):
             if isinstance(step, Publish):
                 self._chunks.published(step.inode)

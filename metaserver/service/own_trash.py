@@ -43,11 +43,11 @@ async def redirected(
     if not state.resolve(volume, TRASH_NAME):
         uid, gid = (getattr(request, name, None) for name in ("uid", "gid"))
         owner = (root.uid if uid is None else uid), (root.gid if gid is None else gid)
-        making = meta.MakeDirectory(volume, TRASH_NAME, root.mode & 0o777, *owner)
+        creation = meta.MakeDirectory(volume, TRASH_NAME, root.mode & 0o777, *owner)
         if access is not None:
-            Rights(state.tables, access).check(making)
+            Rights(state.tables, access).check(creation)
         try:
-            await perform_own(leader.driver, leader.coherence, making)
+            await perform_own(leader.driver, leader.coherence, creation)
         except TideError as error:
             if error.code is not Code.EXISTS:
                 raise

@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
-from ...fs.limits import CONFIRMED_MAX
+from ...fs.limits import LEASE_BATCH_MAX
 from ...fs.messages import leases, locks, meta, modlog
 from ...fs.messages.access import Access
-from ...fs.messages.base import Message, Request, as_sent
-from ...fs.replicated_limits import READINGS_MAX
+from ...fs.messages.base import Message, Request, to_wire
+from ...fs.replicated_limits import ATIME_UPDATES_MAX
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, split
 from ..sessions.counted_marks import NO_SESSION
 from ..sessions.session_manager import SessionManager
@@ -54,7 +54,7 @@ class PathAuthorization:
         """Raise TideError if the session has no path to an inode of the request."""
         if not self._applies or isinstance(request, _WITHOUT_PATH):
             return
-        if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_kept_for(
+        if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_retained_for(
             access.number, request.inode
         ):
             return  # the machine had the file in use at its first request
@@ -75,10 +75,10 @@ class PathAuthorization:
             return self._refusal(paths, access, session, inode) is None
 
         if isinstance(request, LISTS):
-            return replace(request, inodes=[*filter(has_path, request.inodes[:CONFIRMED_MAX])])
+            return replace(request, inodes=[*filter(has_path, request.inodes[:LEASE_BATCH_MAX])])
         if isinstance(request, meta.NoteReadings):
-            if len(request.readings) > READINGS_MAX:
-                raise TideError(Code.INVALID, f"more than {READINGS_MAX} atime updates")
+            if len(request.readings) > ATIME_UPDATES_MAX:
+                raise TideError(Code.INVALID, f"more than {ATIME_UPDATES_MAX} atime updates")
             return replace(request, readings=[r for r in request.readings if has_path(r.inode)])
         if isinstance(request, meta.GetSpace) and access.directory and not has_path(request.inode):
             return replace(request, inode=access.directory)
@@ -148,7 +148,7 @@ class PathAuthorization:
         """Filter a batch. No change opens a path for a later one, so all are checked against the
         current state."""
         validate(request)
-        log = self._state.tables.modlogs.require(request.log)
+        log = self._state.tables.write_back_logs.require(request.log)
         changes, overwritten = request.changes, request.overwritten
         new = range(log.next_inode, log.end_inode)
 
@@ -159,13 +159,15 @@ class PathAuthorization:
                 or self._refusal(paths, access, session, inode) is None
             )
 
-        def admitted(made: modlog.Made) -> modlog.Made:
+        def admitted(logged: modlog.BatchedChange) -> modlog.BatchedChange:
             # The session gets a lease on each inode number that it claims to create.
-            is_own = made.inode in new or not isinstance(made.request, modlog.MAKING)
-            if is_own and all(map(has_path, inodes_of(made.request))):
-                return made
-            fields = list(as_sent(_REFUSED))
-            return modlog.Made(_REFUSED.METHOD, fields, made.time_ns, made.payload_bytes)
+            is_own = logged.inode in new or not isinstance(logged.request, modlog.CREATING_CHANGES)
+            if is_own and all(map(has_path, inodes_of(logged.request))):
+                return logged
+            fields = list(to_wire(_REFUSED))
+            return modlog.BatchedChange(
+                _REFUSED.METHOD, fields, logged.time_ns, logged.payload_bytes
+            )
 
         return replace(
             request, changes=[*map(admitted, changes)], overwritten=[*filter(has_path, overwritten)]

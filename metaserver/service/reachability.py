@@ -13,7 +13,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.handshake import Identity
 from ...fs.rpc.peer import connect, no_requests
@@ -35,30 +35,30 @@ class Reachability:
         self._host = config.host
         self._hello = Identity(config.cluster, METASERVER, config.server).hello()
         self._ports = ports
-        self._unreachable: dict[int, tuple[ServerPlace, str]] = {}
+        self._unreachable: dict[int, tuple[ServerAddress, str]] = {}
 
-    def failure_of(self, place: ServerPlace) -> str:
+    def failure_of(self, target: ServerAddress) -> str:
         """Why the last two probes of a server at these addresses failed; empty unless both
         failed."""
-        probed, why = self._unreachable.get(place.server, (None, ""))
-        return why if probed == place else ""
+        probed, why = self._unreachable.get(target.server, (None, ""))
+        return why if probed == target else ""
 
-    async def run(self, live_places: Callable[[], list[ServerPlace]]) -> None:
+    async def run(self, live_addresses: Callable[[], list[ServerAddress]]) -> None:
         """Probe the servers that are up, until cancelled. A failure counts only if the server is
         still up and fails again, so that a crash or a restart is not reported."""
         while True:
             await trio.sleep((RETRY_AFTER_MS if self._unreachable else PROBE_EVERY_MS) / 1000)
-            failed = await self.probe(live_places())
+            failed = await self.probe(live_addresses())
             self._unreachable = {
                 server: found for server, found in self._unreachable.items() if server in failed
             }
             if failed:
                 await trio.sleep(RETRY_AFTER_MS / 1000)
-                suspects = {one.server: one for one in live_places() if one.server in failed}
+                suspects = {one.server: one for one in live_addresses() if one.server in failed}
                 failed = await self.probe(suspects.values())
                 self._unreachable = {one: (suspects[one], why) for one, why in failed.items()}
 
-    async def probe(self, places: Iterable[ServerPlace]) -> dict[int, str]:
+    async def probe(self, places: Iterable[ServerAddress]) -> dict[int, str]:
         """By id, the reason for each server that answers at none of its network addresses."""
         failed: dict[int, str] = {}
         limit = trio.CapacityLimiter(PARALLEL_PROBES)
@@ -73,16 +73,16 @@ class Reachability:
             failed[server] = "; ".join(reasons)[:REASON_MAX]
 
         async with trio.open_nursery() as nursery:
-            for place in places:
-                if addresses := self._network_addresses(place):
-                    nursery.start_soon(probe_server, place.server, addresses)
+            for target in places:
+                if addresses := self._network_addresses(target):
+                    nursery.start_soon(probe_server, target.server, addresses)
         return failed
 
-    def _network_addresses(self, place: ServerPlace) -> list[str]:
+    def _network_addresses(self, target: ServerAddress) -> list[str]:
         """The addresses to probe. The leader's machine cannot lose its loopback addresses, so those
         are skipped."""
-        found = [one for one in place.addresses if one.startswith("tcp:")]
-        is_local = place.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
+        found = [one for one in target.addresses if one.startswith("tcp:")]
+        is_local = target.host == self._host and all(one.startswith(_LOOPBACK) for one in found)
         return [] if is_local else found[:ADDRESSES_PROBED_MAX]
 
     async def _failure_at(self, server: int, address: str) -> str:

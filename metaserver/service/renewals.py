@@ -25,14 +25,14 @@ from ...fs.access.trust import (
 )
 from ...fs.errors import Code, TideError
 from ...fs.limits import RENEW_WAIT_MS
-from ...fs.log import Once
+from ...fs.log import WarningLimiter
 from ...fs.messages.access import OWNER
 from ...fs.messages.authority import KEY_ID_BYTES, OWNER_ROLE, KeyRecord, Phase, Renew, Renewal
 from ...fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from ...fs.ports.network import STRANGER, Speaker
+from ...fs.ports.network import UNAUTHENTICATED, Principal
 from ...fs.rpc.peer import Incoming
 from ...fs.tls.certificates import Authority, issue
-from ...fs.tls.signatures import Presented, examine, has_signed, sign
+from ...fs.tls.signatures import ParsedCertificate, examine, has_signed, sign
 from ..replication.driver import Driver
 from ..replication.peers.transport import Transport
 from ..state.entries import RecordKey
@@ -68,8 +68,8 @@ class Renewals:
         self._network = network
         self._signed: tuple[_View, Renewal] | None = None
         self._changed = trio.Event()
-        self._turn = trio.Lock()
-        self._once = Once(log)
+        self._signing = trio.Lock()
+        self._once = WarningLimiter(log)
         if network is not None:
             network.admits = self._admits
 
@@ -110,22 +110,24 @@ class Renewals:
             self._wake()
         return self._signed
 
-    def _admits(self, other: Presented) -> bool:
+    def _admits(self, other: ParsedCertificate) -> bool:
         """Whether to accept a peer. During a replacement, a client of the old authority must have a
         recorded key. Servers are checked against the pins in the files, which take effect before
         the state is loaded."""
-        if self._signed is None or other.speaker.role != CLIENT:
+        if self._signed is None or other.principal.role != CLIENT:
             return True
         view = self._signed[0]
         if view.rotation.phase is Phase.STEADY or other.issuer != view.authority.certificate:
             return True
         return bool(self._records_of(other))
 
-    def _records_of(self, holder: Presented) -> list[KeyRecord]:
+    def _records_of(self, holder: ParsedCertificate) -> list[KeyRecord]:
         """The records with the key of a certificate. An owner has one for each sponsor."""
-        records, speaker = self._driver.state.tables.key_records, holder.speaker
-        is_owner = _role_of(speaker) == OWNER_ROLE
-        found = records.of(OWNER_ROLE) if is_owner else [records.get(speaker.role, speaker.number)]
+        records, principal = self._driver.state.tables.key_records, holder.principal
+        is_owner = _role_of(principal) == OWNER_ROLE
+        found = (
+            records.of(OWNER_ROLE) if is_owner else [records.get(principal.role, principal.number)]
+        )
         return [one for one in found if one is not None and one.key == holder.key]
 
     # --- requests ----------------------------------------------------------------------------
@@ -134,11 +136,11 @@ class Renewals:
         """Answer a ``Renew``."""
         request, peer = incoming.request, incoming.peer
         assert isinstance(request, Renew)
-        if peer.speaker is STRANGER:
+        if peer.principal is UNAUTHENTICATED:
             request = replace(request, wait=False)
         is_forwarded = peer.remote.role == METASERVER
         origin = peer.name.rpartition(" ")[2].removeprefix("tcp:").rpartition(":")[0]
-        if is_forwarded or peer.speaker is None:
+        if is_forwarded or peer.principal is None:
             origin = ""
         try:
             incoming.reply(await self._renew(request, origin, may_forward=not is_forwarded))
@@ -163,7 +165,7 @@ class Renewals:
         return await self._renew(request, "", may_forward=True)
 
     async def _renew(self, request: Renew, origin: str, *, may_forward: bool) -> Renewal:
-        async with self._turn:  # a change wakes all machines: sign once per event loop iteration
+        async with self._signing:  # a change wakes all machines: sign once per event loop iteration
             await trio.lowlevel.checkpoint()
             signed, changed = self._refresh(), self._changed
             if signed is None:
@@ -197,7 +199,7 @@ class Renewals:
                 raise TideError(Code.UNAVAILABLE, "no metaserver leads at the moment: try again")
             await leader.call(replace(request, wait=False))
 
-    def _verified(self, request: Renew, view: _View) -> Presented:
+    def _verified(self, request: Renew, view: _View) -> ParsedCertificate:
         """Return the certificate in a request, after checking that its holder belongs to the
         cluster and has signed the request."""
         longest = max(len(request.certificate), len(request.sponsor))
@@ -205,40 +207,40 @@ class Renewals:
             raise TideError(Code.INVALID, "that is not the report of an identity")
         successor = [one.certificate for one in view.rotation.successions[-1:]]
         holder = examine(request.certificate, [*successor, view.authority.certificate])
-        if holder.speaker.cluster != self._cluster:
+        if holder.principal.cluster != self._cluster:
             raise TideError(Code.WRONG_CLUSTER, "that is an identity of another cluster")
         statement = stage_statement(request.certificate, request.stage)
         if not has_signed(request.sponsor or request.certificate, statement, request.proof):
             raise TideError(Code.INVALID, "the report is not signed with the key of its identity")
-        if not self._belongs(holder.speaker):
+        if not self._belongs(holder.principal):
             raise TideError(
                 Code.NO_ENTRY,
-                f"this {holder.speaker.role} has no access to the cluster any more, or not yet:"
+                f"this {holder.principal.role} has no access to the cluster any more, or not yet:"
                 " `tidefs access add` or `tidefs invite` gives a new token",
             )
         return holder
 
-    def _belongs(self, speaker: Speaker) -> bool:
+    def _belongs(self, principal: Principal) -> bool:
         """Whether the state has a holder of this name."""
         state = self._driver.state
-        if speaker.role == CLIENT:
-            access = state.access(speaker.number)
-            return speaker.number == OWNER or (access is not None and not access.token)
-        if speaker.machine:
-            access = state.access(speaker.machine)
-            if access is None or (speaker.role, speaker.number) not in access.servers:
+        if principal.role == CLIENT:
+            access = state.access(principal.number)
+            return principal.number == OWNER or (access is not None and not access.token)
+        if principal.machine:
+            access = state.access(principal.machine)
+            if access is None or (principal.role, principal.number) not in access.servers:
                 return False
-            if speaker.role == CHUNKSERVER:
+            if principal.role == CHUNKSERVER:
                 return True
-        if speaker.role == METASERVER:
-            return speaker.number in members_of(self._driver.core.configuration)
-        return any((one.role, one.server) == speaker[1:3] for one in state.servers())
+        if principal.role == METASERVER:
+            return principal.number in members_of(self._driver.core.configuration)
+        return any((one.role, one.server) == principal[1:3] for one in state.servers())
 
     def _entries(
-        self, request: Renew, holder: Presented, view: _View, origin: str
+        self, request: Renew, holder: ParsedCertificate, view: _View, origin: str
     ) -> list[RecordKey]:
         """The entries that record a report. Raises ACCESS_DENIED if its key is not accepted."""
-        speaker, role = holder.speaker, _role_of(holder.speaker)
+        principal, role = holder.principal, _role_of(holder.principal)
         is_open = (
             view.rotation.phase is Phase.STEADY and holder.issuer == view.authority.certificate
         )
@@ -260,15 +262,15 @@ class Renewals:
             return entries
         if records or (is_open and role == OWNER_ROLE):
             return entries
-        if is_open and self._may_learn(speaker):
+        if is_open and self._may_learn(principal):
             source = f"first use, from {origin}" if origin else "first use"
-            record = KeyRecord(role, speaker.number, holder.key, request.stage, source)
+            record = KeyRecord(role, principal.number, holder.key, request.stage, source)
             return [RecordKey(record, is_vouched=False)]
-        code = readmission_code(role, speaker.number, holder.key)
-        self._once.warn(code, "refused to renew %s %016x: unknown key", role, speaker.number)
+        code = readmission_code(role, principal.number, holder.key)
+        self._once.warn(code, "refused to renew %s %016x: unknown key", role, principal.number)
         if role != OWNER_ROLE:  # ``_belongs`` bounds the number of entries for the other roles
             refusal = holder.key, trio.current_time()
-            self._driver.refused_keys[role, speaker.number, is_open] = refusal
+            self._driver.refused_keys[role, principal.number, is_open] = refusal
         why = "has another key for it" if is_open else "has replaced its certificate authority"
         raise TideError(
             Code.ACCESS_DENIED,
@@ -276,36 +278,40 @@ class Renewals:
             f" metaserver, run `tidefs access readmit SOURCE {code}`",
         )
 
-    def _may_learn(self, speaker: Speaker) -> bool:
+    def _may_learn(self, principal: Principal) -> bool:
         """Whether a key may be recorded on first use. A key that was recorded for a token is never
         replaced this way. Other servers get a new key whenever their identity is reissued."""
         state = self._driver.state
-        if state.tables.key_records.get(speaker.role, speaker.number) is None:
+        if state.tables.key_records.get(principal.role, principal.number) is None:
             return True
-        return speaker.role != CLIENT and not any(
-            speaker[1:3] in access.servers for access in state.accesses()
+        return principal.role != CLIENT and not any(
+            principal[1:3] in access.servers for access in state.accesses()
         )
 
-    def _sponsor(self, request: Renew, holder: Presented) -> int:
+    def _sponsor(self, request: Renew, holder: ParsedCertificate) -> int:
         """The member that vouches for the owner identity in its directory."""
         sponsor = examine(request.sponsor, [])
-        is_member = sponsor.speaker.role == METASERVER and self._belongs(sponsor.speaker)
-        if _role_of(holder.speaker) != OWNER_ROLE or not is_member or not self._records_of(sponsor):
+        is_member = sponsor.principal.role == METASERVER and self._belongs(sponsor.principal)
+        if (
+            _role_of(holder.principal) != OWNER_ROLE
+            or not is_member
+            or not self._records_of(sponsor)
+        ):
             raise TideError(Code.UNAVAILABLE, "the key of the sponsor is not recorded")
-        return sponsor.speaker.number
+        return sponsor.principal.number
 
-    def _issue(self, holder: Presented, view: _View) -> bytes:
-        authority, rotation, speaker = view.authority, view.rotation, holder.speaker
+    def _issue(self, holder: ParsedCertificate, view: _View) -> bytes:
+        authority, rotation, principal = view.authority, view.rotation, holder.principal
         if rotation.phase is Phase.REISSUING:
             authority = Authority(rotation.successions[-1].certificate, rotation.next_key)
-        if speaker.role != CLIENT and not speaker.machine:
+        if principal.role != CLIENT and not principal.machine:
             for access in self._driver.state.accesses():
                 # the identity would outlive its machine's access
-                if speaker[1:3] in access.servers:
+                if principal[1:3] in access.servers:
                     raise TideError(Code.INVALID, f"that server belongs to {access.name}")
-        return issue(authority, speaker, holder.public_key)
+        return issue(authority, principal, holder.public_key)
 
 
-def _role_of(speaker: Speaker) -> str:
+def _role_of(principal: Principal) -> str:
     """The role in a ``KeyRecord``."""
-    return OWNER_ROLE if (speaker.role, speaker.number) == (CLIENT, OWNER) else speaker.role
+    return OWNER_ROLE if (principal.role, principal.number) == (CLIENT, OWNER) else principal.role

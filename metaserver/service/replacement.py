@@ -96,7 +96,7 @@ class AuthorityReplacement:
         holders, is_replacing = found.holders, found.phase is not Phase.STEADY
         own = (one for one in holders if (one.role, one.number) == (METASERVER, self._server))
         is_checked = not incoming.peer.closed and any(one.is_current for one in own)
-        if is_replacing and incoming.peer.speaker is not None and not is_checked:
+        if is_replacing and incoming.peer.principal is not None and not is_checked:
             # Connections with forged certificates may not be closed yet.
             raise TideError(Code.UNAVAILABLE, "a phase of the replacement has just begun")
         if role == OWNER_ROLE:

@@ -67,7 +67,7 @@ def _check_possible(leader: Leader, replicas: int) -> None:
 
 
 def _warnings(leader: Leader, replicas: int) -> Iterator[str]:
-    state, up = leader.state, leader.chunks.servers.staying()
+    state, up = leader.state, leader.chunks.servers.not_draining()
     if len(up) < replicas:
         yield f"only {len(up)} chunkservers are up: chunks lack replicas until {replicas} are up"
     if (machines := machine_count(state)) < replicas:

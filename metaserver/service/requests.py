@@ -15,11 +15,11 @@ import trio
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
-from ...fs.limits import CONFIRMED_MAX, CONTENTS_MAX, SESSION_SLOTS
+from ...fs.limits import GET_CONTENTS_FILES_MAX, LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
 from ...fs.messages import meta, own_snapshots
 from ...fs.messages.base import Done, Message, Request
-from ...fs.messages.check import CheckCopies, Damages, ListDamage, ReadCopies
+from ...fs.messages.check import CheckCopies, DamagedBlocks, ListDamage, ReadCopies
 from ...fs.messages.chunkservers import (
     DrainChunkservers,
     ForgetChunkservers,
@@ -36,7 +36,7 @@ from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
-from ..chunks.copy_check import check_copies
+from ..chunks.copy_check import check_replicas
 from ..chunks.layouts import Layouts
 from ..sessions.coherence import Answered
 from ..state.entries import EndSession, StartSession
@@ -59,7 +59,7 @@ from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .write_only import WriteOnlyFiles
 
-READ_COPIES_TIMEOUT_MS = 60_000
+READ_REPLICAS_TIMEOUT_MS = 60_000
 DAMAGES_AT_ONCE = 2_000
 
 log = logging.getLogger(__name__)
@@ -74,8 +74,8 @@ class Caller(NamedTuple):
 
 def _machine(caller: Caller) -> int:
     """The number of the caller's access; 0 on a connection without identities."""
-    speaker = caller.peer.speaker
-    return 0 if speaker is None else speaker.number
+    principal = caller.peer.principal
+    return 0 if principal is None else principal.number
 
 
 class Service:
@@ -128,12 +128,12 @@ class Service:
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,
             CheckCopies: lambda request, caller: Answer(
-                check_copies(self._state, self._chunks, request)
+                check_replicas(self._state, self._chunks, request)
             ),
-            ReadCopies: self._read_copies,
+            ReadCopies: self._read_replicas,
             ListDamage: self._list_damage,
-            Claim: self._claim,
-            ClaimFree: self._claim_free,
+            Claim: self._acquire_write_lease,
+            ClaimFree: self._acquire_free_write_leases,
             GetContents: self._get_contents,
             Confirm: lambda request, caller: Answer(
                 self._recalls.confirmed(self._session(caller), request.inodes)
@@ -152,7 +152,7 @@ class Service:
             StopMaintenance: lambda request, caller: maintenance.stop(request),
             SetReplicaCount: lambda request, caller: set_replica_count(leader, request),
             ListDisks: lambda request, caller: disks.list_all(request),
-            ChangeDisk: lambda request, caller: disks.change(request, caller.peer.speaker),
+            ChangeDisk: lambda request, caller: disks.change(request, caller.peer.principal),
             ReportDisks: lambda request, caller: disks.report(self._chunkserver(caller), request),
             chunk_messages.Register: self._register,
             chunk_messages.ReportChunks: self._report_chunks,
@@ -169,7 +169,7 @@ class Service:
             if isinstance(request, meta.Open | meta.GetContent) and (
                 self._authorization.is_write_only(incoming.peer, request.inode)
             ):
-                return self._reply_later(incoming, self._without_bytes(request, incoming.peer))
+                return self._reply_later(incoming, self._without_data(request, incoming.peer))
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current:
@@ -206,7 +206,7 @@ class Service:
         if (
             may_lease
             and type(request) is not Claim
-            and not _tells_of_trash(request, number, message)
+            and not _describes_trash(request, number, message)
         ):
             message = self._recalls.leased(incoming.peer, message)
         incoming.reply(message, (payload,) if payload else ())
@@ -324,7 +324,7 @@ class Service:
         open_files.open(session, inode)
         return answer
 
-    async def _without_bytes(self, request: meta.Open | meta.GetContent, peer: Peer) -> Answer:
+    async def _without_data(self, request: meta.Open | meta.GetContent, peer: Peer) -> Answer:
         session = self._session(Caller(peer, None))
 
         def checked() -> Answer:  # a recall may have changed the permissions
@@ -355,10 +355,10 @@ class Service:
 
         def layout() -> Answered:
             check_files(self._state, request)
-            is_blind = request.write and self._authorization.is_write_only(
+            is_write_only = request.write and self._authorization.is_write_only(
                 caller.peer, request.inode
             )
-            return self._layouts.get(request, session, write_only=is_blind)
+            return self._layouts.get(request, session, write_only=is_write_only)
 
         return self._read(request, caller, layout)
 
@@ -371,24 +371,24 @@ class Service:
         limited = self._authorization.limits(caller.peer) is not None
         return Answer(status(self._leader, self._view, limited=limited))
 
-    async def _read_copies(self, request: ReadCopies, caller: Caller) -> Answer:
-        asked = chunk_messages.ReadAll(request.after, request.only)
-        call = self._chunks.connections.call(request.server, asked, READ_COPIES_TIMEOUT_MS)
+    async def _read_replicas(self, request: ReadCopies, caller: Caller) -> Answer:
+        read_all = chunk_messages.ReadAll(request.after, request.only)
+        call = self._chunks.connections.call(request.server, read_all, READ_REPLICAS_TIMEOUT_MS)
         return Answer(await call)
 
     def _list_damage(self, request: ListDamage, caller: Caller) -> Answer:
         number = self._incidents.number if request.number < 0 else request.number
         if request.reported:
             self._incidents.reported = max(self._incidents.reported, number)
-        found = self._incidents.behind(number, DAMAGES_AT_ONCE)
+        found = self._incidents.after(number, DAMAGES_AT_ONCE)
         chunks = {one.handle: self._state.chunk(one.handle) for one in found}
         inodes = {handle: chunk.inode if chunk else 0 for handle, chunk in chunks.items()}
         blocks = [(one.server, one.handle, one.offset, inodes[one.handle]) for one in found]
-        return Answer(Damages(number + len(found), blocks, self._incidents.reported))
+        return Answer(DamagedBlocks(number + len(found), blocks, self._incidents.reported))
 
     def _get_contents(self, request: GetContents, caller: Caller) -> Answer:
         found, pieces = Contents([], []), []
-        wanted = request.inodes[:CONTENTS_MAX]
+        wanted = request.inodes[:GET_CONTENTS_FILES_MAX]
         known = self._recalls.confirmed(self._session(caller), wanted).attributes
         for inode in (*(one.inode for one in known), *filter(is_in_snapshot, wanted)):
             try:
@@ -488,25 +488,27 @@ class Service:
 
     # --- write leases ------------------------------------------------------------------------
 
-    async def _claim(self, request: Claim, caller: Caller) -> Answer:
-        session, inode = self._claimer(caller), request.inode
+    async def _acquire_write_lease(self, request: Claim, caller: Caller) -> Answer:
+        session, inode = self._leasing_session(caller), request.inode
         self._state.attributes(inode)
-        claimed = await self._coherence.claim(
+        claimed = await self._coherence.grant_write_lease(
             session, inode, lambda: self._recalls.session_on(caller.peer) == session
         )
         limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
         return Answer(Claimed(self._state.attributes(inode), claimed, limited, scope))
 
-    def _claim_free(self, request: ClaimFree, caller: Caller) -> Answer:
+    def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:
         # The reply cannot say ``limited``, and a limited machine must not write back changes.
         is_limited = self._authorization.limits(caller.peer) is not None
-        inodes, scoped = [] if is_limited else request.inodes[:CONFIRMED_MAX], request.scoped
-        claimed = self._coherence.claim_free(self._claimer(caller), inodes, scoped=scoped)
+        inodes, scoped = [] if is_limited else request.inodes[:LEASE_BATCH_MAX], request.scoped
+        claimed = self._coherence.grant_free_write_leases(
+            self._leasing_session(caller), inodes, scoped=scoped
+        )
         scopes = [scope_of(self._state.tables, inode) for inode in claimed if scoped]
         return Answer(Nodes([self._state.attributes(inode) for inode in claimed], scopes=scopes))
 
-    def _claimer(self, caller: Caller) -> int:
+    def _leasing_session(self, caller: Caller) -> int:
         session = self._session(caller)
         if self._recalls.session_on(caller.peer) != session:
             raise TideError(
@@ -560,7 +562,7 @@ def _as_answer(outcome: Message | TideError) -> Answer:
     return Answer(outcome)
 
 
-def _tells_of_trash(request: Request[Any], number: int, reply: Message) -> bool:
+def _describes_trash(request: Request[Any], number: int, reply: Message) -> bool:
     """Whether the reply is about directory entries in the trash, which change without a recall. The
     attributes of a file in the trash are revalidated by each lookup."""
     if type(request) is meta.Lookup:

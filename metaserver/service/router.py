@@ -11,7 +11,7 @@ from typing import Any, get_args
 
 import trio
 
-from ...fs.access.audit import ACTS, Audit
+from ...fs.access.audit import ADMINISTRATIVE_REQUESTS, Audit
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Done, Request
@@ -56,7 +56,7 @@ from .monitoring.monitor import Monitor
 from .state_check import StateChecks
 from .term import Term
 
-SOON_MS = 20
+ELECTION_RETRY_MS = 20
 """The retry delay for clients during an election, or just after it."""
 
 Answering = Awaitable[None] | None
@@ -99,11 +99,11 @@ class Router:
             GetDigest: self._get_digest,
             Greet: self._greet,
             FenceMember: self.fencing.answer,
-            GetLogEnd: self.backups.tell_log_end,
+            GetLogEnd: self.backups.answer_log_end,
             ReadBackup: self.backups.read,
             RecordBackup: self._change_recovery_records,
             AcceptRecovery: self._change_recovery_records,
-            GetClusterVersion: transport.tell_version,
+            GetClusterVersion: transport.answer_version,
             OfferSnapshot: receiver.handle,
             SnapshotPiece: receiver.handle,
             ChangeMembers: self._change_members,
@@ -120,8 +120,8 @@ class Router:
         """Answer a request, now or later. The handler for the RPC shell."""
         if self._meter.is_on:
             self._meter.begin(incoming)
-        if type(incoming.request) in ACTS:
-            self._audit.asked(incoming.peer, self._name_of(incoming.peer), incoming.request)
+        if type(incoming.request) in ADMINISTRATIVE_REQUESTS:
+            self._audit.requested(incoming.peer, self._name_of(incoming.peer), incoming.request)
         local = self._local.get(type(incoming.request))
         if local is not None:
             return local(incoming)
@@ -131,7 +131,7 @@ class Router:
                 later = term.service.handle(incoming)
                 return None if later is None else term.during(later)
             return term.during(self._handle_confirmed(term, incoming))
-        is_local = incoming.peer.speaker is None  # only the leader knows the limits of others
+        is_local = incoming.peer.principal is None  # only the leader knows the limits of others
         if (
             is_local
             and type(incoming.request) in READS
@@ -141,9 +141,9 @@ class Router:
         raise self._not_leader()
 
     def _name_of(self, peer: Peer) -> str:
-        if peer.speaker is None:
+        if peer.principal is None:
             return "a local process"
-        access = self._driver.state.access(peer.speaker.number)
+        access = self._driver.state.access(peer.principal.number)
         return peer.remote.role if access is None else access.name
 
     # --- terms -------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class Router:
     def _announce_members(self) -> None:
         notice = MembersAre(self._view.status())
         for peer in self._peers:
-            peer.tell(notice)
+            peer.notify(notice)
 
     async def hand_over(self) -> None:
         """Transfer the leadership, if this member leads and another can take over."""
@@ -209,7 +209,9 @@ class Router:
         core, server = self._driver.core, self._view.server
         if core.role is Role.LEADER:
             return TideError(
-                Code.UNAVAILABLE, f"{name_of(server)} has just been elected", delay_ms=SOON_MS
+                Code.UNAVAILABLE,
+                f"{name_of(server)} has just been elected",
+                delay_ms=ELECTION_RETRY_MS,
             )
         if core.leader:
             who = f"{name_of(core.leader, self._view.host_of(core.leader))} does"
@@ -217,7 +219,7 @@ class Router:
         return TideError(
             Code.NOT_LEADER,
             f"{name_of(server)} does not lead, and does not know who does",
-            delay_ms=SOON_MS,
+            delay_ms=ELECTION_RETRY_MS,
         )
 
     # --- requests that need a confirmed state ------------------------------------------------
@@ -288,7 +290,7 @@ class Router:
         assert isinstance(incoming.request, RepairState)
         term = self._leading()
         repairs = self.state_checks.repairs(incoming.request.run)
-        incoming.reply(StateRepaired(await term.during(term.corrections.make(repairs))))
+        incoming.reply(StateRepaired(await term.during(term.corrections.apply(repairs))))
 
     async def _transfer(self, incoming: Incoming) -> None:
         """Transfer the leadership. This runs outside the term's scope, because it ends the term."""

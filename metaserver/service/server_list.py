@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.meta import ServerStatus
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports.clock import elapsed_ns
 from .group_status import GroupView
 from .leader import Leader
@@ -43,13 +43,13 @@ def all_servers(leader: Leader) -> list[ServerStatus]:
     return _members(leader) + _servers(leader)
 
 
-def live_places(leader: Leader) -> list[ServerPlace]:
+def live_addresses(leader: Leader) -> list[ServerAddress]:
     """The recorded addresses of the metaservers and chunkservers that are up."""
     group = group_of(leader)
     configuration = group.configuration if leader.view is None else leader.view.configuration()
     up = {server for server in group.members() if not group.is_down(server)}
-    members = [place for place in configuration.places if place.server in up]
-    return members + [server.place for server in leader.chunks.servers.up()]
+    members = [member for member in configuration.places if member.server in up]
+    return members + [server.address for server in leader.chunks.servers.up()]
 
 
 def _members(leader: Leader) -> list[ServerStatus]:
@@ -58,16 +58,16 @@ def _members(leader: Leader) -> list[ServerStatus]:
     disk, group = leader.ports.disk.space(), group_of(leader)
     view = leader.view
     configuration = group.configuration if view is None else view.configuration()
-    places = {place.server: place for place in configuration.places}
+    places = {member.server: member for member in configuration.places}
     found = []
     for server in group.members():
-        place, own = places.get(server), server == group.server
+        member, own = places.get(server), server == group.server
         found.append(
             ServerStatus(
                 role=METASERVER,
                 server=server,
-                host=place.host if place else "",
-                addresses=list(place.addresses) if place else [],
+                host=member.host if member else "",
+                addresses=list(member.addresses) if member else [],
                 pid=view.pid if own and view is not None else 0,
                 state=group.state_of(server),
                 total_bytes=disk.total_bytes if own else 0,
@@ -84,8 +84,8 @@ def _servers(leader: Leader) -> list[ServerStatus]:
         ServerStatus(
             role=CHUNKSERVER,
             server=server.server,
-            host=server.place.host,
-            addresses=server.place.addresses,
+            host=server.address.host,
+            addresses=server.address.addresses,
             pid=server.pid if server.connected else 0,
             state="up" if server.connected else "down",
             total_bytes=server.total_bytes,

@@ -51,8 +51,8 @@ class SnapshotOwners:
     def __init__(self, leader: Leader) -> None:
         self._state = leader.state
         self._driver = leader.driver
-        self._maker = leader.snapshots
-        self._keeper = leader.snapshot_keeper
+        self._creator = leader.snapshots
+        self._scheduler = leader.snapshot_scheduler
         self._counting = trio.Lock()
         """Held from the check of a limit to the change, so that concurrent requests cannot exceed
         it."""
@@ -65,7 +65,7 @@ class SnapshotOwners:
         if isinstance(request, CreateOwnSnapshot):
             return await self._create(request, access)
         if isinstance(request, RemoveOwnSnapshot):
-            await self._keeper.remove(request.inode, request.name)
+            await self._scheduler.remove(request.inode, request.name)
             return Answer(Done())
         return await self._schedule(request, access)
 
@@ -78,7 +78,7 @@ class SnapshotOwners:
 
         async with self._within_limits(request, access, added):
             change = CreateSnapshot(request.inode, request.name, request.nonce)
-            return Answer(await self._maker.create(change))
+            return Answer(await self._creator.create(change))
 
     async def _schedule(self, request: SetOwnSchedule, access: Access | None) -> Answer:
         directory = request.inode
@@ -96,14 +96,14 @@ class SnapshotOwners:
             schedule = wanted()
             change = SetSchedule(directory, schedule.hourly, schedule.daily)
             self._state.precheck(change)
-            deleted = self._keeper.deletes(schedule)
+            deleted = self._scheduler.deletes(schedule)
             await self._driver.perform(change)
-        ended = self._keeper.schedule_changed(directory)
+        ended = self._scheduler.schedule_changed(directory)
         is_scheduled = bool(schedule.hourly or schedule.daily)
         with trio.move_on_after(FIRST_RUN_TIMEOUT_S if is_scheduled else 0):
             await ended.wait()
         is_pending = is_scheduled and not ended.is_set()
-        return Answer(ScheduleSet(self._keeper.state_of(directory), deleted, is_pending))
+        return Answer(ScheduleSet(self._scheduler.state_of(directory), deleted, is_pending))
 
     def list_snapshots(self, request: ListOwnSnapshots) -> Answer:
         """Answer a ``ListOwnSnapshots``."""
@@ -116,14 +116,14 @@ class SnapshotOwners:
             ListedSnapshot(described(history.list.at(one)), history.space.of(one)) for one in page
         ]
         after = page[-1] if start + len(page) < len(epochs) else 0
-        return Answer(SnapshotPage(listed, self._keeper.state_of(request.inode), after))
+        return Answer(SnapshotPage(listed, self._scheduler.state_of(request.inode), after))
 
     def list_schedules(self, request: ListSchedules) -> Answer:
         """Answer a ``ListSchedules``."""
         if not 0 <= request.after <= keys.NUMBER_MAX:
             raise TideError(Code.INVALID, f"{request.after} is not the number of a directory")
         directories = scheduled_after(self._state, request.after)
-        return Answer(SchedulePage([self._keeper.state_of(one) for one in directories]))
+        return Answer(SchedulePage([self._scheduler.state_of(one) for one in directories]))
 
     # --- permission and limits
 

@@ -27,7 +27,7 @@ _FORMATS = {HOURLY: "%Y-%m-%dT%HZ", DAILY: "%Y-%m-%dZ"}
 class Due(NamedTuple):
     """The names of snapshots to create, and of those to delete afterwards."""
 
-    made: list[bytes]
+    to_create: list[bytes]
     removed: list[bytes]
 
 
@@ -35,8 +35,8 @@ def due(schedule: Schedule, names: Sequence[bytes], wall_ns: int) -> Due:
     """The work for a directory whose scheduled snapshots have these names, in order of creation."""
     now = _date(wall_ns)
     current = [kind + now.strftime(_FORMATS[kind]).encode() for kind, _ in _kinds(schedule)]
-    made = [name for name in current if name not in names]
-    return Due(made, expired(schedule, [*names, *made], wall_ns))
+    to_create = [name for name in current if name not in names]
+    return Due(to_create, expired(schedule, [*names, *to_create], wall_ns))
 
 
 def expired(schedule: Schedule, names: Sequence[bytes], wall_ns: int) -> list[bytes]:

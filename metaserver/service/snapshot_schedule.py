@@ -23,13 +23,13 @@ from ..sessions.counted_marks import NO_SESSION
 from ..state import keys
 from ..state.machine import State
 from .snapshot_retention import due, expired
-from .snapshots import SnapshotMaker
+from .snapshots import SnapshotCreator
 
-LOOK_AGAIN_S = 30
+RUN_INTERVAL_S = 30
 STALLED_AFTER_S = 30
 """A run that takes longer than this is reported as a problem."""
 SCHEDULES_AT_ONCE = 500
-PROBLEMS_TOLD = 10
+PROBLEMS_LISTED = 10
 """The most problems that the status lists. One more sentence gives the total."""
 PATH_DEPTH_MAX = 100
 
@@ -70,7 +70,7 @@ def all_scheduled(state: State) -> Iterator[int]:
         last = directories[-1]
 
 
-class SnapshotKeeper:
+class SnapshotScheduler:
     """Runs all schedules under one leader, one at a time."""
 
     def __init__(
@@ -79,13 +79,13 @@ class SnapshotKeeper:
         driver: Driver,
         clock: Clock,
         coherence: Coherence,
-        maker: SnapshotMaker,
+        creator: SnapshotCreator,
     ) -> None:
         self._state = state
         self._driver = driver
         self._clock = clock
         self._coherence = coherence
-        self._maker = maker
+        self._creator = creator
         self._wake = trio.Event()
         self._changed: dict[int, trio.Event] = {}
         """The directories whose schedule runs next, each with an event that is set after that
@@ -110,7 +110,7 @@ class SnapshotKeeper:
             for directory in all_scheduled(self._state):
                 await self._run_changed()
                 await self._run(directory)
-            deadline = trio.current_time() + LOOK_AGAIN_S
+            deadline = trio.current_time() + RUN_INTERVAL_S
             while trio.current_time() < deadline:
                 self._wake = trio.Event()
                 await self._run_changed()
@@ -127,7 +127,7 @@ class SnapshotKeeper:
         await trio.lowlevel.checkpoint()
         self._running = directory, trio.current_time()
         try:
-            await self._keep(directory)
+            await self._apply_schedule(directory)
         except TideError as error:
             if error.code is Code.NOT_LEADER:
                 raise
@@ -140,7 +140,7 @@ class SnapshotKeeper:
         finally:
             self._running = None
 
-    async def _keep(self, directory: int) -> None:
+    async def _apply_schedule(self, directory: int) -> None:
         state, wall_ns = self._state, self._clock.wall_ns()
         schedule, inode = schedule_of(state, directory), state.tables.inodes.get(directory)
         if not (schedule.hourly or schedule.daily):
@@ -150,9 +150,9 @@ class SnapshotKeeper:
             return
         found = due(schedule, scheduled_names(state, directory), wall_ns)
         failure = None
-        for name in found.made:
+        for name in found.to_create:
             try:
-                await self._maker.create(CreateSnapshot(directory, name, name))
+                await self._creator.create(CreateSnapshot(directory, name, name))
             except TideError as error:
                 if error.code is not Code.EXISTS:  # otherwise a user has taken this period's name
                     failure = error
@@ -198,7 +198,7 @@ class SnapshotKeeper:
         failures = {**stalled, **self._failures, **stalled}
         problems = [
             f"the snapshot schedule of {self._path(directory)} cannot run: {failure}"
-            for directory, failure in islice(failures.items(), PROBLEMS_TOLD if with_paths else 0)
+            for directory, failure in islice(failures.items(), PROBLEMS_LISTED if with_paths else 0)
         ]
         if len(failures) > len(problems):
             problems.append(

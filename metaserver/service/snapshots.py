@@ -26,7 +26,7 @@ from ..sessions.counted_marks import NO_SESSION
 from ..state.machine import State
 
 
-class SnapshotMaker:
+class SnapshotCreator:
     """Creates the snapshots of one leader."""
 
     def __init__(
@@ -51,21 +51,21 @@ class SnapshotMaker:
         self._state.precheck(request)
         volume = self._state.volume_of(request.directory).root
         await self._chunks.wait_settled()
-        await self._chunks.cuts.carry_out(volume)  # apply most before clients are blocked
-        async with self._coherence.no_new_claims():
+        await self._chunks.truncations.apply(volume)  # apply most before clients are blocked
+        async with self._coherence.block_write_leases():
             pending = self._coherence.begin(NO_SESSION, request)
             try:
                 while True:
                     await self._coherence.wait_free(pending)
                     await trio.sleep(self._unreachable_for_s())
-                    await self._chunks.cuts.carry_out(volume)
-                    made = await self._cut(request, pending)
-                    if made is not None:
-                        return made
+                    await self._chunks.truncations.apply(volume)
+                    created = await self._try_create(request, pending)
+                    if created is not None:
+                        return created
             finally:
                 self._coherence.end(pending)
 
-    async def _cut(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
+    async def _try_create(self, request: CreateSnapshot, pending: PendingChange) -> Snapshot | None:
         """Attempt the snapshot. Return None if it must be retried, because a session has acquired a
         write lease meanwhile or a chunkserver is down."""
         with self._chunks.grants.paused() as floor:
@@ -74,9 +74,9 @@ class SnapshotMaker:
             if self._unreachable_for_s() or not self._coherence.is_free(pending):
                 return None
             self._coherence.proposed(pending)  # no other task runs between this and ``perform``
-            made = await self._driver.perform(replace(request, floor=floor))
-        assert isinstance(made, Snapshot)
-        return made
+            created = await self._driver.perform(replace(request, floor=floor))
+        assert isinstance(created, Snapshot)
+        return created
 
     def _unreachable_for_s(self) -> float:
         """How long a chunkserver that is disconnected from the leader may still accept writes."""

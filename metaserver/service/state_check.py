@@ -13,7 +13,7 @@ from ..state.check.finding import Finding
 from ..state.check.invariants import findings
 from ..state.check.repair import next_repairs
 from ..state.tables.catalog import Tables
-from ..storage.examined import Examined
+from ..storage.examined import ScanView
 
 REPLY_WITHIN_S = 1.0
 ABANDONED_S = 30.0
@@ -32,13 +32,13 @@ class _Run:
         self.term = term
         """The member's term when the check began."""
         self.found: list[Finding] = []
-        self.read: Examined | None = None
+        self.read: ScanView | None = None
         self.is_complete = False
         self.failure: TideError | None = None
         self.over = trio.Event()
         self.scope = trio.CancelScope()
 
-    def look(self, read: Examined) -> None:
+    def examine(self, read: ScanView) -> None:
         """Collect the findings. Runs in a worker thread."""
         self.read = read
         for finding in findings(Tables(read)):
@@ -67,7 +67,7 @@ class StateChecks:
                 try:
                     await self._driver.confirm()  # the state then has all committed entries
                     self._driver.commit()
-                    await self._driver.store.examine(run.look)
+                    await self._driver.store.examine(run.examine)
                 except TideError as error:
                     run.failure = error
             run.over.set()
@@ -90,7 +90,7 @@ class StateChecks:
         return StateChecked(
             run.read.rows if run.read else 0,
             run.read.total if run.read else 0,
-            [_told(finding) for finding in some],
+            [_described(finding) for finding in some],
             is_over and request.known + len(some) == len(run.found),
             run.is_complete,
         )
@@ -106,7 +106,7 @@ class StateChecks:
         return repairs
 
 
-def _told(finding: Finding) -> StateFinding:
+def _described(finding: Finding) -> StateFinding:
     is_repairable = bool(finding.repair)
     remedy = REPAIRABLE if is_repairable else finding.remedy
     return StateFinding(finding.thing, finding.reason, remedy, is_repairable)

@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
 from ..replication.driver import Driver
@@ -17,7 +17,7 @@ from ..replication.reconfiguration import Reconfiguration
 from .leader import Leader
 from .member_status import MemberView
 from .requests import Service
-from .server_list import live_places
+from .server_list import live_addresses
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ class Term:
                     nursery.start_soon(self._end_in_time, nursery.cancel_scope)
                     await self._leader.begin()
                     nursery.start_soon(self._leader.run)
-                    nursery.start_soon(self.leader.reachability.run, self._live_places)
+                    nursery.start_soon(self.leader.reachability.run, self._live_addresses)
                     begun(self)
         except* TideError as group:
             # A task that is interrupted by the loss of leadership ends with NOT_LEADER.
@@ -76,8 +76,8 @@ class Term:
                 self._requests.pop(scope, None)
         raise TideError(Code.NOT_LEADER, "this metaserver does not lead any more")
 
-    def _live_places(self) -> list[ServerPlace]:
-        return live_places(self._leader)
+    def _live_addresses(self) -> list[ServerAddress]:
+        return live_addresses(self._leader)
 
     async def _end_in_time(self, scope: trio.CancelScope) -> None:
         await self._driver.wait_not_leading(self.number)

@@ -51,7 +51,7 @@ class Oldest(NamedTuple):
     purge: EmptyBin | PurgeHour
 
 
-class TrashKeeper:
+class TrashPurger:
     """Purges the trash under one leader."""
 
     def __init__(
@@ -60,23 +60,23 @@ class TrashKeeper:
         driver: Driver,
         clock: Clock,
         chunks: ChunkManager,
-        kept_s: int,
+        retention_s: int,
         purged: Callable[[], None],
     ) -> None:
-        """``kept_s``: the retention for a cluster that has none set. ``purged`` is called when an
-        hour is ready to be swept."""
+        """``retention_s``: the retention for a cluster that has none set. ``purged`` is called when
+        an hour is ready to be swept."""
         self._state = state
         self._driver = driver
         self._clock = clock
         self._chunks = chunks
-        self._kept_s = kept_s
+        self._retention_s = retention_s
         self._purged = purged
         self._purged_s = -math.inf
         self._applied = (0, 0.0)
         """The last applied index that was seen, and since when."""
 
     @property
-    def gives_space(self) -> bool:
+    def frees_space(self) -> bool:
         """Whether full chunkservers are about to have more space."""
         return self._is_purging() or self._state.tables.trash.stored_bytes() > 0
 
@@ -107,8 +107,8 @@ class TrashKeeper:
         """Set the default retention. An older cluster gets it once all members support the
         trash."""
         trash, version = self._state.tables.trash, self._state.totals.version
-        if self._kept_s and trash.kept_s(DEFAULT) is None and version >= SNAPSHOTS:
-            await self._driver.perform(SetTrash(DEFAULT, self._kept_s))
+        if self._retention_s and trash.retention_s(DEFAULT) is None and version >= SNAPSHOTS:
+            await self._driver.perform(SetTrash(DEFAULT, self._retention_s))
 
     def _is_idle(self) -> bool:
         index, now_s = self._state.totals.applied_index, trio.current_time()
@@ -126,7 +126,7 @@ class TrashKeeper:
                 age_ns = self._state.totals.time_ns - hour.last_ns
                 is_only = next(hours, None) is None
                 found[volume] = Oldest(volume, age_ns, is_only, PurgeHour(volume, hour.number))
-        for one in reversed(trash.bins.living):
+        for one in reversed(trash.bins.live):
             age_ns = self._clock.wall_ns() - one.begun_ns - HOUR_NS
             is_only = one.volume not in found
             found[one.volume] = Oldest(one.volume, age_ns, is_only, EmptyBin(one.epoch))
@@ -138,7 +138,7 @@ class TrashKeeper:
         due = {
             one: "has expired"
             for one in oldest
-            if one.age_ns > (trash.kept_s(one.volume) or 0) * 10**9
+            if one.age_ns > (trash.retention_s(one.volume) or 0) * 10**9
         }
         if due or not oldest or self._is_purging():
             return list(due.items())
@@ -151,12 +151,12 @@ class TrashKeeper:
         fullest = max(oldest, key=lambda one: trash.of(one.volume).inodes)
         if trash.inodes() > INODES_MAX and not fullest.is_only:
             due[fullest] = f"is purged early: the trash has more than {INODES_MAX:,} files"
-        if len(trash.bins.living) > BINS_MAX * 3 // 4:
+        if len(trash.bins.live) > BINS_MAX * 3 // 4:
             due[self._with_most_bins(oldest)] = "is purged early: there are too many hours"
         return list(due.items())
 
     def _with_most_bins(self, oldest: Sequence[Oldest]) -> Oldest:
-        counts = Counter(one.volume for one in self._state.tables.trash.bins.living)
+        counts = Counter(one.volume for one in self._state.tables.trash.bins.live)
         return max(oldest, key=lambda one: counts[one.volume])
 
     def _is_purging(self) -> bool:

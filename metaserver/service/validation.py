@@ -20,13 +20,13 @@ from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
 from ...fs.messages.meta import Change, Publish
-from ...fs.messages.modlog import Made, Reintegrate
+from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.snapshots import CreateSnapshot
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.versions import UNCHANGED_IN_TRASH
 
-SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (Made, "base")})
+SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
 NONCE_MAX_BYTES = 64
 SERVERS_MAX = 256
@@ -38,7 +38,9 @@ _IsNegative: TypeAlias = Callable[[Any], bool]
 def check_files(state: State, request: Request[Any]) -> None:
     """Raise TideError if a valid request would change the data of a snapshot or of the trash."""
     check_not_in_trash(state.tables, request)
-    batch = [made.request for made in request.changes] if isinstance(request, Reintegrate) else []
+    batch = (
+        [logged.request for logged in request.changes] if isinstance(request, Reintegrate) else []
+    )
     for change in (request, *batch):
         if isinstance(change, Publish) and change.source:
             _check_source(state, change.source)
@@ -51,12 +53,12 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     if not isinstance(request, Reintegrate) or state.totals.version >= UNCHANGED_IN_TRASH:
         return request
 
-    def diverted(made: Made) -> Made:
-        if not writes_to_trash(state.tables, made.request):
-            return made
-        return replace(made, fields=[0, *made.fields[1:]])
+    def diverted(logged: BatchedChange) -> BatchedChange:
+        if not writes_to_trash(state.tables, logged.request):
+            return logged
+        return replace(logged, fields=[0, *logged.fields[1:]])
 
-    return replace(request, changes=[diverted(made) for made in request.changes])
+    return replace(request, changes=[diverted(logged) for logged in request.changes])
 
 
 def validate(request: Request[Any]) -> None:
@@ -78,10 +80,12 @@ def _check_batch(batch: Reintegrate) -> None:
             f"a batch has at most {REINTEGRATED_AT_ONCE_MAX} changes, and {OVERWRITTEN_MAX} files"
             " that are overwritten",
         )
-    for made in batch.changes:
-        if not 0 <= made.time_ns < TIME_END:
-            raise TideError(Code.INVALID, f"the time {made.time_ns} ns since 1970 is out of range")
-        change = made.request
+    for logged in batch.changes:
+        if not 0 <= logged.time_ns < TIME_END:
+            raise TideError(
+                Code.INVALID, f"the time {logged.time_ns} ns since 1970 is out of range"
+            )
+        change = logged.request
         for name in (getattr(change, "name", b""), getattr(change, "new_name", b"")):
             if len(name) > NAME_MAX_BYTES:
                 raise TideError(Code.NAME_TOO_LONG, f"a name of {len(name)} bytes in a batch")

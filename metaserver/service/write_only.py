@@ -20,7 +20,7 @@ MOVER = -2
 """The pseudo-session of these reservations. Copy-on-write uses -1."""
 
 
-class _InlineBytesError(Exception):
+class _InlineDataError(Exception):
     """The reply would contain data of the file."""
 
 
@@ -39,16 +39,16 @@ class WriteOnlyFiles:
     ) -> Answer:
         """The result of ``checked``, at a moment when it has no payload."""
 
-        def without_bytes() -> Answer:
+        def without_data() -> Answer:
             if content(self._state, request.inode, request.known_data_version).payload:
-                raise _InlineBytesError
+                raise _InlineDataError
             return checked()
 
         for _ in range(ATTEMPTS):
             try:
-                found = self._coherence.read(session, request, without_bytes)
+                found = self._coherence.read(session, request, without_data)
                 return found if isinstance(found, Answer) else await found
-            except _InlineBytesError:
+            except _InlineDataError:
                 await self._move_to_chunk(request.inode, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
@@ -76,7 +76,7 @@ class WriteOnlyFiles:
                 if error.code is not Code.LAYOUT_CHANGED:
                     raise
             finally:
-                chunks.give_back(handle, MOVER)
+                chunks.release(handle, MOVER)
 
     async def _write(self, server: int, request: WriteChunk, data: bytes) -> None:
         peer = self._chunks.connections.get(server)

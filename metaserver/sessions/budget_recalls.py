@@ -64,7 +64,7 @@ class BudgetRecalls:
         """Process the queued recalls, until cancelled."""
         async with trio.open_nursery() as nursery:
             async for session in self._queued:
-                nursery.start_soon(self._take_from, session)
+                nursery.start_soon(self._recall_from, session)
 
     def admitted(self, change: Change[Any]) -> Change[Any]:
         """Return the change; from a request for budgets, remove the owners whose budgets are
@@ -80,7 +80,7 @@ class BudgetRecalls:
         if isinstance(change, Reintegrate):
             self._check_late_batch(session, change)
 
-    def take_back(self, error: ReservedError) -> TideError:
+    def recall_budgets(self, error: ReservedError) -> TideError:
         """Start to recall the budgets that caused ``error``. Return the error to send instead."""
         now_ns, before = self._clock.now_ns(), self._withheld_until_ns.items()
         self._withheld_until_ns = {owners: end_ns for owners, end_ns in before if end_ns > now_ns}
@@ -99,7 +99,7 @@ class BudgetRecalls:
         """Check a batch from an expired session, whose budgets have ended. Its changes cannot be
         retried individually, so the budgets of other sessions must be released first."""
         tables = self._tables
-        found = tables.modlogs.get(batch.log)
+        found = tables.write_back_logs.get(batch.log)
         if found is None or found.session == session or batch.batch != found.batch + 1:
             return
         requests = (one.request for one in batch.changes)
@@ -107,7 +107,7 @@ class BudgetRecalls:
         for volume in sorted({one.volume for one in map(tables.inodes.get, numbers) if one}):
             tables.quotas.check_unreserved(volume)
 
-    async def _take_from(self, session: int) -> None:
+    async def _recall_from(self, session: int) -> None:
         """Recall and release a session's budgets. Without a connection, wait until it resumes or
         expires."""
         while self._tables.quotas.budgets.of(session):

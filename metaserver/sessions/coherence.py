@@ -25,7 +25,7 @@ from typing import Any, TypeAlias
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import CLAIM_TIMEOUT_MS
+from ...fs.limits import WRITE_LEASE_TIMEOUT_MS
 from ...fs.messages.base import Request
 from ...fs.messages.locks import LockKind
 from ...fs.messages.meta import Change, ReadDirectory, Rename, Unlink
@@ -103,7 +103,7 @@ class Coherence:
         """The directory entries that are affected by logged changes that are not applied yet."""
         self._reading = CountedMarks[int]()
         """The inodes for which reads await the end of a write lease."""
-        self._claims: dict[int, list[object]] = {}
+        self._write_lease_queues: dict[int, list[object]] = {}
         """The requests for write leases by inode, in order of arrival."""
         self._reclaimed = trio.Event()
         self._finished: trio.Event | None = None
@@ -122,7 +122,7 @@ class Coherence:
             self._reclaimed = trio.Event()
 
     @asynccontextmanager
-    async def no_new_claims(self) -> AsyncIterator[None]:
+    async def block_write_leases(self) -> AsyncIterator[None]:
         """Within this context, grant no write leases, except on inodes that a client has created
         under an existing one. Most unused write leases are downgraded to shared leases first."""
         self._barriers += 1
@@ -149,7 +149,7 @@ class Coherence:
             self._barriers += 1
         return PendingChange(session, change, inodes)
 
-    def can_judge(self, session: int, change: Change[Any]) -> bool:
+    def can_precheck(self, session: int, change: Change[Any]) -> bool:
         """Whether the state suffices to decide the outcome of the change. If not, another session
         may have unsent changes that matter. The change is then not free either, and is checked
         after that session has answered the recall."""
@@ -197,12 +197,12 @@ class Coherence:
         if isinstance(change, _OF_VOLUMES):
             return True  # a client that writes back changes must know the quota and the mode
         inodes = self._state.tables.inodes
-        there = [
+        existing = [
             inode
             for inode in (*written, *read_set(self._state, change))
             if inodes.get(inode) is not None
         ]
-        return grace_period.may_know(session, there)
+        return grace_period.may_hold_lease(session, existing)
 
     def proposed(self, pending: PendingChange) -> None:
         """Record that the change is logged, or will be logged before any later proposal."""
@@ -288,7 +288,7 @@ class Coherence:
         self._leases.changing.add(pending.session, more)
         pending.inodes += more
 
-    def claim_created(self, session: int, inodes: Sequence[int]) -> None:
+    def grant_on_created(self, session: int, inodes: Sequence[int]) -> None:
         """Grant write leases on the inodes that a session's change is about to create, before any
         other session can find them. This applies even to a disconnected session: no other session
         may get a lease on what it will reclaim when it resumes, perhaps with another leader.
@@ -343,15 +343,15 @@ class Coherence:
         first, or _MayBeOutdatedError if a missing session must first resume or end."""
         inodes = read_set(self._state, request)
         is_settled = not self._grace_period.others_may_have_changes(session)
-        if not is_settled and (not inodes or self._grace_period.may_know(session, inodes)):
+        if not is_settled and (not inodes or self._grace_period.may_hold_lease(session, inodes)):
             raise _MayBeOutdatedError
         self._check_shared(session, inodes)
         found = answer()
         if isinstance(found, Answer):
-            told = reply_set(found.message)
-            if not is_settled and self._grace_period.may_know(session, told):
+            described = reply_set(found.message)
+            if not is_settled and self._grace_period.may_hold_lease(session, described):
                 raise _MayBeOutdatedError
-            self._check_shared(session, told)
+            self._check_shared(session, described)
         return found
 
     def _check_shared(self, session: int, inodes: Inodes) -> None:
@@ -384,46 +384,50 @@ class Coherence:
 
     # --- write leases ------------------------------------------------------------------------
 
-    async def claim(self, session: int, inode: int, is_connected: Callable[[], bool]) -> bool:
+    async def grant_write_lease(
+        self, session: int, inode: int, is_connected: Callable[[], bool]
+    ) -> bool:
         """Grant a write lease, in order of arrival. Return False on a timeout, if the lease table
         is full, or if the session has left the connection."""
-        mine, turn = (inode,), object()
-        queue = self._claims.setdefault(inode, [])
-        queue.append(turn)
-        self._leases.claiming.add(session, mine)
+        inodes, ticket = (inode,), object()
+        queue = self._write_lease_queues.setdefault(inode, [])
+        queue.append(ticket)
+        self._leases.awaiting_write_lease.add(session, inodes)
         try:
-            with trio.move_on_after(CLAIM_TIMEOUT_MS / 1000):
-                while queue[0] is not turn:
+            with trio.move_on_after(WRITE_LEASE_TIMEOUT_MS / 1000):
+                while queue[0] is not ticket:
                     await self._wait_next_finished()
                 await self._wait_unused(session, inode)
                 if is_connected() and self._recalls.make_space(1):
-                    self._leases.claim(session, inode)
+                    self._leases.grant_write_lease(session, inode)
                     return True
         finally:
-            self._leases.claiming.remove(session, mine)
-            queue.remove(turn)
+            self._leases.awaiting_write_lease.remove(session, inodes)
+            queue.remove(ticket)
             if not queue:
-                del self._claims[inode]
+                del self._write_lease_queues[inode]
             self._one_finished()
         return False
 
-    def claim_free(self, session: int, inodes: Sequence[int], *, scoped: bool = False) -> list[int]:
+    def grant_free_write_leases(
+        self, session: int, inodes: Sequence[int], *, scoped: bool = False
+    ) -> list[int]:
         """Grant write leases on those inodes that no other session uses and whose changes the
         session may buffer. Return these inodes. For ``scoped``, see ``Claim``."""
         if self._barriers or not self._recalls.make_space(len(inodes)):
             return []
-        found = [inode for inode in inodes if self._is_free_to_claim(session, inode, scoped)]
+        found = [inode for inode in inodes if self._can_grant_write_lease(session, inode, scoped)]
         for inode in found:
-            self._leases.claim(session, inode)
+            self._leases.grant_write_lease(session, inode)
         return found
 
-    def _is_free_to_claim(self, session: int, inode: int, scoped: bool) -> bool:
+    def _can_grant_write_lease(self, session: int, inode: int, scoped: bool) -> bool:
         leases = self._leases
         return self._state.tables.inodes.get(inode) is not None and not (
             self._may_be_held_by_missing(session, inode)
             or leases.conflicts(session, (inode,))
             or leases.changing.by_others(session, inode)
-            or leases.claiming.by_others(session, inode)
+            or leases.awaiting_write_lease.by_others(session, inode)
             or self._reading.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
@@ -431,7 +435,7 @@ class Coherence:
 
     def _may_be_held_by_missing(self, session: int, inode: int) -> bool:
         grace_period = self._grace_period
-        return grace_period.others_may_have_leases(session) and grace_period.may_know(
+        return grace_period.others_may_have_leases(session) and grace_period.may_hold_lease(
             session, (inode,)
         )
 
@@ -446,13 +450,13 @@ class Coherence:
     async def _wait_unused(self, session: int, inode: int) -> None:
         """Wait until no other session holds a lease on the inode, changes it, or waits to read it.
         So a session that repeatedly requests the write lease cannot starve the others."""
-        mine, leases = (inode,), self._leases
+        inodes, leases = (inode,), self._leases
         while True:
             if self._may_be_held_by_missing(session, inode):
                 await self._reclaimed.wait()
-            elif leases.conflicts(session, mine):
-                self._recalls.send(leases.recall(session, mine))
-                await self._recalls.wait_complete(leases.pending(session, mine))
+            elif leases.conflicts(session, inodes):
+                self._recalls.send(leases.recall(session, inodes))
+                await self._recalls.wait_complete(leases.pending(session, inodes))
             elif (
                 self._barriers
                 or leases.changing.by_others(session, inode)

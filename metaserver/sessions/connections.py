@@ -41,8 +41,8 @@ class SessionConnections:
         if self._peer_of.get(session) is peer:
             del self._peer_of[session]
 
-    def tell(self, session: int, notice: Notice) -> None:
+    def notify(self, session: int, notice: Notice) -> None:
         """Send a notification to a session if it is connected. A notification may be lost."""
         peer = self._peer_of.get(session)
         if peer is not None:
-            peer.tell(notice)
+            peer.notify(notice)

@@ -20,29 +20,29 @@ class CountedMarks(Generic[K]):
     def __bool__(self) -> bool:
         return bool(self._of)
 
-    def __contains__(self, thing: K) -> bool:
-        return thing in self._of
+    def __contains__(self, key: K) -> bool:
+        return key in self._of
 
-    def add(self, session: int, things: Iterable[K]) -> None:
-        for thing in things:
-            marks = self._of.get(thing)
+    def add(self, session: int, keys: Iterable[K]) -> None:
+        for key in keys:
+            marks = self._of.get(key)
             if marks is None:
-                self._of[thing] = {session: 1}
+                self._of[key] = {session: 1}
             else:
                 marks[session] = marks.get(session, 0) + 1
 
-    def remove(self, session: int, things: Iterable[K]) -> None:
+    def remove(self, session: int, keys: Iterable[K]) -> None:
         """Remove marks, which must have been added."""
-        for thing in things:
-            marks = self._of[thing]
+        for key in keys:
+            marks = self._of[key]
             if marks[session] > 1:
                 marks[session] -= 1
             elif len(marks) > 1:
                 del marks[session]
             else:
-                del self._of[thing]
+                del self._of[key]
 
-    def by_others(self, session: int, thing: K) -> bool:
+    def by_others(self, session: int, key: K) -> bool:
         """Whether a session other than ``session`` has marked the key."""
-        marks = self._of.get(thing)
+        marks = self._of.get(key)
         return marks is not None and (len(marks) > 1 or session not in marks)

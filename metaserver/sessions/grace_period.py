@@ -62,7 +62,7 @@ class GracePeriod:
         """Whether a missing session other than this one may hold leases."""
         return len(self._with_leases) > (session in self._with_leases)
 
-    def may_know(self, session: int, inodes: Iterable[int]) -> bool:
+    def may_hold_lease(self, session: int, inodes: Iterable[int]) -> bool:
         """Whether a missing session other than this one may hold a lease on one of these inodes."""
         return any(
             inode < self._next_inode and not self._leases.is_exclusive_to(session, inode)

@@ -1,11 +1,11 @@
 """Retains staging files beyond their sessions, so that uploads can resume. Held in memory only."""
 
-from ...fs.limits import UPLOAD_KEPT_MS, UPLOADS_KEPT_MAX
+from ...fs.limits import UPLOAD_RETENTION_MS, UPLOADS_RETAINED_MAX
 
 NS_PER_MS = 1_000_000
 
 
-class KeptUploads:
+class RetainedUploads:
     """The retained staging files of each machine, identified by its access number. Methods that
     change the table return the inodes that they release."""
 
@@ -19,13 +19,13 @@ class KeptUploads:
         """The machine for which an inode is retained, or None."""
         return self._machines.get(inode)
 
-    def keep(self, machine: int, inode: int, now_ns: int) -> list[int]:
+    def retain(self, machine: int, inode: int, now_ns: int) -> list[int]:
         """Retain an inode from now on. If the machine has too many, its oldest is released."""
         self.discard(inode)
         self._machines[inode] = machine
         own = self._until_ns.setdefault(machine, {})
-        own[inode] = now_ns + UPLOAD_KEPT_MS * NS_PER_MS
-        return self.discard(next(iter(own))) if len(own) > UPLOADS_KEPT_MAX else []
+        own[inode] = now_ns + UPLOAD_RETENTION_MS * NS_PER_MS
+        return self.discard(next(iter(own))) if len(own) > UPLOADS_RETAINED_MAX else []
 
     def discard(self, inode: int) -> list[int]:
         """Release an inode."""

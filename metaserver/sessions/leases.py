@@ -50,7 +50,7 @@ class Leases:
         """The number of held leases."""
         self.changing = CountedMarks[int]()
         """The inodes of pending changes."""
-        self.claiming = CountedMarks[int]()
+        self.awaiting_write_lease = CountedMarks[int]()
         """The inodes for which a session awaits a write lease."""
         self._inodes: dict[int, dict[int, int]] = {}
         """The leased inodes of each session, the oldest first, with their generations."""
@@ -62,7 +62,7 @@ class Leases:
         self._pending_by_session: dict[int, dict[PendingRecall, None]] = {}
         """Pending recalls by session."""
         self._pending_exclusive = 0
-        self._made = 0
+        self._granted = 0
         self._generation = 0
 
     # --- granting ----------------------------------------------------------------------------
@@ -81,11 +81,11 @@ class Leases:
         """Whether a shared lease can be granted now."""
         return not (
             self.changing.by_others(session, inode)
-            or self.claiming.by_others(session, inode)
+            or self.awaiting_write_lease.by_others(session, inode)
             or self._exclusive.get(inode, session) != session
         )
 
-    def claim(self, session: int, inode: int) -> None:
+    def grant_write_lease(self, session: int, inode: int) -> None:
         """Grant a write lease. There must be no conflict."""
         assert not self.changing.by_others(session, inode), inode
         assert not self.conflicts(session, (inode,)), inode
@@ -115,8 +115,8 @@ class Leases:
             return
         held[inode] = self._generation
         self.count += 1
-        self._made += 1
-        if self._made % GENERATION == 0:
+        self._granted += 1
+        if self._granted % GENERATION == 0:
             self._generation += 1
         holders = self._holders.get(inode)
         if holders is None:

@@ -16,13 +16,13 @@ from ...fs.errors import Code, TideError
 from ..replication.driver import Driver
 from ..state.entries import Reap
 from ..state.machine import State
-from .kept_uploads import KeptUploads
+from .kept_uploads import RetainedUploads
 from .leases import Leases
 from .open_files import OpenFiles
 
 REAPED_AT_ONCE = 100
 """The most inodes in one entry. With snapshots, each takes about 0.15 ms of CPU."""
-LOOK_MS = 1_000
+LEFTOVER_CHECK_MS = 1_000
 """The interval between checks for leftovers."""
 RETRY_MS = 1_000
 REAP_TIMEOUT_MS = 3_000
@@ -51,7 +51,7 @@ class OrphanReaper:
         self._waiting: dict[int, None] = {}
         """The inodes to delete, in order of arrival."""
         self._work = trio.Event()
-        self._uploads = KeptUploads()
+        self._uploads = RetainedUploads()
         self._swept = False
         self._orphaned_ns: int | None = None
 
@@ -82,7 +82,7 @@ class OrphanReaper:
             return False
         return True
 
-    def is_kept_for(self, machine: int, inode: int) -> bool:
+    def is_retained_for(self, machine: int, inode: int) -> bool:
         """Whether an inode is a staging file that is retained for this machine."""
         return self._uploads.machine_of(inode) == machine
 
@@ -90,14 +90,14 @@ class OrphanReaper:
         """Perform a ``KeepUpload``."""
         is_free = self._uploads.machine_of(inode) is None
         is_new = is_free and self._open_files.is_open_in(session, inode)
-        if not (is_new or self.is_kept_for(machine, inode)) or not self._state.is_orphan(inode):
+        if not (is_new or self.is_retained_for(machine, inode)) or not self._state.is_orphan(inode):
             raise TideError(Code.INVALID, f"inode {inode} is not an upload of this machine")
         self._open_files.open(session, inode)
-        self.reap(self._uploads.keep(machine, inode, self._now_ns()))
+        self.reap(self._uploads.retain(machine, inode, self._now_ns()))
 
     def discard_upload(self, machine: int, inode: int) -> None:
         """Perform a ``DiscardUpload``."""
-        if self.is_kept_for(machine, inode):
+        if self.is_retained_for(machine, inode):
             self.reap(self._uploads.discard(inode))
 
     def wake(self) -> None:
@@ -122,7 +122,7 @@ class OrphanReaper:
     async def run(self) -> None:
         """Delete orphans and leftovers, until cancelled. Raises NOT_LEADER when the term ends."""
         while True:
-            with trio.move_on_after(LOOK_MS / 1000):
+            with trio.move_on_after(LEFTOVER_CHECK_MS / 1000):
                 await self._work.wait()
             self.reap(self._uploads.expire(self._now_ns()))
             self._work = trio.Event()

@@ -137,8 +137,11 @@ def _restored_entries(state: State, request: trash.RestoreEntries) -> Inodes:
 
 def _reintegration(state: State, request: modlog.Reintegrate) -> Inodes:
     """Includes the created inodes, which are leased to the session before others can find them."""
-    made = [one.inode for one in request.changes if one.inode]
-    return (*made, *(inode for one in request.changes for inode in write_set(state, one.request)))
+    created = [one.inode for one in request.changes if one.inode]
+    return (
+        *created,
+        *(inode for one in request.changes for inode in write_set(state, one.request)),
+    )
 
 
 def _volume(state: State, request: Any) -> Inodes:

@@ -15,8 +15,8 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
-    CONFIRMED_MAX,
-    DOWNGRADED_MIN,
+    DOWNGRADE_LEASES_MIN,
+    LEASE_BATCH_MAX,
     LEASES_RECALLED_AT_ONCE,
     RECALL_TIMEOUT_MS,
 )
@@ -111,7 +111,9 @@ class Recalls:
         if not inodes:
             return reply
         grace_period = self._sessions.grace_period
-        if grace_period.others_may_have_leases(session) and grace_period.may_know(session, inodes):
+        if grace_period.others_may_have_leases(session) and grace_period.may_hold_lease(
+            session, inodes
+        ):
             return reply  # a missing session may hold a write lease
         if self.make_space(len(inodes)) and self._leases.lease(session, inodes):
             return msgspec.structs.replace(reply, leased=True)
@@ -120,7 +122,7 @@ class Recalls:
     def confirmed(self, session: int, inodes: list[int]) -> Nodes:
         """The reply to a Confirm: the inodes that can be leased immediately."""
         found = []
-        for inode in inodes[:CONFIRMED_MAX]:
+        for inode in inodes[:LEASE_BATCH_MAX]:
             record = self._state.tables.inodes.get(inode)
             if record is not None and self._leases.may_lease(session, inode):
                 found.append(record.attributes())
@@ -148,13 +150,13 @@ class Recalls:
             return
         complete = trio.Event()
 
-        def one_is(recall: PendingRecall) -> None:
+        def on_complete(recall: PendingRecall) -> None:
             left.discard(recall)
             if not left:
                 complete.set()
 
         for recall in list(left):
-            recall.then(one_is)
+            recall.then(on_complete)
         await complete.wait()
 
     async def downgrade(self) -> None:
@@ -163,7 +165,7 @@ class Recalls:
         async with trio.open_nursery() as nursery:
             for session, inodes in self._leases.exclusive_by_session().items():
                 peer = self._connections.peer_of(session)
-                if peer is not None and len(inodes) >= DOWNGRADED_MIN:
+                if peer is not None and len(inodes) >= DOWNGRADE_LEASES_MIN:
                     nursery.start_soon(self._downgrade, session, peer, inodes)
 
     async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
@@ -179,9 +181,9 @@ class Recalls:
         recall.then(lambda _: self._note_duration(now_ns))
         peer = self._connections.peer_of(recall.session)
         if peer is not None:
-            self._ask(recall, peer, now_ns)
+            self._post(recall, peer, now_ns)
 
-    def _ask(self, recall: PendingRecall, peer: Peer, now_ns: int) -> None:
+    def _post(self, recall: PendingRecall, peer: Peer, now_ns: int) -> None:
         def done(outcome: Message | TideError, payload: memoryview) -> None:
             if isinstance(outcome, TideError):
                 self._failed(recall, peer, now_ns, outcome)
@@ -202,7 +204,7 @@ class Recalls:
         if recall.is_complete or peer.closed:
             return
         if error.code is Code.BUSY:  # the client is alive, but cannot commit its writes yet
-            self._ask(recall, peer, self._clock.now_ns())
+            self._post(recall, peer, self._clock.now_ns())
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
         if waited_ms < self._sessions.session_leases.lease_ms:

@@ -104,7 +104,7 @@ class SessionManager:
                 log.info("session %d was silent for longer than its lease", session)
             for session in self.session_leases.expired():
                 try:
-                    await self._suspect_its_chunks(session)
+                    await self._mark_chunks_in_doubt(session)
                     await self._driver.perform(EndSession(session, expired=True))
                 except TideError as error:
                     if error.code is Code.NOT_LEADER:
@@ -112,7 +112,7 @@ class SessionManager:
                     log.warning("session %d cannot be ended yet: %s", session, error)
             await self._sleep_until(self.session_leases.next_deadline_ns())
 
-    async def _suspect_its_chunks(self, session: int) -> None:
+    async def _mark_chunks_in_doubt(self, session: int) -> None:
         """Mark the chunks that an expired session may have written as in doubt, before its leases
         end and other sessions use the files.
 

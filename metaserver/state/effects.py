@@ -21,7 +21,7 @@ class ChunksDropped(NamedTuple):
             yield ChunksDropped(list(handles[start : start + DROPPED_AT_ONCE]))
 
 
-class GrownOverCut(NamedTuple):
+class GrownPastTruncation(NamedTuple):
     """A file has grown past the pending truncation of this chunk."""
 
     handle: int
@@ -63,7 +63,7 @@ class ChunkserversChanged(NamedTuple):
 
 Effect: TypeAlias = (
     ChunksDropped
-    | GrownOverCut
+    | GrownPastTruncation
     | Orphaned
     | SessionStarted
     | SessionEnded

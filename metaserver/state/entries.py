@@ -5,7 +5,7 @@ import msgspec
 from ...fs.codec import pack
 from ...fs.messages.access import Access
 from ...fs.messages.authority import KeyRecord, Phase
-from ...fs.messages.base import Done, Message, Request, as_sent, method
+from ...fs.messages.base import Done, Message, Request, method, to_wire
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 
@@ -34,7 +34,7 @@ class Entry(Message):
     def packed(self) -> bytes:
         """Encode the entry for the log. A release that lacks ``wall_ns`` can read only entries
         without that field."""
-        return pack(as_sent(self))
+        return pack(to_wire(self))
 
 
 class HandlesReserved(Message):

@@ -33,11 +33,11 @@ __all__ = ["History", "Past", "SnapshotRecord"]
 _MAP = keys.MAP[0]
 _DATA = frozenset({_MAP, keys.INLINE[0]})
 _DECIDE_REACH = frozenset({keys.SPANS[0], keys.BACK_REFERENCE[0]})
-_KEPT = (
+_PRESERVED = (
     _DATA | _DECIDE_REACH | {key[0] for key in (keys.INODE, keys.DENTRY, keys.LISTING, keys.XATTR)}
 )
 """The tables that snapshots preserve: those of files and their names."""
-_BEHIND_ALL = b"\xff"
+_AFTER_ALL_KEYS = b"\xff"
 _NUMBERED_BYTES = len(keys.numbered(keys.LISTING, 0))
 
 
@@ -61,8 +61,8 @@ class History:
     def _snapshots_changed(self) -> None:
         """Bypass the preservation while there are no snapshots, so that changes have no
         overhead."""
-        self.put = self._put if self.list.living else self._kv.put
-        self.delete = self._delete if self.list.living else self._kv.delete
+        self.put = self._put if self.list.live else self._kv.put
+        self.delete = self._delete if self.list.live else self._kv.delete
         self.reach.forget()
 
     def end_entry(self) -> None:
@@ -81,7 +81,7 @@ class History:
     @property
     def snapshots(self) -> Sequence[SnapshotRecord]:
         """All live snapshots, the oldest first. ``list`` finds one without visiting all."""
-        return [*map(self.list.at, self.list.living)]
+        return [*map(self.list.at, self.list.live)]
 
     @property
     def directories(self) -> Collection[int]:
@@ -160,20 +160,20 @@ class History:
     # --- records
 
     def _put(self, key: bytes, value: bytes) -> None:
-        if key[0] in _KEPT:
-            self._keep(key)
+        if key[0] in _PRESERVED:
+            self._preserve(key)
         self._kv.put(key, value)
 
     def _delete(self, key: bytes) -> bool:
-        if key[0] in _KEPT:
-            self._keep(key)
-            newest = self.list.living[-1]
+        if key[0] in _PRESERVED:
+            self._preserve(key)
+            newest = self.list.live[-1]
             absent = Version(key, newest, None)
             if newest == self.epochs[-1] and self.versions.at(key, newest) == absent:
                 self._drop(absent)  # a record created and deleted between snapshots takes no space
         return self._kv.delete(key)
 
-    def _keep(self, key: bytes) -> None:
+    def _preserve(self, key: bytes) -> None:
         if key[0] in _DECIDE_REACH:
             self.reach.forget()
         holder = self._holder(key, keys.NUMBER_MAX)
@@ -187,7 +187,7 @@ class History:
     def _holder(self, key: bytes, until: int) -> int:
         if key[0] in _DATA and self._totals.migrated_index:
             return self.reach.holder(key, until)
-        return newest_of(self.list.living, until)
+        return newest_of(self.list.live, until)
 
     def _store(self, version: Version) -> None:
         self.versions.put(version)
@@ -206,7 +206,7 @@ class History:
         holder = self.reach.holder(key, keys.NUMBER_MAX)
         return holder != 0 and self.versions.first(key, holder) is None
 
-    def kept_for(
+    def preserved_for(
         self, epoch: int, prefix: bytes, after: bytes
     ) -> Iterator[tuple[bytes, int, bytes | None]]:
         """Yield the records after the key ``after`` that changed between a snapshot and the next:
@@ -252,14 +252,14 @@ class Past:
         self._epoch = epoch
 
     def get(self, key: bytes) -> bytes | None:
-        if key[0] in _KEPT:
+        if key[0] in _PRESERVED:
             return self._history.versions.value_at(key, self._epoch)
         return self._kv.get(key)
 
     def scan(self, prefix: bytes, after: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
         if prefix == keys.SNAPSHOT:
             return
-        if not prefix or prefix[0] not in _KEPT:
+        if not prefix or prefix[0] not in _PRESERVED:
             yield from self._kv.scan(prefix, after)
             return
         stop, last = self._stop(prefix), None
@@ -279,7 +279,7 @@ class Past:
             directory = self._history.reach.inode_at(keys.first_number(prefix), self._epoch)
             if directory is not None:
                 return keys.paired(keys.LISTING, directory.number, directory.next_cookie)
-        return _BEHIND_ALL
+        return _AFTER_ALL_KEYS
 
     def put(self, key: bytes, value: bytes) -> None:
         raise AssertionError("a snapshot is read-only")

@@ -21,7 +21,7 @@
 | ``v`` server               | (role, host, addresses)                    |
 | ``z`` server               | nothing: this chunkserver is being drained |
 | ``g``                      | Configuration of the group of metaservers  |
-| ``e`` write-back log       | ModificationLog, without its number        |
+| ``e`` write-back log       | WriteBackLogRecord, without its number        |
 | ``V`` inode                | VolumeRecord of the volume with that root  |
 | ``C``                      | certificate and key of the authority       |
 | ``A`` access               | Access                                     |
@@ -29,7 +29,7 @@
 | ``Y`` inode                | (hourly, daily): the schedule of snapshots |
 | ``G`` epoch                | Bin: see ``trash_bins.py``                 |
 | ``J`` epoch, key           | a record in a Bin                          |
-| ``f`` volume               | InTrash: see ``trash.py``                  |
+| ``f`` volume               | TrashRecord: see ``trash.py``                  |
 | ``O`` epoch, key           | preserved version; empty: record absent    |
 | ``p`` chunk handle         | the number of versions that pin the chunk  |
 | ``h w u k q j a``          | locks: see ``table.py``                    |
@@ -87,7 +87,7 @@ VOLUME = b"V"
 AUTHORITY = b"C"
 ACCESS = b"A"
 SNAPSHOT = b"E"
-KEPT = b"O"
+PRESERVED = b"O"
 SCHEDULE = b"Y"
 BIN = b"G"
 BINNED = b"J"
@@ -147,9 +147,9 @@ def tripled(prefix: bytes, number: int, second: int, third: int) -> bytes:
     return _three(prefix, number, second, third)
 
 
-def kept(epoch: int, key: bytes) -> bytes:
+def preserved(epoch: int, key: bytes) -> bytes:
     """The key of the version of a record that is preserved for a snapshot."""
-    return numbered(KEPT, epoch) + key
+    return numbered(PRESERVED, epoch) + key
 
 
 def binned(epoch: int, key: bytes) -> bytes:

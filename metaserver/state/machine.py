@@ -74,7 +74,7 @@ class State(Queries):
     def _answer(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
         """Apply a request exactly once (RFC 8881 section 2.10.6): a retry gets the cached reply."""
         if entry.session == NO_SESSION:
-            return self._carry_out(entry, effects)
+            return self._execute(entry, effects)
         sessions = self.tables.sessions
         try:
             _check_mutation(entry)
@@ -82,17 +82,17 @@ class State(Queries):
                 raise TideError(Code.SESSION_EXPIRED, f"session {entry.session}")
             last = sessions.slot(entry.session, entry.slot)
             if last is not None and entry.sequence <= last.sequence:
-                return _again(entry, last)
+                return _cached_reply(entry, last)
         except TideError as error:
             return error
-        reply = self._carry_out(entry, effects)
+        reply = self._execute(entry, effects)
         if isinstance(reply, ReservedError):
             return reply
         answer = cacheable(reply, self.tables.totals.version)
         sessions.remember(entry.session, entry.slot, entry.sequence, entry.method, answer)
         return reply
 
-    def _carry_out(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
+    def _execute(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
         try:
             request = logged_request(entry.method, entry.fields)
             perform = decide(self.tables, request, entry.payload, entry.session)
@@ -109,7 +109,7 @@ def _check_mutation(entry: Entry) -> None:
         raise TideError(Code.UNKNOWN_METHOD, f"{METHODS[entry.method].__name__} of a client")
 
 
-def _again(entry: Entry, last: SlotRecord) -> Message | TideError:
+def _cached_reply(entry: Entry, last: SlotRecord) -> Message | TideError:
     """The reply to a request that is not newer than the last one of its slot."""
     if entry.sequence < last.sequence:
         raise TideError(

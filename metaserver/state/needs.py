@@ -26,13 +26,13 @@ from ...fs.messages.base import Request
 class Need(Enum):
     """A permission for an inode."""
 
-    KNOW = auto()
+    VISIBLE = auto()
     """No permission. The inode only has to be visible to the machine."""
     READ = auto()
     SEARCH = auto()
     WRITE = auto()
     """For a directory: to add names."""
-    WRITE_BYTES = auto()
+    WRITE_DATA = auto()
     """Write permission for a file that is not set-user-id or set-group-id: a write must clear those
     bits (chmod(2))."""
     OWN = auto()
@@ -80,7 +80,7 @@ def _rename(request: meta.Rename | trash.Restore) -> Needs:
 
 def _link(request: meta.Link) -> Needs:
     """Require what the kernel requires with fs.protected_hardlinks (proc(5))."""
-    return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.parent, Need.WRITE)]
+    return [Needed(request.inode, Need.WRITE_DATA), Needed(request.parent, Need.WRITE)]
 
 
 def _set_attributes(request: meta.SetAttributes) -> Needs:
@@ -88,7 +88,7 @@ def _set_attributes(request: meta.SetAttributes) -> Needs:
     if any(value is not None for value in is_own):
         yield Needed(request.inode, Need.OWN)
     keeps_privileges = request.size is not None and not request.kill_privileges
-    yield Needed(request.inode, Need.WRITE_BYTES if keeps_privileges else Need.WRITE)
+    yield Needed(request.inode, Need.WRITE_DATA if keeps_privileges else Need.WRITE)
 
 
 def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
@@ -98,11 +98,11 @@ def _set_xattr(request: meta.SetXattr | meta.RemoveXattr) -> Needs:
 
 def _get_xattr(request: meta.GetXattr) -> Needs:
     is_public = request.name in ACLS or request.name.startswith(b"security.")  # xattr(7)
-    return [Needed(request.inode, Need.KNOW if is_public else Need.READ)]
+    return [Needed(request.inode, Need.VISIBLE if is_public else Need.READ)]
 
 
 def _get_layout(request: meta.GetLayout) -> Needs:
-    return [Needed(request.inode, Need.WRITE_BYTES if request.write else Need.READ)]
+    return [Needed(request.inode, Need.WRITE_DATA if request.write else Need.READ)]
 
 
 def _set_lock(request: locks.SetLock) -> Needs:
@@ -112,24 +112,24 @@ def _set_lock(request: locks.SetLock) -> Needs:
 
 
 def _publish(request: meta.Publish) -> Needs:
-    return [Needed(request.inode, Need.WRITE_BYTES), Needed(request.source, Need.OWN)]
+    return [Needed(request.inode, Need.WRITE_DATA), Needed(request.source, Need.OWN)]
 
 
-def _readings(request: meta.NoteReadings) -> Needs:
-    return [Needed(reading.inode, Need.READ) for reading in request.readings]
+def _atime_updates(request: meta.NoteReadings) -> Needs:
+    return [Needed(update.inode, Need.READ) for update in request.readings]
 
 
 def _resume(request: meta.ResumeSession) -> Needs:
     inodes = (*request.open_inodes, *request.claims, *(inode for inode, _, _ in request.reserved))
-    return [Needed(inode, Need.KNOW) for inode in inodes]
+    return [Needed(inode, Need.VISIBLE) for inode in inodes]
 
 
 NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Lookup: _of_parent(Need.SEARCH),
-    meta.GetAttributes: _of_inode(Need.KNOW),
-    meta.ReadLink: _of_inode(Need.KNOW),
+    meta.GetAttributes: _of_inode(Need.VISIBLE),
+    meta.ReadLink: _of_inode(Need.VISIBLE),
     meta.ReadDirectory: _of_inode(Need.READ),
-    meta.ListXattrs: _of_inode(Need.KNOW),
+    meta.ListXattrs: _of_inode(Need.VISIBLE),
     meta.GetXattr: _get_xattr,
     meta.GetSpace: _nothing,
     meta.Open: _of_inode(Need.READ),
@@ -156,24 +156,24 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.RemoveDirectory: _removal,
     meta.Rename: _rename,
     trash.Restore: _rename,
-    trash.RestoreEntries: _of_inode(Need.KNOW),
+    trash.RestoreEntries: _of_inode(Need.VISIBLE),
     meta.SetAttributes: _set_attributes,
     meta.SetXattr: _set_xattr,
     meta.RemoveXattr: _set_xattr,
-    meta.Commit: _of_inode(Need.WRITE_BYTES),
-    meta.Punch: _of_inode(Need.WRITE_BYTES),
+    meta.Commit: _of_inode(Need.WRITE_DATA),
+    meta.Punch: _of_inode(Need.WRITE_DATA),
     meta.Publish: _publish,
-    meta.NoteReadings: _readings,
+    meta.NoteReadings: _atime_updates,
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: lambda request: [Needed(one, Need.WRITE) for one in request.overwritten],
     locks.SetLock: _set_lock,
-    locks.Unlock: _of_inode(Need.KNOW),
-    locks.Withdraw: _of_inode(Need.KNOW),
-    locks.TestLock: _of_inode(Need.KNOW),
+    locks.Unlock: _of_inode(Need.VISIBLE),
+    locks.Withdraw: _of_inode(Need.VISIBLE),
+    locks.TestLock: _of_inode(Need.VISIBLE),
     locks.GetSessionLocks: _nothing,
-    leases.Claim: _of_inode(Need.KNOW),  # renaming a file needs a write lease on it
-    leases.ClaimFree: _of_inodes(Need.KNOW),
-    leases.Confirm: _of_inodes(Need.KNOW),
+    leases.Claim: _of_inode(Need.VISIBLE),  # renaming a file needs a write lease on it
+    leases.ClaimFree: _of_inodes(Need.VISIBLE),
+    leases.Confirm: _of_inodes(Need.VISIBLE),
     leases.GetContents: _of_inodes(Need.READ),
     tree_size.GetTreeSize: _of_inode(Need.READ),
     own_snapshots.CreateOwnSnapshot: _of_inode(Need.OWN),

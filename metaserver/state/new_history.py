@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Request
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.snapshot_inodes import TRASH
 from . import keys
@@ -42,7 +42,7 @@ indefinitely: their jump depends on the age of the state, modulo 48 days."""
 FENCED_MAX = 32
 RECORDS_AT_ONCE = 5_000
 
-_KEPT_KEY_AT = len(keys.numbered(keys.KEPT, 0))
+_PRESERVED_KEY_AT = len(keys.numbered(keys.PRESERVED, 0))
 _VERSIONS = {
     prefix: [kind.__struct_fields__.index(name) for name in names]
     for prefix, kind, names in (
@@ -59,8 +59,8 @@ class Founding(NamedTuple):
     """The only member of the new group, the members of the old group, the highest term known to
     have been used, and the wall-clock time. ``authority``: None keeps the state's authority."""
 
-    own: ServerPlace
-    former: Sequence[ServerPlace]
+    own: ServerAddress
+    former: Sequence[ServerAddress]
     known_term: int
     now_ns: int
     authority: AuthorityChoice | None = None
@@ -120,21 +120,21 @@ def _end_sessions(state: State, progress: Callable[[], None]) -> None:
             _apply(state, DoubtChunks(list(state.handles_of(inode))))
         _apply(state, EndSession(record.session, expired=True))
         progress()
-    for log in list(state.tables.modlogs.all()):
-        state.tables.modlogs.drop(log.number)
+    for log in list(state.tables.write_back_logs.all()):
+        state.tables.write_back_logs.drop(log.number)
 
 
 def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> None:
     """Raise the versions of all inodes, to invalidate all caches. The inodes preserved for
     snapshots jump by the same amount, so that they still compare equal to unchanged live inodes."""
     kv = state.tables.kv
-    for prefix in (*_VERSIONS, keys.KEPT):
+    for prefix in (*_VERSIONS, keys.PRESERVED):
         after = b""
         while some := list(islice(kv.scan(prefix, after), RECORDS_AT_ONCE)):
             for key, value in some:
-                if prefix != keys.KEPT:
+                if prefix != keys.PRESERVED:
                     kv.put(key, _raised(value, _VERSIONS[prefix], jump))
-                elif value and key[_KEPT_KEY_AT:].startswith(keys.INODE):
+                elif value and key[_PRESERVED_KEY_AT:].startswith(keys.INODE):
                     kv.put(key, value[:1] + _raised(value[1:], _VERSIONS[keys.INODE], jump))
             after = some[-1][0]
             progress()
@@ -155,10 +155,10 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
         *(group.places if group else ()),
         *(before.fenced if before else ()),
     ]
-    places: dict[int, ServerPlace] = {}
-    for place in former:
-        if place.server != own.server:
-            places.setdefault(place.server, place)
+    places: dict[int, ServerAddress] = {}
+    for address in former:
+        if address.server != own.server:
+            places.setdefault(address.server, address)
     removed = sorted({*places, *(group.removed if group else ())} - {own.server})
     tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
     fenced = list(places.values())[:FENCED_MAX]

@@ -11,7 +11,7 @@ from ...fs.limits import (
     CHUNK_BYTES,
     EXTENT_CHUNKS_MAX,
     NAME_MAX_BYTES,
-    NAMES_LOOKED_AT_MAX,
+    NAMES_SCANNED_MAX,
     READDIR_ENTRIES_MAX,
 )
 from ...fs.messages import meta
@@ -119,7 +119,7 @@ class Queries:
         """Search the next page of all directory entries for the names of some inodes."""
         if not 0 <= request.directory <= NUMBER_MAX or len(request.name) > NAME_MAX_BYTES:
             raise TideError(Code.INVALID, f"invalid cursor in directory {request.directory}")
-        count = max(1, min(request.count_max, NAMES_LOOKED_AT_MAX))
+        count = max(1, min(request.count_max, NAMES_SCANNED_MAX))
         wanted = frozenset(request.inodes)
         return self.tables.names.search(wanted, request.directory, request.name, count)
 
@@ -208,7 +208,9 @@ class Queries:
     def is_preallocated(self, inode: int) -> bool:
         """Whether the number is reserved for an inode that a client may have created already, but
         not reported yet."""
-        return self.tables.inodes.get(inode) is None and self.tables.modlogs.may_make(inode)
+        return self.tables.inodes.get(inode) is None and self.tables.write_back_logs.may_create(
+            inode
+        )
 
     def dropped_handle(self, inode: int, index: int) -> int:
         """The latest handle that a truncation removed at this index, 0: none. A Commit of the same
@@ -247,7 +249,7 @@ class Queries:
         """Whether a chunk of a file must be copied before it is written."""
         return self.tables.chunks.is_in_snapshot(handle)
 
-    def cut_of(self, handle: int) -> int:
+    def pending_truncation_of(self, handle: int) -> int:
         """The pending truncation of a chunk; NO_CUT (-1): none. A chunk that only snapshots contain
         is never truncated."""
         chunk = self.tables.chunks.record(handle)
@@ -296,7 +298,7 @@ class Queries:
         found = self.tables.inodes.get(inode)
         return found is not None and found.is_mount_point
 
-    def copies_in(self, volume: int) -> int:
+    def replica_count_of(self, volume: int) -> int:
         """The replica count of a volume. Snapshots may hold chunks of a deleted volume."""
         volumes = self.tables.volumes
         own = volumes.get(volume).copies if volumes.exists(volume) else 0
@@ -322,11 +324,11 @@ class Queries:
 
     def sessions_with_logs(self) -> set[int]:
         """Sessions that may have made changes which they have not reported yet."""
-        return self.tables.modlogs.sessions()
+        return self.tables.write_back_logs.sessions()
 
     def overwritten_in(self, session: int) -> list[int]:
         """Files whose data a session may have changed without reporting it."""
-        return self.tables.modlogs.overwritten_in(session)
+        return self.tables.write_back_logs.overwritten_in(session)
 
     def slot(self, session: int, slot: int) -> SlotRecord | None:
         """The last change in a slot. ``.answer()`` is its reply."""

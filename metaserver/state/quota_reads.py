@@ -12,7 +12,7 @@ from .tables.catalog import Tables, check_migrated
 from .tables.inode import Inode
 
 LISTED_AT_ONCE = 1_000
-NOTED_MAX = 10
+REPORTED_MAX = 10
 """The number of owners that the status lists. One further note counts the others."""
 
 
@@ -76,10 +76,10 @@ def owner_notes(tables: Tables, nearly: float) -> Iterator[str]:
                 full.append((owner, amounts))
             elif 0 < limit.inodes * nearly <= used.inodes:
                 full.append((owner, f"{used.inodes:,} of {limit.inodes:,} files"))
-    for owner, amounts in full[:NOTED_MAX]:
+    for owner, amounts in full[:REPORTED_MAX]:
         yield (
             f"the quota of {quotas.name_of(owner)} is nearly used, {amounts}:"
             " delete something, or raise it with `tidefs quota set`"
         )
-    if len(full) > NOTED_MAX:
-        yield f"{len(full) - NOTED_MAX:,} more quotas are nearly used: see `tidefs quota list`"
+    if len(full) > REPORTED_MAX:
+        yield f"{len(full) - REPORTED_MAX:,} more quotas are nearly used: see `tidefs quota list`"

@@ -33,7 +33,7 @@ from .versions import WRITE_ONLY_FILES
 _STICKY = 0o1000
 _SET_USER_ID = 0o4000
 _RUNS_AS_GROUP = SET_GROUP_ID | 0o010
-_MAKING = (meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed)
+_CREATING = (meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.CreateUnnamed)
 _DEVICES = (Kind.CHARACTER_DEVICE, Kind.BLOCK_DEVICE)
 
 
@@ -109,7 +109,7 @@ class Rights:
         """Whether the user has a permission. The owner has all permissions, as in NFS (RFC 1813,
         section 4.4): a file may have been opened, or changed offline, before its mode was
         changed."""
-        if needed.need is Need.KNOW:
+        if needed.need is Need.VISIBLE:
             return True
         inode, acl = self._find(needed.inode)
         if inode is None or self._user.owns(inode.attributes()):
@@ -148,7 +148,7 @@ class Rights:
     # --- values that only the superuser may set ----------------------------------------------
 
     def _check_values(self, request: Request[Any]) -> None:
-        if isinstance(request, _MAKING):
+        if isinstance(request, _CREATING):
             is_own = request.uid == self._user.uid and request.gid in self._user.groups
             _require(is_own, f"a file of user {request.uid} and group {request.gid}")
             if isinstance(request, meta.Create | meta.CreateUnnamed):
@@ -182,12 +182,12 @@ class Rights:
         """Require write permission on a directory that gets another parent (rename(2), EACCES)."""
         if request.parent == request.new_parent:
             return
-        places = [(request.parent, request.name)]
+        entries = [(request.parent, request.name)]
         if request.flags & meta.RenameFlags.EXCHANGE:
-            places.append((request.new_parent, request.new_name))
-        for parent, name in places:
-            is_there = self._tables.inodes.get(parent) is not None
-            inode = self._named(parent, name) if is_there else None
+            entries.append((request.new_parent, request.new_name))
+        for parent, name in entries:
+            exists = self._tables.inodes.get(parent) is not None
+            inode = self._named(parent, name) if exists else None
             if inode is not None and inode.kind is Kind.DIRECTORY:
                 may_write = self._permits(Needed(inode.number, Need.WRITE))
                 _require(may_write, f"directory {inode.number}")
@@ -216,7 +216,7 @@ def _sufficient(need: Need, inode: Inode, version: int) -> tuple[int, ...]:
     if need is Need.SEARCH:
         return (SEARCH,)
     has_privileges = inode.mode & _SET_USER_ID or inode.mode & _RUNS_AS_GROUP == _RUNS_AS_GROUP
-    if need is Need.OWN or (need is Need.WRITE_BYTES and has_privileges):
+    if need is Need.OWN or (need is Need.WRITE_DATA and has_privileges):
         return ()
     return (WRITE | SEARCH,) if is_directory else (WRITE,)
 

@@ -13,7 +13,7 @@ from operator import itemgetter
 from ...fs.attributes import Kind
 from ...fs.codec import unpack
 from ...fs.errors import Code, TideError
-from ...fs.limits import NAMES_LOOKED_AT_MAX
+from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.snapshots import ChangedName, Changes, ListChanges
 from . import keys
 from .ancestry import STEPS_MAX, Ancestry, Reach
@@ -39,15 +39,15 @@ def list_changes(state: State, request: ListChanges) -> Changes:
     if since.directory != until.directory or since.epoch > until.epoch:
         raise TideError(Code.INVALID, "name two snapshots of one directory, the older one first")
     old, new = _Subtree(state, since), _Subtree(state, until)
-    there = state.at(until).tables.kv
+    newer = state.at(until).tables.kv
     names: list[ChangedName] = []
     inodes: set[int] = set()
-    count, behind = 0, request.behind
-    for key, before in _kept_between(state, since, until, behind):
-        if count == NAMES_LOOKED_AT_MAX or old.steps + new.steps >= _STEPS_PER_REQUEST:
-            return Changes(names, sorted(inodes), behind, end=False)
-        count, behind = count + 1, key
-        after = there.get(key)
+    count, cursor = 0, request.behind
+    for key, before in _preserved_between(state, since, until, cursor):
+        if count == NAMES_SCANNED_MAX or old.steps + new.steps >= _STEPS_PER_REQUEST:
+            return Changes(names, sorted(inodes), cursor, end=False)
+        count, cursor = count + 1, key
+        after = newer.get(key)
         if before == after:
             continue
         number = keys.first_number(key)
@@ -60,7 +60,7 @@ def list_changes(state: State, request: ListChanges) -> Changes:
             )
         elif (key[:1] == keys.XATTR or _is_changed(before, after)) and new.may_have(number):
             inodes.add(number)
-    return Changes(names, sorted(inodes), behind, end=True)
+    return Changes(names, sorted(inodes), cursor, end=True)
 
 
 class _Subtree:
@@ -86,19 +86,19 @@ class _Subtree:
         return inode is not None and self._ancestry.of(inode) is not Reach.OUTSIDE
 
 
-def _kept_between(
-    state: State, since: SnapshotRecord, until: SnapshotRecord, behind: bytes
+def _preserved_between(
+    state: State, since: SnapshotRecord, until: SnapshotRecord, cursor: bytes
 ) -> Iterator[tuple[bytes, bytes | None]]:
-    """Yield the keys after ``behind`` of all records that changed between two snapshots, in order,
+    """Yield the keys after ``cursor`` of all records that changed between two snapshots, in order,
     each with its value at the older snapshot."""
     history = state.tables.history
     epochs = [one for one in history.epochs if since.epoch <= one < until.epoch]
     for table in sorted(_COMPARED):
-        if behind[:1] <= table:
-            after = behind if behind[:1] == table else b""
-            kept = (history.kept_for(epoch, table, after) for epoch in epochs)
+        if cursor[:1] <= table:
+            after = cursor if cursor[:1] == table else b""
+            preserved = (history.preserved_for(epoch, table, after) for epoch in epochs)
             last = None
-            for key, _, value in heapq.merge(*kept):
+            for key, _, value in heapq.merge(*preserved):
                 if key != last:
                     yield key, value
                 last = key

@@ -76,7 +76,7 @@ def list_snapshot_usage(state: State, request: ListSnapshotUsage) -> SnapshotUsa
 
 def _epochs(state: State, directory: int) -> Sequence[int]:
     snapshots = state.tables.history.list
-    return snapshots.of_directory(directory) if directory else snapshots.living
+    return snapshots.of_directory(directory) if directory else snapshots.live
 
 
 def _page(epochs: Sequence[int], after: int, most: int) -> tuple[Sequence[int], bool]:
@@ -195,19 +195,19 @@ def look_up_snapshots(state: State, request: meta.Lookup) -> meta.Entry:
 
 
 def _read_directory(state: State, request: Request[Any], directory: int) -> Message:
-    here = _attributes(state, directory)
+    current = _attributes(state, directory)
     snapshots = state.tables.history.list
     if isinstance(request, meta.GetAttributes):
-        return meta.Node(here)
+        return meta.Node(current)
     if isinstance(request, meta.Lookup):
         if request.name == b".":
-            return meta.Entry(here, here)
+            return meta.Entry(current, current)
         if request.name == b"..":
-            return meta.Entry(state.attributes(directory), here)
+            return meta.Entry(state.attributes(directory), current)
         found = snapshots.named(directory, request.name)
         if found is None:
             raise _no_entry(request)
-        return meta.Entry(_root(state, found), here)
+        return meta.Entry(_root(state, found), current)
     if isinstance(request, meta.ReadDirectory):
         most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
         epochs, end = _page(snapshots.of_directory(directory), request.cookie - FIRST_COOKIE, most)
@@ -215,10 +215,10 @@ def _read_directory(state: State, request: Request[Any], directory: int) -> Mess
             meta.DirectoryEntry(one.name, FIRST_COOKIE + one.epoch, _root(state, one))
             for one in map(snapshots.at, epochs)
         ]
-        return meta.Listing(here, entries, end)
+        return meta.Listing(current, entries, end)
     if isinstance(request, meta.ListXattrs | meta.GetXattr):
         return _read_acl(state, request, directory)
-    raise TideError(Code.IS_A_DIRECTORY, f"inode {here.inode}")
+    raise TideError(Code.IS_A_DIRECTORY, f"inode {current.inode}")
 
 
 def _read_acl(state: State, request: meta.ListXattrs | meta.GetXattr, directory: int) -> Message:

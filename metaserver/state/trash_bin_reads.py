@@ -32,7 +32,7 @@ def read_bin(state: State, request: Request[Any], number: int) -> tuple[Message,
     """Answer a read of an inode in a bin."""
     at, inode = split(number)
     where = bin_with(state.tables, at)
-    found = inode_there(state, where, inode)
+    found = inode_in_bin(state, where, inode)
     attributes = shown_in_bin(found.attributes(), where)
     if isinstance(request, meta.Lookup):
         return _lookup(state, where, found, request), b""
@@ -71,7 +71,7 @@ def _xattrs(
     return meta.Value(values[request.name])
 
 
-def inode_there(state: State, where: Bin, number: int) -> Inode:
+def inode_in_bin(state: State, where: Bin, number: int) -> Inode:
     """An inode in a bin. STALE_HANDLE: the bin does not contain it."""
     found = state.tables.trash.bins.inode(where, number)
     if found is None:
@@ -80,18 +80,18 @@ def inode_there(state: State, where: Bin, number: int) -> Inode:
 
 
 def _lookup(state: State, where: Bin, directory: Inode, request: meta.Lookup) -> meta.Entry:
-    here = shown_in_bin(directory.attributes(), where)
+    current = shown_in_bin(directory.attributes(), where)
     if request.name == b".":
-        return meta.Entry(here, here)
+        return meta.Entry(current, current)
     if request.name == b"..":
         if directory.number == where.volume:
-            return meta.Entry(of_top(state.tables, where.volume), here)
-        above = inode_there(state, where, directory.parent)
-        return meta.Entry(shown_in_bin(above.attributes(), where), here)
+            return meta.Entry(of_top(state.tables, where.volume), current)
+        above = inode_in_bin(state, where, directory.parent)
+        return meta.Entry(shown_in_bin(above.attributes(), where), current)
     found = state.tables.trash.bins.find(where, directory.number, request.name)
     if found is None:
         raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
-    return meta.Entry(shown_in_bin(found.attributes(), where), here)
+    return meta.Entry(shown_in_bin(found.attributes(), where), current)
 
 
 def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirectory) -> meta.Listing:
@@ -107,14 +107,14 @@ def _list(state: State, where: Bin, directory: Inode, request: meta.ReadDirector
         meta.DirectoryEntry(listed.name, listed.cookie, shown_in_bin(inode.attributes(), where))
         for listed, inode in found
     ]
-    here = shown_in_bin(directory.attributes(), where)
-    return meta.Listing(here, entries[:most], end=len(entries) <= most)
+    current = shown_in_bin(directory.attributes(), where)
+    return meta.Listing(current, entries[:most], end=len(entries) <= most)
 
 
 def entries_of_bins(tables: Tables, volume: int, cookie: int) -> Iterator[meta.DirectoryEntry]:
     """The bins of a volume after a cookie. A bin is renamed if the tree has the same hour."""
     top = tables.trash.tree.top(volume)
-    for one in tables.trash.bins.living:
+    for one in tables.trash.bins.live:
         is_wanted = one.volume == volume and FIRST_COOKIE + one.epoch > cookie
         if is_wanted and (root := tables.trash.bins.inode(one, volume)) is not None:
             name = hour_name(one.begun_ns)

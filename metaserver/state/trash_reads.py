@@ -41,7 +41,7 @@ def is_trash(state: State, request: meta.Lookup) -> bool:
         return False
     trash = state.tables.trash
     top = trash.tree.top(volume)
-    return bool(top and top.entries) or any(one.volume == volume for one in trash.bins.living)
+    return bool(top and top.entries) or any(one.volume == volume for one in trash.bins.live)
 
 
 def look_up_trash(state: State, request: meta.Lookup) -> meta.Entry:
@@ -70,18 +70,18 @@ def read_trash(state: State, request: Request[Any], number: int) -> tuple[Messag
     return trash_bin_reads.read_bytes(state, request, own, attributes)
 
 
-def _lookup(tables: Tables, here: Attributes, name: bytes) -> Attributes:
-    view, own = split(here.inode)
+def _lookup(tables: Tables, current: Attributes, name: bytes) -> Attributes:
+    view, own = split(current.inode)
     if name == b".":
-        return here
+        return current
     if view == TRASH:
         if name == b"..":
             return tables.inodes.require(own).attributes()
-        found = next((one for one in _entries(tables, here, 0) if one.name == name), None)
+        found = next((one for one in _entries(tables, current, 0) if one.name == name), None)
         if found is not None:
             return found.attributes
     else:
-        directory = trash_view.directory_at(tables, here.inode)
+        directory = trash_view.directory_at(tables, current.inode)
         if name == b"..":
             return _parent_of(tables, directory)
         if (entry := tables.trash.tree.find(directory, name)) is not None:
@@ -96,18 +96,18 @@ def _parent_of(tables: Tables, directory: TrashDirectory) -> Attributes:
     return trash_view.of_directory(tables, parent)
 
 
-def _list(tables: Tables, here: Attributes, request: meta.ReadDirectory) -> meta.Listing:
+def _list(tables: Tables, current: Attributes, request: meta.ReadDirectory) -> meta.Listing:
     if not 0 <= request.cookie <= NUMBER_MAX:
         raise TideError(Code.INVALID, f"cookie {request.cookie}")
     most = max(1, min(request.count_max, READDIR_ENTRIES_MAX))
-    entries = list(islice(_entries(tables, here, request.cookie), most + 1))
-    return meta.Listing(here, entries[:most], end=len(entries) <= most)
+    entries = list(islice(_entries(tables, current, request.cookie), most + 1))
+    return meta.Listing(current, entries[:most], end=len(entries) <= most)
 
 
-def _entries(tables: Tables, here: Attributes, cookie: int) -> Iterator[meta.DirectoryEntry]:
-    view, own = split(here.inode)
+def _entries(tables: Tables, current: Attributes, cookie: int) -> Iterator[meta.DirectoryEntry]:
+    view, own = split(current.inode)
     if view != TRASH:
-        return _entries_of_tree(tables, trash_view.directory_at(tables, here.inode), cookie)
+        return _entries_of_tree(tables, trash_view.directory_at(tables, current.inode), cookie)
     top = tables.trash.tree.top(own)
     hours = () if top is None else _entries_of_tree(tables, top, max(0, cookie - _HOUR_COOKIES))
     return chain(

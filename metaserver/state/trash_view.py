@@ -26,7 +26,7 @@ def directory_at(tables: Tables, number: int) -> TrashDirectory:
     tree = tables.trash.tree
     found = tree.top(own) if view == TRASH else tree.directory(own)
     if found is None:
-        raise _gone()
+        raise _stale()
     return found
 
 
@@ -61,7 +61,7 @@ def of_top(tables: Tables, volume: int) -> Attributes:
     """The attributes of ``.trash``, with the permissions of the volume's root. Hourly directories
     are added and purged without a change of that inode, so the version is the applied index."""
     top = tables.trash.tree.top(volume)
-    count = sum(one.volume == volume for one in tables.trash.bins.living)
+    count = sum(one.volume == volume for one in tables.trash.bins.live)
     count += 0 if top is None else top.entries
     return replace(
         tables.inodes.directory(volume).attributes(),
@@ -80,7 +80,7 @@ def _of_file(tables: Tables, number: int) -> Attributes:
     tree = tables.trash.tree
     inode, deleted = tables.inodes.get(number), tree.deleted(number)
     if inode is None or deleted is None:
-        raise _gone()
+        raise _stale()
     is_unchanged = inode.kind is Kind.SYMLINK or tree.is_unchanged(inode, deleted)
     return replace(
         inode.attributes(),
@@ -106,5 +106,5 @@ def xattrs_at(tables: Tables, number: int) -> dict[bytes, bytes]:
     return xattrs
 
 
-def _gone() -> TideError:
+def _stale() -> TideError:
     return TideError(Code.STALE_HANDLE, "this part of the trash was purged or restored")

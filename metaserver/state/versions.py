@@ -20,7 +20,7 @@ ERROR_CODES_ONLY = 1
 """The reply cache stores error codes without their texts, and replies without trailing default
 fields (``tables/sessions.py``). Version 0 caches the texts as well, so the texts of errors and the
 names of requests in them must not change as long as a group may be at version 0."""
-LOGS_KEPT_WITH_SESSION = 1
+LOGS_RETAINED_WITH_SESSION = 1
 """The write-back logs of a session are retained until a day after the session ends."""
 NO_FUTURE_ATIMES = 1
 """An atime in the future, from a client with a wrong clock, is replaced by the next one."""

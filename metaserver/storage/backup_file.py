@@ -12,7 +12,7 @@ from ...fs.codec import decode, pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.messages.base import Message
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.recovery import BackupPiece
 from ...fs.ports.disk import File
 
@@ -31,7 +31,7 @@ class BackupHeader(Message):
 
     cluster: str
     created_ns: int
-    members: list[ServerPlace]
+    members: list[ServerAddress]
 
 
 class BackupWriter:
@@ -132,5 +132,5 @@ class BackupReader:
         self.offset += length
         return data
 
-    def _damaged(self, why: str) -> TideError:
-        return TideError(Code.CORRUPT, f"{self._name} is damaged ({why}): use another backup")
+    def _damaged(self, reason: str) -> TideError:
+        return TideError(Code.CORRUPT, f"{self._name} is damaged ({reason}): use another backup")

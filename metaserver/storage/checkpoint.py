@@ -30,7 +30,7 @@ from .increment import Header, Increment, open_increment, write_increment
 from .store import Store, Stores
 
 DIRECTORY = "checkpoints"
-KEPT = 2
+RETAINED = 2
 _NEW = f"{DIRECTORY}/new"
 _OLD = f"{DIRECTORY}/old"
 STATE = "state"
@@ -69,7 +69,7 @@ class Checkpoint(NamedTuple):
         return f"{self.directory}/{STATE}"
 
 
-class _Noted(NamedTuple):
+class _Baseline(NamedTuple):
     """The last checkpoint of a store, and the keys that have changed since."""
 
     directory: str
@@ -84,7 +84,7 @@ class Checkpoints:
     def __init__(self, disk: Disk, cluster: str) -> None:
         self._disk = disk
         self._cluster = cluster
-        self._noted: _Noted | None = None
+        self._baseline: _Baseline | None = None
 
     async def found(self) -> list[Checkpoint]:
         """Return the checkpoints with a valid manifest, the newest first. Log a warning for
@@ -143,7 +143,7 @@ class Checkpoints:
         It is on stable storage when this returns. Returns the index after which the log is still
         needed. TideError: no checkpoint was created, and nothing has changed.
         """
-        self._noted = None
+        self._baseline = None
         self._disk.make_directory(DIRECTORY)
         if self._disk.exists(_NEW):
             self._disk.remove(_NEW)
@@ -159,9 +159,9 @@ class Checkpoints:
         except TideError:
             await self._disk.remove_large(_NEW)
             raise
-        self._noted = _Noted(directory, index, store.changed)
+        self._baseline = _Baseline(directory, index, store.changed)
         found = await self.found()
-        return await self._keep(found[:KEPT])
+        return await self._retain(found[:RETAINED])
 
     async def _sync_copy(self, directory: str) -> tuple[int, int]:
         """Sync the copy of a state in a directory; returns its length and checksum."""
@@ -177,18 +177,18 @@ class Checkpoints:
 
         False: the changed keys are unknown, and nothing was done. TideError: nothing was added.
         """
-        noted, self._noted = self._noted, None
-        if noted is None or store.changed is not noted.changed:
+        baseline, self._baseline = self._baseline, None
+        if baseline is None or store.changed is not baseline.changed:
             return False
         keys = store.changed.take()
-        if keys is None or not self._disk.exists(noted.directory):
+        if keys is None or not self._disk.exists(baseline.directory):
             return False
-        header = Header(INCREMENT_FORMAT, self._cluster, noted.until, index, term)
-        path = f"{noted.directory}/{_INCREMENT}{index:020d}"
+        header = Header(INCREMENT_FORMAT, self._cluster, baseline.until, index, term)
+        path = f"{baseline.directory}/{_INCREMENT}{index:020d}"
         with store.pairs(keys) as pairs:  # no await before this: the values are at ``index``
             await store.check()
             await write_increment(self._disk, path, header, pairs)
-        self._noted = noted._replace(until=index)
+        self._baseline = baseline._replace(until=index)
         return True
 
     async def restore(self, stores: Stores, checkpoint: Checkpoint, last_index: int) -> Store:
@@ -198,7 +198,7 @@ class Checkpoints:
         store = await stores.open_copy(checkpoint.state_path, increments)
         store.changed.take()
         index = increments[-1].header.index if increments else checkpoint.manifest.index
-        self._noted = _Noted(checkpoint.directory, index, store.changed)
+        self._baseline = _Baseline(checkpoint.directory, index, store.changed)
         return store
 
     async def _increments(self, checkpoint: Checkpoint, last_index: int) -> list[Increment]:
@@ -228,11 +228,11 @@ class Checkpoints:
 
         All checkpoints are retained while a received one waits to be installed.
         """
-        kept = await self.found()
-        if not any(checkpoint.manifest.received for checkpoint in kept):
-            while len(kept) > 1:
-                kept = kept[:1] if await self._is_good(kept[0]) else kept[1:]
-        return await self._keep(kept)
+        retained = await self.found()
+        if not any(checkpoint.manifest.received for checkpoint in retained):
+            while len(retained) > 1:
+                retained = retained[:1] if await self._is_good(retained[0]) else retained[1:]
+        return await self._retain(retained)
 
     async def _is_good(self, checkpoint: Checkpoint) -> bool:
         try:
@@ -275,14 +275,14 @@ class Checkpoints:
             await self._write_manifest(checkpoint.directory, manifest)
         return Checkpoint(checkpoint.directory, manifest)
 
-    async def _put_in_place(self, made: str, index: int) -> str:
+    async def _put_in_place(self, staged: str, index: int) -> str:
         """Give a complete checkpoint its final name."""
         await self._disk.sync_directory(DIRECTORY)
         await self._disk.sync_directory("")  # the data directory has the entry of DIRECTORY
         directory = f"{DIRECTORY}/{index:020d}"
         if self._disk.exists(directory):
             self._disk.remove(directory)
-        self._disk.rename(made, directory)
+        self._disk.rename(staged, directory)
         await self._disk.sync_directory(DIRECTORY)
         return directory
 
@@ -291,17 +291,17 @@ class Checkpoints:
         digest = checksum(packed).to_bytes(_CHECKSUM_BYTES, "little")
         await replace_file(self._disk, f"{directory}/{_MANIFEST}", [digest, packed])
 
-    async def _keep(self, kept: Sequence[Checkpoint]) -> int:
-        """Remove all checkpoints except ``kept``, and return the index of the oldest retained
+    async def _retain(self, retained: Sequence[Checkpoint]) -> int:
+        """Remove all checkpoints except ``retained``, and return the index of the oldest retained
         one."""
         if not self._disk.exists(DIRECTORY):  # before the first checkpoint
             return 0
-        directories = {checkpoint.directory for checkpoint in kept}
+        directories = {checkpoint.directory for checkpoint in retained}
         for name in self._disk.names(DIRECTORY):
             if f"{DIRECTORY}/{name}" not in directories:
                 await self._remove_old(f"{DIRECTORY}/{name}")
         await self._disk.sync_directory(DIRECTORY)
-        return min((checkpoint.manifest.index for checkpoint in kept), default=0)
+        return min((checkpoint.manifest.index for checkpoint in retained), default=0)
 
     async def _remove_old(self, directory: str) -> None:
         """Remove a checkpoint. It is renamed first, so that a partly removed one is never used."""

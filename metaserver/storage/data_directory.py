@@ -10,10 +10,16 @@ from typing import Any
 from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.ports.disk import Disk
-from ...fs.process.identity import make_ours, not_vacant, read_identity, strange_names, toml_value
+from ...fs.process.identity import (
+    not_vacant,
+    read_identity,
+    toml_value,
+    unexpected_names,
+    write_identity_file,
+)
 from ...fs.rpc.handshake import Identity
 from .hard_state import NAMES as HARD_STATE_NAMES
 from .hard_state import PATH as HARD_STATE
@@ -24,7 +30,7 @@ _JOINING = "joining"
 
 
 async def format_directory(
-    disk: Disk, identity: Identity, directory: str, founders: Sequence[ServerPlace] | None
+    disk: Disk, identity: Identity, directory: str, founders: Sequence[ServerAddress] | None
 ) -> bool:
     """Format an empty directory for one of the ``founders`` of a new group; None: to join a group.
 
@@ -35,26 +41,26 @@ async def format_directory(
     """
     found = await read_identity(disk, identity, directory)
     if found is not None:
-        before = _founders_in(found, directory, ServerPlace(identity.server, "", []))
+        before = _founders_in(found, directory, ServerAddress(identity.server, "", []))
         if _ids(before) != _ids(founders):
             raise _formatted_already(identity, directory, before)
         return False
-    if strange := strange_names(disk, HARD_STATE_NAMES):
-        raise not_vacant(directory, strange)
+    if unexpected := unexpected_names(disk, HARD_STATE_NAMES):
+        raise not_vacant(directory, unexpected)
     (await HardStateFile.open(disk)).close()
     await write_identity(disk, identity, founders)
     return True
 
 
 async def write_identity(
-    disk: Disk, identity: Identity, founders: Sequence[ServerPlace] | None
+    disk: Disk, identity: Identity, founders: Sequence[ServerAddress] | None
 ) -> None:
     """Write the identity file, which is the last step of formatting a directory."""
-    await make_ours(disk, identity, _lines(founders))
+    await write_identity_file(disk, identity, _lines(founders))
 
 
 async def open_directory(
-    disk: Disk, identity: Identity, directory: str, own: ServerPlace
+    disk: Disk, identity: Identity, directory: str, own: ServerAddress
 ) -> Configuration:
     """Return the founding configuration of a formatted directory. It has no voters if the server is
     to join a group.
@@ -64,8 +70,8 @@ async def open_directory(
     """
     found = await read_identity(disk, identity, directory)
     if found is None:
-        if strange := strange_names(disk, HARD_STATE_NAMES):
-            raise not_vacant(directory, strange)
+        if unexpected := unexpected_names(disk, HARD_STATE_NAMES):
+            raise not_vacant(directory, unexpected)
         raise TideError(
             Code.FOREIGN_FOLDER,
             f"{directory} is not formatted. For a new cluster: `tidefs metaserver --format`, once"
@@ -82,10 +88,10 @@ async def open_directory(
     return configuration_of(founders or [])
 
 
-def configuration_of(founders: Sequence[ServerPlace]) -> Configuration:
+def configuration_of(founders: Sequence[ServerAddress]) -> Configuration:
     """The first configuration of a group."""
     return Configuration(
-        voters=[place.server for place in founders],
+        voters=[address.server for address in founders],
         voters_before=[],
         learners=[],
         places=list(founders),
@@ -93,23 +99,23 @@ def configuration_of(founders: Sequence[ServerPlace]) -> Configuration:
     )
 
 
-def _lines(founders: Sequence[ServerPlace] | None) -> list[str]:
+def _lines(founders: Sequence[ServerAddress] | None) -> list[str]:
     """The lines of the identity file."""
     if founders is None:
         return [f"{_JOINING} = true"]
     lines = []
-    for place in founders:
-        addresses = ", ".join(map(toml_value, place.addresses))
+    for address in founders:
+        addresses = ", ".join(map(toml_value, address.addresses))
         lines.append(
-            f"  {{ server = {place.server}, host = {toml_value(place.host)},"
+            f"  {{ server = {address.server}, host = {toml_value(address.host)},"
             f" addresses = [{addresses}] }},"
         )
     return [f"{_FOUNDERS} = [", *lines, "]"]
 
 
 def _founders_in(
-    found: dict[str, Any], directory: str, own: ServerPlace
-) -> Sequence[ServerPlace] | None:
+    found: dict[str, Any], directory: str, own: ServerAddress
+) -> Sequence[ServerAddress] | None:
     """Return the founders in an identity file; None: the directory was formatted to join a group.
     CORRUPT if the file is damaged."""
     if _JOINING in found:
@@ -118,7 +124,7 @@ def _founders_in(
         return [own]
     try:
         rows = [[row["server"], row["host"], row["addresses"]] for row in found[_FOUNDERS]]
-        return convert(list[ServerPlace], rows)
+        return convert(list[ServerAddress], rows)
     except (TypeError, LookupError, TideError):
         raise TideError(
             Code.CORRUPT, f"{directory}/identity: the list of founders is damaged"
@@ -130,13 +136,13 @@ def _is_old(found: dict[str, Any]) -> bool:
     return _JOINING not in found and _FOUNDERS not in found
 
 
-def _ids(founders: Sequence[ServerPlace] | None) -> list[int] | None:
+def _ids(founders: Sequence[ServerAddress] | None) -> list[int] | None:
     """The ids of the founders. Their addresses may have changed since."""
-    return None if founders is None else sorted(place.server for place in founders)
+    return None if founders is None else sorted(address.server for address in founders)
 
 
 def _formatted_already(
-    identity: Identity, directory: str, founders: Sequence[ServerPlace] | None
+    identity: Identity, directory: str, founders: Sequence[ServerAddress] | None
 ) -> TideError:
     if founders is None:
         what = "to join a group"
@@ -144,7 +150,7 @@ def _formatted_already(
         what = "as a group of one"
     else:
         what = "as a founder of the group of " + ", ".join(
-            server_name(ServerId(place.server)) for place in founders
+            server_name(ServerId(address.server)) for address in founders
         )
     return TideError(
         Code.FOREIGN_FOLDER,

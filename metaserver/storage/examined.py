@@ -8,7 +8,7 @@ ROWS_AT_ONCE = 100
 """About 0.5 ms of the state check."""
 
 
-class Examined:
+class ScanView:
     """The state at one moment. ``pause`` is called regularly, and may abort a scan by raising."""
 
     def __init__(self, kv: KeyValue, total: int, pause: Callable[[], None]) -> None:

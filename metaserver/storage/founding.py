@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerPlace
+from ...fs.messages.places import ServerAddress
 from ...fs.ports.disk import Disk
-from ...fs.process.identity import IDENTITY, not_vacant, strange_names
+from ...fs.process.identity import IDENTITY, not_vacant, unexpected_names
 from ...fs.rpc.handshake import Identity
 from ..state.machine import State
 from ..state.new_history import Founding, begin_new_history
@@ -27,7 +27,7 @@ from .store import Store
 
 SCRATCH = "founding"
 """The directory of the scratch store, in the data directory."""
-_MADE = "checkpoint"
+_STAGED = "checkpoint"
 _COMMIT_PAIRS = 20_000
 
 
@@ -87,12 +87,12 @@ async def found_group(
 
     begin_new_history(state, founding, commit)
     scratch.commit()
-    totals, made = state.totals, f"{SCRATCH}/{_MADE}"
-    disk.make_directory(made)
+    totals, staged = state.totals, f"{SCRATCH}/{_STAGED}"
+    disk.make_directory(staged)
     await disk.sync_directory(SCRATCH)
-    await scratch.copy_to(f"{_MADE}/{checkpoint.STATE}")
+    await scratch.copy_to(f"{_STAGED}/{checkpoint.STATE}")
     await Checkpoints(disk, totals.cluster).adopt_copy(
-        made, totals.applied_index, totals.applied_term
+        staged, totals.applied_index, totals.applied_term
     )
     return totals.applied_term
 
@@ -107,8 +107,8 @@ def check_vacant(disk: Disk, directory: str) -> None:
             " `tidefs cluster recover`, or move that directory away first",
         )
     own = (SCRATCH, checkpoint.DIRECTORY, *hard_state.NAMES) if disk.exists(SCRATCH) else ()
-    if strange := strange_names(disk, own):
-        raise not_vacant(directory, strange)
+    if unexpected := unexpected_names(disk, own):
+        raise not_vacant(directory, unexpected)
 
 
 async def clear_restoration(disk: Disk) -> None:
@@ -120,7 +120,7 @@ async def clear_restoration(disk: Disk) -> None:
             await disk.remove_large(name)
 
 
-async def finish_restoration(disk: Disk, identity: Identity, own: ServerPlace) -> None:
+async def finish_restoration(disk: Disk, identity: Identity, own: ServerAddress) -> None:
     """Write the identity last. With an identity and without the state, the server would begin an
     empty file system, and collect all chunks as garbage."""
     (await HardStateFile.open(disk)).close()

@@ -25,7 +25,7 @@ from ..state.entries import (
     StartSession,
 )
 
-LOOK_EVERY_NS = 100 * 10**6
+POLL_INTERVAL_NS = 100 * 10**6
 
 _FREES_SPACE = (
     Unlink,
@@ -62,14 +62,14 @@ class SpaceGuard:
         self._disk = disk
         self._clock = clock
         self._directory = directory
-        self._looked_ns = -LOOK_EVERY_NS
+        self._polled_ns = -POLL_INTERVAL_NS
         self._space = DiskSpace(0, 0)
 
     def space(self) -> DiskSpace:
-        """The free space, at most ``LOOK_EVERY_NS`` old."""
+        """The free space, at most ``POLL_INTERVAL_NS`` old."""
         now_ns = self._clock.monotonic_ns()
-        if now_ns - self._looked_ns >= LOOK_EVERY_NS:
-            self._looked_ns = now_ns
+        if now_ns - self._polled_ns >= POLL_INTERVAL_NS:
+            self._polled_ns = now_ns
             self._space = self._disk.space()
         return self._space
 
@@ -80,7 +80,7 @@ class SpaceGuard:
             return
         needed_bytes = space.reserve_bytes // 2 if frees_space(request) else space.reserve_bytes
         if space.free_bytes < needed_bytes:
-            raise TideError(Code.NO_SPACE, self.sentence(needed_bytes - space.free_bytes))
+            raise TideError(Code.NO_SPACE, self.full_message(needed_bytes - space.free_bytes))
 
     @property
     def nearly_full(self) -> str:
@@ -92,7 +92,7 @@ class SpaceGuard:
             " nothing can be changed any more"
         )
 
-    def sentence(self, missing_bytes: int) -> str:
+    def full_message(self, missing_bytes: int) -> str:
         """Return the message that says which disk is full and how much space to free."""
         missing_mib = -(-missing_bytes // MIB)
         return (

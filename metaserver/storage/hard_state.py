@@ -184,5 +184,5 @@ def _read_old(data: bytes) -> HardState:
     return HardState(term, vote)
 
 
-def _damaged(why: str) -> TideError:
-    return TideError(Code.CORRUPT, f"{PATH} is damaged ({why}): {_REMEDY}")
+def _damaged(reason: str) -> TideError:
+    return TideError(Code.CORRUPT, f"{PATH} is damaged ({reason}): {_REMEDY}")

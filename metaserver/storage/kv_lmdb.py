@@ -17,7 +17,7 @@ import lmdb
 from ...fs.errors import Code, TideError
 from ..state.kv import digest_of
 from .changed_keys import ChangedKeys
-from .examined import Examined
+from .examined import ScanView
 
 T = TypeVar("T")
 
@@ -31,7 +31,7 @@ META_PAGES = 2
 BYTES_FOR_A_KEY = 1024
 """One changed key is tracked for this many bytes of state. With more changed keys, a full copy
 costs little more than an increment."""
-KEYS_NOTED = 500_000
+TRACKED_KEYS_MAX = 500_000
 """The maximum number of tracked keys, which take about 50 MB."""
 KEYS_COMMITTED = 20_000
 """The number of changes in one commit: each commit rewrites their ancestor pages."""
@@ -91,7 +91,7 @@ class LmdbKeyValue:
         except lmdb.Error as error:
             self._begin_again(error)
             raise _failure(self._directory, error) from None
-        self.changed.add(self._changes, min(KEYS_NOTED, self.used_bytes() // BYTES_FOR_A_KEY))
+        self.changed.add(self._changes, min(TRACKED_KEYS_MAX, self.used_bytes() // BYTES_FOR_A_KEY))
         self._changes.clear()
         self._begin()
 
@@ -127,7 +127,7 @@ class LmdbKeyValue:
         pages = stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"]
         return int((META_PAGES + pages) * stat["psize"])
 
-    def copy_of_now(self) -> "LmdbCopy":
+    def begin_copy(self) -> "LmdbCopy":
         """Start a copy of the committed data, unaffected by later commits."""
         self._copy = LmdbCopy(self._env, self._directory)
         return self._copy
@@ -138,15 +138,15 @@ class LmdbKeyValue:
         with self._env.begin(write=False, buffers=False) as reading, reading.cursor() as cursor:
             return reading.get(key), digest_of(_with_pauses(cursor.iternext(), pause))
 
-    def examine(self, look: Callable[[Examined], T], pause: Callable[[], None]) -> T:
-        """Call ``look`` on the committed data, in one read transaction, and return its result. This
-        may run in another thread, and calls ``pause`` there regularly.
+    def examine(self, reader: Callable[[ScanView], T], pause: Callable[[], None]) -> T:
+        """Call ``reader`` on the committed data, in one read transaction, and return its result.
+        This may run in another thread, and calls ``pause`` there regularly.
 
         Pages that are freed meanwhile are not reused until it returns, so the file may grow.
         """
         with self._env.begin(write=False, buffers=False) as reading:
             rows = int(reading.stat()["entries"])
-            return look(Examined(_Reading(reading), rows, pause))
+            return reader(ScanView(_Reading(reading), rows, pause))
 
     def close(self) -> None:
         """Close the database without a commit. The thread that opened it must call this.

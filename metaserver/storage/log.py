@@ -47,7 +47,7 @@ class Log:
         self._preparing = trio.Lock()
         """Held while the prepared segment is created, and while it is renamed for use."""
         self._members: list[tuple[int, bytes]] = []
-        self._cuts = 0
+        self._truncations = 0
         """Counts the removals of records, so that a concurrent read can detect one."""
         self.syncs = 0
         """The number of times that records were synced to stable storage."""
@@ -110,13 +110,13 @@ class Log:
                 assert following.term_before is not None
                 count = following.first_index - segment.first_index
                 self.terms.append(following.term_before, count)
-                segment.trust(following.first_index)
+                segment.defer_scan(following.first_index)
                 continue
             data = await segment.read_bytes(0, segment.file.size())
             scan = segment.scan(data, self.terms.last_term)
             self._learn(scan)
             if following is None:
-                await self._cut_torn_tail(segment, data, scan, applied_index)
+                await self._truncate_torn_tail(segment, data, scan, applied_index)
                 # Records that a killed process had not synced now become part of the log. They are
                 # written again: a failed sync leaves pages that are readable but not on disk
                 # (``File.sync``).
@@ -135,10 +135,10 @@ class Log:
     def _expect_next(self, before: Segment, segment: Segment) -> None:
         """Check that a segment begins where the one before it ends."""
         if segment.first_index != before.next_index:
-            why = f"{segment.path} continues with record {segment.first_index}"
-            raise damage(before.path, before.end, before.next_index, why)
+            reason = f"{segment.path} continues with record {segment.first_index}"
+            raise damage(before.path, before.end, before.next_index, reason)
 
-    async def _cut_torn_tail(
+    async def _truncate_torn_tail(
         self, segment: Segment, data: bytes, scan: Scan, applied_index: int
     ) -> None:
         torn = check_tail(data, scan, segment.salt, segment.path, segment.next_index, applied_index)
@@ -151,7 +151,7 @@ class Log:
                 torn.offset,
                 torn.index,
             )
-            await self._clear_behind_end(segment)
+            await self._clear_past_end(segment)
 
     # --- reading -----------------------------------------------------------------------------
 
@@ -186,7 +186,7 @@ class Log:
         """Whether ``prepare`` has something to do."""
         return self._prepared is None
 
-    def bytes_behind(self, index: int) -> int:
+    def bytes_after(self, index: int) -> int:
         """The size of the whole segments that a new checkpoint would free, beyond those that a
         checkpoint at ``index`` frees."""
         count = sum(segment.first_index > index + 1 for segment in self._segments)
@@ -202,11 +202,11 @@ class Log:
         at = bisect_right(self._segments, first, key=lambda segment: segment.first_index)
         if at == 0 or first >= self._segments[at - 1].next_index:
             return []  # its file is being removed
-        cuts = self._cuts
+        truncations = self._truncations
         try:
             return await self._segments[at - 1].read(first, last, bytes_max)
         except TideError:
-            if cuts != self._cuts:
+            if truncations != self._truncations:
                 return []
             raise
 
@@ -228,15 +228,15 @@ class Log:
             self.syncs += 1
         except TideError as error:
             if error.code is Code.NO_SPACE:
-                await self._cut_back(before)
+                await self._roll_back(before)
             raise
 
-    async def _cut_back(self, last_index: int) -> None:
+    async def _roll_back(self, last_index: int) -> None:
         """Roll back an append that ran out of space, so that a crash does not bring it back."""
         try:
             await self._drop_segments_from(last_index + 1)
             self._forget_from(last_index + 1)
-            await self._clear_behind_end(self._segments[-1])
+            await self._clear_past_end(self._segments[-1])
         except TideError as error:
             # The contents of the disk are unknown; only a recovery can tell.
             raise TideError(Code.DEVICE_ERROR, f"rolling back the log: {error}") from None
@@ -280,7 +280,7 @@ class Log:
         """Add an empty segment at the end. Its name is durable, and so are all earlier records."""
         path = f"{DIRECTORY}/{first_index:020d}{_SUFFIX}"
         packed = pack_segment_header(self._cluster, first_index, self.last_term)
-        file = await self._become(path, packed)
+        file = await self._use_prepared(path, packed)
         if self._segments and self._segments[-1].path == path:
             self._segments.pop().retire()  # an empty segment of an older format
         segment = Segment(path, file, unpack_segment_header(packed, path))
@@ -288,7 +288,7 @@ class Log:
         await self._disk.sync_directory(DIRECTORY)
         return segment
 
-    async def _become(self, path: str, content: bytes) -> File:
+    async def _use_prepared(self, path: str, content: bytes) -> File:
         """Rename the prepared segment to ``path``, with ``content`` as its first bytes."""
         async with self._preparing:
             await self._prepare()
@@ -337,7 +337,7 @@ class Log:
         await self._drop_segments_from(index)
         segment = self._segments[-1]
         if not segment.scanned:
-            await segment.look()
+            await segment.scan_deferred()
         if index < segment.next_index:
             await self._replace_last(segment.start_of(index))
         self._forget_from(index)
@@ -351,20 +351,20 @@ class Log:
     async def _replace_last(self, end: int) -> None:
         """Replace the last segment by a copy of its first ``end`` bytes, atomically."""
         old = self._segments[-1]
-        file = await self._become(old.path, await old.read_bytes(0, end))
+        file = await self._use_prepared(old.path, await old.read_bytes(0, end))
         self._segments[-1] = old.moved_to(file)
         old.retire()
         await self._disk.sync_directory(DIRECTORY)
 
     def _forget_from(self, index: int) -> None:
-        self._cuts += 1
+        self._truncations += 1
         if index < self._segments[-1].next_index:
-            self._segments[-1].cut(index)
+            self._segments[-1].truncate(index)
         self.terms.drop_from(index)
         while self._members and self._members[-1][0] >= index:
             self._members.pop()
 
-    async def _clear_behind_end(self, segment: Segment) -> None:
+    async def _clear_past_end(self, segment: Segment) -> None:
         """Zero the space after the last record, so that nothing in it can be mistaken for a
         record."""
         segment.file.truncate(segment.end)
@@ -375,18 +375,18 @@ class Log:
     async def truncate_prefix(self, index: int) -> None:
         """Remove segments that have only records before ``index``, which a checkpoint covers."""
         while len(self._segments) > 1 and self._segments[1].first_index <= index:
-            gone = self._segments.pop(0)
+            removed = self._segments.pop(0)
             # Update the readers' view first: reads may start while the file is being removed.
-            self._cuts += 1
+            self._truncations += 1
             self.terms.drop_before(max(self._segments[0].first_index, self.first_index))
             self._members = [pair for pair in self._members if pair[0] >= self.first_index]
-            await self._remove(gone)
+            await self._remove(removed)
 
     async def reset(self, index: int, term: int) -> None:
         """Remove all records. The next record is ``index + 1``, after a snapshot that ends with a
         record of ``term``. After a crash recovery repeats this, because the snapshot is still
         marked as received."""
-        self._cuts += 1
+        self._truncations += 1
         while self._segments:
             await self._remove(self._segments.pop())
         self.terms = Terms(index + 1, term)

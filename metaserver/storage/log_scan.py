@@ -68,19 +68,19 @@ def check_tail(
         (stored.synced_index for stored in find_records(data, scan.end, salt)), default=0
     )
     if known_durable >= bad_index:
-        why = f"a later record says that the log was durable up to {known_durable}"
-        raise damage(path, scan.end, bad_index, why)
+        reason = f"a later record says that the log was durable up to {known_durable}"
+        raise damage(path, scan.end, bad_index, reason)
     if applied_index >= bad_index:
-        why = f"the state has applied the log up to {applied_index}"
-        raise damage(path, scan.end, bad_index, why)
+        reason = f"the state has applied the log up to {applied_index}"
+        raise damage(path, scan.end, bad_index, reason)
     return TornTail(bad_index, scan.end, len(remains)) if remains else None
 
 
-def damage(path: str, offset: int, index: int, why: str) -> TideError:
+def damage(path: str, offset: int, index: int, reason: str) -> TideError:
     """The error for an acknowledged record that is damaged."""
     return TideError(
         Code.CORRUPT,
         f"{path} is damaged at offset {offset}: record {index} cannot be read, and it was "
-        f"acknowledged ({why}). Restore the file from a copy, or, if the rest of its group is "
+        f"acknowledged ({reason}). Restore the file from a copy, or, if the rest of its group is "
         "healthy, replace this member: tidefs cluster replace. Nothing was changed",
     )

@@ -21,7 +21,7 @@ class Segment:
     """An open file with the records ``first_index`` to ``next_index - 1``."""
 
     def __init__(self, path: str, file: File, header: SegmentHeader) -> None:
-        """An empty segment. For an existing file call ``scan`` or ``trust`` next."""
+        """An empty segment. For an existing file call ``scan`` or ``defer_scan`` next."""
         self.path = path
         self.file = file
         self.salt = header.salt
@@ -33,7 +33,7 @@ class Segment:
         self.end = SEGMENT_HEADER_BYTES
         self.zeros = ZerosAhead(file)
         self._starts: array[int] | None = array("Q")
-        """The offset of each record; None until the file is scanned (see ``trust``)."""
+        """The offset of each record; None until the file is scanned (see ``defer_scan``)."""
         self._readers = 0
         self._retired = False
 
@@ -54,7 +54,7 @@ class Segment:
         self.next_index += 1
         self.end += length
 
-    def cut(self, index: int) -> None:
+    def truncate(self, index: int) -> None:
         """Forget the record at ``index`` and all later records."""
         assert self._starts is not None, self.path
         self.end = self.start_of(index)
@@ -64,12 +64,12 @@ class Segment:
     def moved_to(self, file: File) -> "Segment":
         """The same segment in another file, which has a copy of its first bytes."""
         header = SegmentHeader(SEGMENT_FORMAT, "", self.first_index, None, self.salt)
-        twin = Segment(self.path, file, header)
-        twin.may_grow = self.may_grow
-        twin.next_index, twin.end, twin._starts = self.next_index, self.end, self._starts
-        return twin
+        clone = Segment(self.path, file, header)
+        clone.may_grow = self.may_grow
+        clone.next_index, clone.end, clone._starts = self.next_index, self.end, self._starts
+        return clone
 
-    def trust(self, next_index: int) -> None:
+    def defer_scan(self, next_index: int) -> None:
         """Defer the scan until the first read: the next segment proves that all records exist."""
         self.next_index = next_index
         self._starts = None
@@ -82,7 +82,7 @@ class Segment:
         self.end = found.end
         return found
 
-    async def look(self) -> None:
+    async def scan_deferred(self) -> None:
         """Scan a segment whose scan was deferred. CORRUPT if it lacks records."""
         wanted = self.next_index
         with self._open():
@@ -93,7 +93,7 @@ class Segment:
             self._starts = None
             raise damage(self.path, found.end, bad, f"the log continues to record {wanted - 1}")
         if self.next_index > wanted:
-            self.cut(wanted)
+            self.truncate(wanted)
 
     async def read(self, first: int, last: int, bytes_max: int) -> list[Record]:
         """Read records ``first`` to ``last``, or as many as fit, at least one.
@@ -102,7 +102,7 @@ class Segment:
         """
         with self._open():
             if not self.scanned:
-                await self.look()
+                await self.scan_deferred()
             begin = self.start_of(first)
             stop = min(last + 1, self.next_index)
             while stop > first + 1 and self.start_of(stop) - begin > bytes_max:

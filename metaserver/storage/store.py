@@ -10,7 +10,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from ..state.kv import KeyValue
 from .changed_keys import ChangedKeys
-from .examined import Examined
+from .examined import ScanView
 from .increment import Increment, Pair
 
 T = TypeVar("T")
@@ -69,9 +69,9 @@ class Store(Protocol):
         meanwhile."""
         ...
 
-    async def examine(self, look: Callable[[Examined], T]) -> T:
-        """Call ``look`` on a fixed view of the committed data, and return its result. It may run in
-        another thread. The store can be used meanwhile."""
+    async def examine(self, reader: Callable[[ScanView], T]) -> T:
+        """Call ``reader`` on a fixed view of the committed data, and return its result. It may run
+        in another thread. The store can be used meanwhile."""
         ...
 
     def close(self) -> None:

@@ -20,7 +20,7 @@ from ...fs.ports.disk_real import translate
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
 from .changed_keys import ChangedKeys
-from .examined import Examined
+from .examined import ScanView
 from .increment import Increment, Pair
 from .kv_lmdb import LmdbCopy, LmdbKeyValue
 from .store import StateDigest
@@ -123,7 +123,7 @@ class LmdbStore:
         return self._kv.used_bytes()
 
     async def copy_to(self, path: str) -> None:
-        copy = self._kv.copy_of_now()
+        copy = self._kv.begin_copy()
         with self._reading(), self._trust.in_doubt():
             await trio.to_thread.run_sync(_copy_to, copy, os.path.join(self._directory, path))
 
@@ -143,12 +143,12 @@ class LmdbStore:
 
     async def digest(self) -> StateDigest:
         with self._reading():
-            totals, digest = await trio.to_thread.run_sync(self._kv.digest, TOTALS, _give_way)
+            totals, digest = await trio.to_thread.run_sync(self._kv.digest, TOTALS, _yield_to_loop)
         return StateDigest(applied_index_in(totals), digest)
 
-    async def examine(self, look: Callable[[Examined], T]) -> T:
+    async def examine(self, reader: Callable[[ScanView], T]) -> T:
         with self._reading():
-            return await trio.to_thread.run_sync(self._kv.examine, look, _give_way_or_end)
+            return await trio.to_thread.run_sync(self._kv.examine, reader, _yield_or_cancel)
 
     def _started(self) -> None:
         if self._starting:
@@ -179,7 +179,7 @@ class LmdbStores:
         self._disk = disk
         self._directory = directory
         self._marker = pack(_Marker(_FORMAT, cluster, disk.boot_id()))
-        self._made = 0
+        self._created = 0
 
     async def open_trusted(self) -> LmdbStore | None:
         marker = f"{DIRECTORY}/{_MARKER}"
@@ -230,9 +230,9 @@ class LmdbStores:
             if name == DIRECTORY or name.startswith(_NEW):
                 await self._disk.remove_large(name)
         # A new name each time: lmdb 2 remembers the path under which an environment was opened, and
-        # does not open it twice, even if the first one has moved (its ChangeLog, 2.0.0 and 3.0.0).
-        self._made += 1
-        new = f"{_NEW}-{self._made}"
+        # does not open it twice, even if the first one has moved (its OfflineLog, 2.0.0 and 3.0.0).
+        self._created += 1
+        new = f"{_NEW}-{self._created}"
         self._disk.make_directory(f"{new}/{_DATABASE}")
         return new
 
@@ -251,15 +251,16 @@ class LmdbStores:
         return LmdbKeyValue(os.path.join(self._directory, directory, _DATABASE))
 
 
-def _give_way() -> None:
+def _yield_to_loop() -> None:
     """Let the event loop run; called in a thread. The loop releases the interpreter's lock at each
     system call, and would otherwise regain it only after ``sys.getswitchinterval()``, 5 ms."""
     trio.from_thread.run_sync(_nothing)
 
 
-def _give_way_or_end() -> None:
-    """As ``_give_way``, but raise Cancelled if the caller has stopped waiting for the thread."""
-    _give_way()
+def _yield_or_cancel() -> None:
+    """As ``_yield_to_loop``, but raise Cancelled if the caller has stopped waiting for the
+    thread."""
+    _yield_to_loop()
     trio.from_thread.check_cancelled()
 
 

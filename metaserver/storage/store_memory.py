@@ -14,7 +14,7 @@ from ..state.kv import digest_of
 from ..state.kv_memory import MemoryKeyValue
 from ..state.tables.catalog import applied_index_in
 from .changed_keys import ChangedKeys
-from .examined import Examined
+from .examined import ScanView
 from .increment import Increment, Pair, in_blocks
 from .store import StateDigest
 
@@ -25,7 +25,7 @@ _PAIR_BYTES = 7
 """The overhead of msgpack for a pair, except for very long ones."""
 
 
-class NotedKeyValue:
+class TrackedKeyValue:
     """A KeyValue that tracks which keys are written."""
 
     def __init__(self, kv: MemoryKeyValue, changed: ChangedKeys) -> None:
@@ -49,10 +49,10 @@ class MemoryStore:
     def __init__(self, disk: Disk, kv: MemoryKeyValue) -> None:
         self._disk = disk
         self.changed = ChangedKeys()
-        self._kv = NotedKeyValue(kv, self.changed)
+        self._kv = TrackedKeyValue(kv, self.changed)
 
     @property
-    def kv(self) -> NotedKeyValue:
+    def kv(self) -> TrackedKeyValue:
         return self._kv
 
     def commit(self) -> None:
@@ -89,14 +89,14 @@ class MemoryStore:
         # No await: the digest is of one state.
         return StateDigest(applied_index_in(self._kv.get(TOTALS)), digest_of(self._kv.scan(b"")))
 
-    async def examine(self, look: Callable[[Examined], T]) -> T:
-        return look(Examined(self._kv, sum(1 for _ in self._kv.scan(b"")), _go_on))
+    async def examine(self, reader: Callable[[ScanView], T]) -> T:
+        return reader(ScanView(self._kv, sum(1 for _ in self._kv.scan(b"")), _no_pause))
 
     def close(self) -> None:
         """There is nothing to close."""
 
 
-def _go_on() -> None:
+def _no_pause() -> None:
     """Do not pause: no other task runs during the scan."""
 
 

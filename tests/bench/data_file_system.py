@@ -19,7 +19,7 @@ from tidefs.client.vfs.interface import Known, NewAttributes, Opened
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.codec import Buffer
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.process.process import use_memory_freely
+from tidefs.fs.process.process import tune_memory
 
 ROOT, FILE = 1, 2
 TRUST_MS = 3_600_000
@@ -82,7 +82,7 @@ class DataFileSystem:
 
 async def serve(point: str, size_bytes: int, name: DriverName) -> None:
     """Mount, say so, and serve until it is unmounted."""
-    use_memory_freely()
+    tune_memory()
     file_system: Any = DataFileSystem(size_bytes)
     driver, _ = open_driver(name, file_system, Place(point, "data", MountOptions()))
     sys.stdout.write("ready\n")

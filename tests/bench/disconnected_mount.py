@@ -130,7 +130,7 @@ def mounted(
 
 def serve(counts: Path, *, optimises: bool, words: list[str]) -> None:
     """Run a mount in this process, which counts its bytes, and writes them to a file."""
-    defaults = change_log.ChangeLog.__init__.__kwdefaults__
+    defaults = change_log.OfflineLog.__init__.__kwdefaults__
     defaults["optimises"] = optimises
     descriptor = os.open(counts, os.O_CREAT | os.O_RDWR)
     total = 0

@@ -13,23 +13,23 @@ import trio
 from tidefs.client.cache.attributes import Cached
 from tidefs.client.client import Identity, open_client
 from tidefs.client.fuse.choice import Place, open_driver
-from tidefs.client.modes import DEFAULT_MODE, Ground, Trust, mode_named
+from tidefs.client.modes import DEFAULT_MODE, Validity, ValidityBasis, mode_named
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
-from tidefs.fs.process.process import use_memory_freely
+from tidefs.fs.process.process import tune_memory
 
 HOUR_MS = 3_600_000
 
 
 async def serve(address: str, point: str) -> None:
     """Mount, say so, and serve until it is unmounted."""
-    use_memory_freely()
+    tune_memory()
     setattr(Cached, "trust_ms", lambda cached, now_ns: 0)  # noqa: B010 - what the kernel is told
-    trust = Trust(Ground.UNTIL, HOUR_MS, HOUR_MS)
+    trust = Validity(ValidityBasis.UNTIL, HOUR_MS, HOUR_MS)
     mode = mode_named(DEFAULT_MODE)._replace(entries=trust, attributes=trust)
     options = MountOptions(mode=mode, driver=DriverName.KERNEL)
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())

@@ -10,7 +10,7 @@ from growth_state import Synthetic, apart, own_bytes
 from tidefs.metaserver.state.check.invariants import findings
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.catalog import Tables
-from tidefs.metaserver.storage.examined import Examined
+from tidefs.metaserver.storage.examined import ScanView
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 
@@ -53,7 +53,7 @@ async def _check(directory: Path) -> dict[str, float]:
     return {"s": took_s, "bytes": used, "turn_ms": max(turns_s) * 1000}
 
 
-def _look(read: Examined) -> int:
+def _look(read: ScanView) -> int:
     return sum(1 for _ in findings(Tables(read)))
 
 

@@ -18,7 +18,7 @@ from tidefs.fs.messages.base import Done, Request
 from tidefs.fs.messages.chunk import DeleteChunks, Heartbeat, Register
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.messages.meta import KeepAlive, OpenSession, Unlink
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
@@ -123,7 +123,7 @@ class Chunkserver:
 
     async def start(self, directory: Path, nursery: trio.Nursery) -> None:
         peer = await _connect(directory, CHUNKSERVER, self.server, self._obey, nursery)
-        place = ServerPlace(self.server, f"host{self.server}", [])
+        place = ServerAddress(self.server, f"host{self.server}", [])
         await _insist(peer, Register(place, 1, 100 * TIB, 50 * TIB))
         nursery.start_soon(_repeat, peer, Heartbeat(100 * TIB, 50 * TIB))
         for report in reports(iter(range(1, self.left + 1))):

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 from growth_state import CLUSTER, SERVERS, Synthetic, apart, own_bytes, reports
 from tidefs.fs.limits import TIB
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
 from tidefs.metaserver.chunks.maintenance import Maintenance
@@ -81,7 +81,7 @@ async def _idle(directory: Path, count: int) -> dict[str, float]:
     chunks = ChunkManager(config, state, driver, clock, randomness, 1)
     before = own_bytes()
     for server in SERVERS:
-        place = ServerPlace(server, f"host{server}", [])
+        place = ServerAddress(server, f"host{server}", [])
         chunks.servers.register(place, 1, 100 * TIB, 50 * TIB, clock.now_ns())
         for report in reports(iter(range(1, count + 1))):
             chunks.report(server, report.chunks, last=report.last)

@@ -15,7 +15,7 @@ from growth_state import apart, own_bytes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.process.process import COLLECT_AFTER
 from tidefs.fs.replicated_limits import REINTEGRATED_AT_ONCE_MAX
@@ -104,7 +104,7 @@ def delete_and_purge(member):
     log = member.apply(BeginLog(0), session).log
     files = (one for one in state.tables.names.all() if one[2].kind == Kind.FILE)
     changes = [
-        Made(meta.Unlink.METHOD, [*one[:2]], 0)
+        BatchedChange(meta.Unlink.METHOD, [*one[:2]], 0)
         for _, one in zip(range(DELETED), files, strict=False)
     ]
     files.close()

@@ -62,7 +62,7 @@ async def start(directory: str, nursery: trio.Nursery) -> tuple[Driver, Checkpoi
     recovered = await recover(disk, LmdbStores(disk, directory, CLUSTER), CLUSTER)
     took_s = time.perf_counter() - began
     replayed = recovered.oplog.last_index - recovered.state.totals.applied_index
-    founders = configuration_of([config.own_place])
+    founders = configuration_of([config.own_address])
     driver = await start_driver(config, ports, recovered, founders)
     upkeep = Checkpointer(recovered, driver, ports.clock, config.checkpoint_entries)
     nursery.start_soon(driver.run)

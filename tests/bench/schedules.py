@@ -27,13 +27,13 @@ class LongestStep(trio.abc.Instrument):
         self._began_s = time.thread_time()
 
     def after_task_step(self, task):
-        if "SnapshotKeeper" in task.name:
+        if "SnapshotScheduler" in task.name:
             took_s = time.thread_time() - self._began_s
             self.longest_s, self.total_s = max(self.longest_s, took_s), self.total_s + took_s
 
 
 async def measure(count, directory, steps):
-    snapshot_schedule.LOOK_AGAIN_S = 3_600
+    snapshot_schedule.RUN_INTERVAL_S = 3_600
     async with trio.open_nursery() as nursery:
         server = await Metaserver(directory, nursery).start()
         client = await server.client()
@@ -46,7 +46,7 @@ async def measure(count, directory, steps):
             each_ms = (steps.total_s - began_s) * 1000 / (count // 5)
             click.echo(f"fifth {part + 1}: {each_ms:.2f} ms of the keeper for each schedule")
         click.echo(f"longest step of the keeper: {steps.longest_s * 1000:.1f} ms")
-        client.ask, began_s = client.call, time.process_time()
+        began_s = time.process_time()
         found, paths = await of_cluster(client)
         took_s = time.process_time() - began_s
         click.echo(f"list: {len(found.snapshots)} snapshots, {len(paths)} paths, {took_s:.2f} s")

@@ -86,7 +86,7 @@ def _seconds(*arguments: object) -> float:
 
 def _create(work: Path, name: str) -> float:
     began = time.perf_counter()
-    snapshots.create(snapshots.place_of(work), name)
+    snapshots.create(snapshots.directory_at(work), name)
     return time.perf_counter() - began
 
 

@@ -36,7 +36,7 @@ async def _write(target: Target, inode: int, token: int) -> str:
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
     assert target.cluster is not None
     servers = target.cluster.file.of(METASERVER)
-    addresses = [one for server in servers for one in target.cluster.place(server).addresses]
+    addresses = [one for server in servers for one in target.cluster.address_of(server).addresses]
     async with trio.open_nursery() as nursery:
         client = await open_client(
             ports, Identity(addresses, HOST, os.getpid()), MountOptions(), nursery

@@ -76,7 +76,7 @@ def kill_leaders(cluster: Stage, load: Load) -> None:
         await _Clock(cluster, load, target, client, kills).run()
 
     try:
-        run_with_client(target.way, work)
+        run_with_client(target.connection_settings, work)
     except BaseExceptionGroup as group:
         _raise_first(group)
     finally:
@@ -109,7 +109,7 @@ class _Clock:
         self._kills = kills
         self._start_s = 0.0
         local = target.cluster
-        self._places = [local.place(member) for member in local.file.of(METASERVER)]
+        self._places = [local.address_of(member) for member in local.file.of(METASERVER)]
 
     async def run(self) -> None:
         """From the moment that all applications are at work until EVERY_S after the last kill."""
@@ -186,7 +186,7 @@ class _Clock:
 
         async def ask(server: int, addresses: list[str]) -> None:
             try:
-                status = await self._client.ask(addresses, GetMember(), timeout_ms=ASK_MS)
+                status = await self._client.call(addresses, GetMember(), timeout_ms=ASK_MS)
             except TideError:
                 return  # being started, or just killed: who calls sees that it is missing
             found[server] = status

@@ -22,9 +22,9 @@ from tidefs.fs.messages.chunk import (
     ReportBad,
     ReportChunks,
 )
-from tidefs.fs.messages.disks import DisksNoted, ReportDisks
+from tidefs.fs.messages.disks import DisksReported, ReportDisks
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Configuration, GetMember, MemberStatus
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.directories_real import RealDirectories
@@ -50,7 +50,7 @@ class Server:
         self.directory = house.directory / f"chunk-{number}"
         self.directory.mkdir(exist_ok=True)
         self.address = f"unix:{house.directory}/{number}.sock"
-        self.place = ServerPlace(self.server, "here", [self.address])
+        self.place = ServerAddress(self.server, "here", [self.address])
         self.disk = RealDisk(str(self.directory))
         self.capacity: int | None = None
         self.scrub = 0
@@ -144,7 +144,7 @@ class Metaserver:
             self.on_register(incoming.peer)
         elif isinstance(request, ReportDisks):
             self.disks[server] = request.disks
-            incoming.reply(DisksNoted(self.newest_version))
+            incoming.reply(DisksReported(self.newest_version))
         else:
             if isinstance(request, ReportChunks):
                 self.reports[server].update({chunk.handle: chunk for chunk in request.chunks})

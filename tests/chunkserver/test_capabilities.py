@@ -11,7 +11,7 @@ from tidefs.fs.fingerprints import new_digest
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages import chunk
 from tidefs.fs.messages.hello import CLIENT
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Mutation, connect, no_requests
 from tidefs.tests.rights_table import AT_CHUNKSERVERS, COLUMNS, Vouching, rows, speakers
@@ -20,7 +20,7 @@ from trio.testing import MockClock
 CHUNK, OTHER, CLONE = 7, 8, 9
 KEY, OLD_KEY, NEW_KEY = (bytes([one]) * KEY_BYTES for one in range(3))
 NOT_FOR_IT = (Code.ACCESS_DENIED, Code.WRONG_ROLE)
-LAPTOP = Speaker("test", CLIENT, 5)
+LAPTOP = Principal("test", CLIENT, 5)
 
 
 class Guarded:
@@ -30,15 +30,15 @@ class Guarded:
         self.house = house
         self.server = server
 
-    async def ask(self, speaker, request):
+    async def ask(self, principal, request):
         """What becomes of a request: ``done``, or the code of the error."""
-        self.server.network.speaker = speaker
-        role = speaker.role or CLIENT
-        hello = Identity("test", role, 0 if role == CLIENT else speaker.number).hello()
+        self.server.network.principal = principal
+        role = principal.role or CLIENT
+        hello = Identity("test", role, 0 if role == CLIENT else principal.number).hello()
         house, mutation = self.house, None
         payload = [b"bytes"] if isinstance(request, chunk.WriteChunk) else []
         if payload:
-            mutation = Mutation(speaker.number + 1, 0, 1)
+            mutation = Mutation(principal.number + 1, 0, 1)
         peer = await connect(house.ports, self.server.address, hello, no_requests, house.nursery)
         try:
             await peer.call(request, payload=payload, mutation=mutation)
@@ -78,10 +78,10 @@ async def guarded(open_house):
 
 @pytest.mark.parametrize("column", COLUMNS)
 async def test_the_table_is_right(guarded, column):
-    speaker, shown = speakers("test")[column], rows()
+    principal, shown = speakers("test")[column], rows()
     for with_one, without in zip(guarded.requests(KEY), guarded.requests(), strict=True):
         cell = shown[type(without).__name__][column]
-        found = await guarded.ask(speaker, without), await guarded.ask(speaker, with_one)
+        found = await guarded.ask(principal, without), await guarded.ask(principal, with_one)
         if cell == "capability":
             assert found == (Code.NO_CAPABILITY, "done"), without
         elif cell == "yes":
@@ -95,9 +95,9 @@ async def test_the_table_is_right(guarded, column):
     of_leader.append(chunk.SetKeys(chunk.Keys([], [])))
     for request in of_leader:
         assert shown[type(request).__name__][column] == "no"
-        assert await guarded.ask(speaker, request) in NOT_FOR_IT, request
+        assert await guarded.ask(principal, request) in NOT_FOR_IT, request
     sums = chunk.GetBlockSums(CHUNK, 1)
-    is_refused = await guarded.ask(speaker, sums) in NOT_FOR_IT
+    is_refused = await guarded.ask(principal, sums) in NOT_FOR_IT
     assert shown["GetBlockSums"][column] == ("no" if is_refused else "yes")
     assert {type(one) for one in (*guarded.requests(), *of_leader, sums)} == AT_CHUNKSERVERS
 
@@ -137,13 +137,13 @@ async def test_a_write_only_capability_allows_no_read(guarded):
 def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
     """Meanwhile the machine may have lost its access."""
     request = chunk.ReadChunk(CHUNK, 1, 0, 5, capability(KEY, CHUNK, Right.READ))
-    incoming = SimpleNamespace(peer=SimpleNamespace(speaker=LAPTOP), request=request)
+    incoming = SimpleNamespace(peer=SimpleNamespace(principal=LAPTOP), request=request)
 
     async def wait():
         check = CapabilityCheck()
         served = []
-        handle = check.handling(served.append)
-        check.told(chunk.Keys([KEY], []))
+        handle = check.wrap_handler(served.append)
+        check.set_keys(chunk.Keys([KEY], []))
         await trio.sleep(SESSION_LEASE_MS / 1000 - 1)
         handle(incoming)
         await trio.sleep(2)
@@ -158,14 +158,16 @@ def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
 
 async def test_nobody_gets_in_before_the_leader_was_heard():
     """It is told to ask again, and not that it has no access."""
-    incoming = SimpleNamespace(peer=SimpleNamespace(speaker=LAPTOP), request=chunk.SyncChunk(1, 1))
+    incoming = SimpleNamespace(
+        peer=SimpleNamespace(principal=LAPTOP), request=chunk.SyncChunk(1, 1)
+    )
     check = CapabilityCheck()
     served = []
-    handle = check.handling(served.append)
+    handle = check.wrap_handler(served.append)
     with pytest.raises(TideError, match="has lost contact with the leader"):
         handle(incoming)
     assert check.access(LAPTOP) is not None
-    check.told(None)
+    check.set_keys(None)
     with pytest.raises(TideError, match="has not received the leader's keys"):
         handle(incoming)
     assert served == []

@@ -13,7 +13,7 @@ from tidefs.client.servers.local_chunks import CHECK_INTERVAL_MS, CHECKS_MAX, Lo
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ChunkFile
-from tidefs.fs.messages.places import ChunkPlace
+from tidefs.fs.messages.places import ChunkLocation
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
@@ -42,13 +42,13 @@ class Reader:
         ports = Ports(PatientClock(), RealRandomness(), RealDisk(str(disk)), RealNetwork())
         connections = Connections(ports, "here", "test", house.nursery)
         self.client = ChunkClient(ports, self.meta, connections, "here")
-        self.place = ChunkPlace(0, HANDLE, 1, [server.place for server in house.servers], True)
+        self.place = ChunkLocation(0, HANDLE, 1, [server.place for server in house.servers], True)
         self.model = bytearray(LENGTH)
         self.version = 1
 
     async def write(self, offset, data, *, sync):
         await self.client.write(self.place, offset, [data], sync=sync)
-        self.place = ChunkPlace(0, HANDLE, 1, self.place.replicas, False)
+        self.place = ChunkLocation(0, HANDLE, 1, self.place.replicas, False)
         self.model[offset : offset + len(data)] = data
 
     async def check(self, offset, length):

@@ -30,7 +30,7 @@ async def test_what_was_granted_before_a_snapshot_is_refused_also_after_a_restar
     floor = await load_write_floor(disk)
     floor.check(7, 1)
     await floor.set(5)
-    floor.heard()
+    floor.confirm_leader()
     await floor.set(3)  # of a leader that did not know of the last one
     assert refused(floor, 5) is Code.STALE_VERSION
     floor.check(7, 6)
@@ -38,7 +38,7 @@ async def test_what_was_granted_before_a_snapshot_is_refused_also_after_a_restar
     again = await load_write_floor(disk)
     assert refused(again, 5) is Code.STALE_VERSION
     assert refused(again, 6) is Code.UNAVAILABLE
-    again.heard()
+    again.confirm_leader()
     again.check(7, 6)
 
 
@@ -46,7 +46,7 @@ def test_without_the_leader_nothing_is_written_for_longer_than_a_lease():
     async def wait():
         floor = await load_write_floor(FakeDisk())
         await floor.set(0)  # no snapshot yet: the next one may be the first
-        floor.heard()
+        floor.confirm_leader()
         await trio.sleep(SESSION_LEASE_MS / 1000)
         floor.check(7, 1)
         await trio.sleep(1)

@@ -20,7 +20,7 @@ from tidefs.client.vfs.core import Environment
 from tidefs.client.wholefile.store import open_containers
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CONTAINERS_BYTES, KIB
+from tidefs.fs.limits import FILE_CACHE_BYTES, KIB
 from tidefs.fs.messages import locks, meta, names
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.leases import (
@@ -32,8 +32,8 @@ from tidefs.fs.messages.leases import (
     GetContents,
     Nodes,
 )
-from tidefs.fs.messages.modlog import MAKING, Reintegrate
-from tidefs.fs.messages.places import ChunkPlace, ServerPlace
+from tidefs.fs.messages.modlog import CREATING_CHANGES, Reintegrate
+from tidefs.fs.messages.places import ChunkLocation, ServerAddress
 from tidefs.fs.messages.volumes import ListVolumes, Volumes
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set
@@ -88,7 +88,7 @@ class FakeCluster:
         self.syncs = []
         self.clones = []  # (source, handle, length)
         self.garbage_stays = False
-        self.place = ServerPlace(1, "here", ["unix:/nowhere"])
+        self.place = ServerAddress(1, "here", ["unix:/nowhere"])
         self.sessions = 0
         self.metas = {}  # session -> FakeMeta
         self.contested = Counter()  # inodes of which promises are being recalled
@@ -225,7 +225,7 @@ class FakeMeta:
         self.is_linked = True
         self.beforehand = None
 
-    def go_first(self, beforehand):
+    def send_first(self, beforehand):
         self.beforehand = beforehand
 
     def listen(self, events):
@@ -302,7 +302,7 @@ class FakeMeta:
         inodes = write_set(cluster.state, request) if changes else read_set(cluster.state, request)
         if isinstance(request, Reintegrate):
             for made in request.changes:
-                if isinstance(made.request, MAKING):
+                if isinstance(made.request, CREATING_CHANGES):
                     cluster.leases.setdefault(made.inode, {})[self] = True
         if isinstance(request, Claim):
             inodes = (request.inode,)
@@ -442,7 +442,7 @@ class FakeMeta:
                 if request.write or known.cut >= 0:
                     cluster.grant(known)
                 version = cluster.state.chunk(known.handle).version
-                places.append(ChunkPlace(index, known.handle, version, [cluster.place], False))
+                places.append(ChunkLocation(index, known.handle, version, [cluster.place], False))
                 if request.write:
                     self.may_write.add(known.handle)
             elif request.write:
@@ -450,7 +450,7 @@ class FakeMeta:
                 version = cluster.granted.setdefault(handle, cluster.next_version())
                 if handle in cluster.chunks:
                     cluster.chunks[handle].version = version
-                places.append(ChunkPlace(index, handle, version, [cluster.place], True))
+                places.append(ChunkLocation(index, handle, version, [cluster.place], True))
                 self.may_write.add(handle)
         attributes = PREALLOCATED if is_preallocated else cluster.state.attributes(request.inode)
         return meta.Layout(attributes, places)
@@ -496,10 +496,10 @@ class Kernel:
     def invalidate_entry(self, parent, name):
         self.told.append((parent, name))
 
-    async def look_again(self, parent, name):
+    async def expire_entry(self, parent, name):
         self.told.append((parent, name, "again"))
 
-    async def forget_inode(self, inode):
+    async def invalidate_inode_and_wait(self, inode):
         self.told.append((inode, "now"))
 
 
@@ -515,7 +515,7 @@ def show_parts(vfs):
         attributes=metadata.attributes,
         names=metadata.names,
         listings=metadata.listings,
-        readings=metadata.readings,
+        readings=metadata.atime_updates,
         files=core.files,
         open_files=core.open_files,
         beforehand=core.reintegrator,
@@ -571,7 +571,7 @@ async def mounted(cluster, *modes, disk=None, **options):
         for mode in modes:
             if MODES[mode].sessions:
                 own = disk or CrashDisk(SimulatedRandomness("a mount's disk"))
-                options["containers"] = await open_containers(own, "test", CONTAINERS_BYTES)
+                options["containers"] = await open_containers(own, "test", FILE_CACHE_BYTES)
             mounts.append(Mount(cluster, mode, nursery, **options))
             options.pop("containers", None)
         yield mounts if len(mounts) > 1 else mounts[0]

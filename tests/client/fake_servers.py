@@ -17,7 +17,7 @@ from tidefs.fs.messages.meta import (
     ResumeSession,
     SessionOpened,
 )
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Configuration, GetMember, MembersAre, MemberStatus
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Incoming, Mutation, Peer, serve
@@ -45,7 +45,7 @@ class Group:
         self.term = term
         self.leader = leader
         self.commit_index = commit_index
-        self.places: list[ServerPlace] = []
+        self.places: list[ServerAddress] = []
 
     def elect(self, meta: "FakeMeta | None") -> None:
         """It leads, in a new term; None: nobody knows who does."""
@@ -95,8 +95,8 @@ class Fake:
         self._scope = trio.CancelScope()
 
     @property
-    def place(self) -> ServerPlace:
-        return ServerPlace(self.server, self.host, [self.address])
+    def place(self) -> ServerAddress:
+        return ServerAddress(self.server, self.host, [self.address])
 
     async def start(self) -> "Fake":
         ports = self._world.ports(self.host)
@@ -210,7 +210,7 @@ class FakeMeta(Fake):
     def tell_members(self) -> None:
         """As a leader does when they have changed."""
         for peer in self._peers:
-            peer.tell(MembersAre(self.status()))
+            peer.notify(MembersAre(self.status()))
 
     def status(self) -> MemberStatus:
         view = self.view

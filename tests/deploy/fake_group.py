@@ -10,7 +10,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done, Message, Request
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.messages.meta import GetStatus, ServerStatus, Status
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import (
     ChangeMembers,
     Configuration,
@@ -58,8 +58,8 @@ class FakeMember:
         return f"{self.server:016x}"
 
     @property
-    def place(self) -> ServerPlace:
-        return ServerPlace(self.server, "here", [self.address])
+    def place(self) -> ServerAddress:
+        return ServerAddress(self.server, "here", [self.address])
 
     def stop(self) -> None:
         """As if it was killed."""

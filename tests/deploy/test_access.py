@@ -39,7 +39,7 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     server.tidefs("mount", cluster, here)
     (here / "before").write_text("open")
     refused = server.tidefs("access", "add", cluster, "laptop", check=False)
-    assert refused.returncode == Exit.WRONG
+    assert refused.returncode == Exit.FAILURE
     assert "secure it first" in refused.stderr
 
     address = server.net.address("server")
@@ -53,7 +53,7 @@ def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
     assert "ask for a token" in refused.stderr
     wrong = ("a" if token[0] != "a" else "b") + token[1:]
     refused = laptop.tidefs("mount", f"{wrong}@{plain}", there, check=False)
-    assert refused.returncode == Exit.LACKING
+    assert refused.returncode == Exit.MISSING_PREREQUISITE
     assert "this token was used already, or revoked" in refused.stderr
 
     laptop.tidefs("mount", source, there)

@@ -157,11 +157,11 @@ def nobody(tmp_path):
 @pytest.mark.usefixtures("nobody")
 @pytest.mark.parametrize("command", ["up", "down", "status"])
 def test_an_unreadable_directory(command, tmp_path):
-    assert "Permission denied" in refused(Exit.LACKING, command, tmp_path)
+    assert "Permission denied" in refused(Exit.MISSING_PREREQUISITE, command, tmp_path)
 
 
 def test_a_name_that_is_too_long_for_the_system(tmp_path):
-    assert "File name too long" in refused(Exit.LACKING, "up", tmp_path / ("x" * 300))
+    assert "File name too long" in refused(Exit.MISSING_PREREQUISITE, "up", tmp_path / ("x" * 300))
 
 
 @pytest.mark.parametrize(
@@ -199,7 +199,7 @@ def test_status_of_nobody_as_json():
 
 def test_errors_from_below_have_an_exit_code():
     assert failure_of(TideError(Code.BAD_CONFIG, "x")).exit_code == Exit.CONFIG
-    assert failure_of(TideError(Code.INTERNAL, "x")).exit_code == Exit.WRONG
+    assert failure_of(TideError(Code.INTERNAL, "x")).exit_code == Exit.FAILURE
 
 
 def test_an_error_from_below_becomes_a_sentence(tmp_path, monkeypatch):
@@ -207,7 +207,7 @@ def test_an_error_from_below_becomes_a_sentence(tmp_path, monkeypatch):
         raise TideError(Code.NO_SPACE, "/data/log")
 
     monkeypatch.setattr(Cluster, "start", start)
-    sentence = refused(Exit.LACKING, "up", tmp_path / "new")
+    sentence = refused(Exit.MISSING_PREREQUISITE, "up", tmp_path / "new")
     assert sentence == "tidefs: /data/log: no space left"
 
 
@@ -252,7 +252,7 @@ class TestOneServer:
 def test_a_machine_without_fuse(tmp_path, monkeypatch):
     monkeypatch.setattr(point, "FUSE_DEVICE", str(tmp_path / "fuse"))
     (tmp_path / "mnt").mkdir()
-    sentence = refused(Exit.LACKING, "mount", tmp_path / "tide", tmp_path / "mnt")
+    sentence = refused(Exit.MISSING_PREREQUISITE, "mount", tmp_path / "tide", tmp_path / "mnt")
     assert "modprobe fuse" in sentence
     assert "--device /dev/fuse" in sentence
     assert not (tmp_path / "tide").exists()

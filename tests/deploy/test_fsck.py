@@ -116,7 +116,7 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
     kill(cluster.pids()["chunk-2"])
     wait_until(lambda: "chunk-2" not in cluster.pids())
     code, report = fsck(cluster, "--read")
-    assert (code, report["findings"], report["healthy"]) == (Exit.PARTLY, [], False)
+    assert (code, report["findings"], report["healthy"]) == (Exit.PARTIAL, [], False)
     (skipped,) = report["skipped"]
     assert skipped["thing"] == "chunk-2"
     assert "start it" in skipped["reason"]
@@ -145,8 +145,8 @@ def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until)
     async def check(client):
         await Run(target.observer(client), report, Options(read=True, repair=False), start_it).run()
 
-    run_with_client(target.way, check)
-    assert report.close() == Exit.PARTLY
+    run_with_client(target.connection_settings, check)
+    assert report.close() == Exit.PARTIAL
     assert [target.with_names(one.thing) for one in report.skipped] == ["the data on chunk-2"]
 
 
@@ -191,7 +191,7 @@ def test_wrong_counters_links_and_names(make_cluster, wait_until):
     cluster.up()
     code, report = fsck(cluster)
     things = {one["thing"] for one in report["findings"]}
-    assert code == Exit.WRONG
+    assert code == Exit.FAILURE
     assert {"counters", "listing of directory 1"} <= things, report["findings"]
     assert all("--repair" in one["remedy"] for one in report["findings"])
     code, report = fsck(cluster, "--repair")
@@ -226,13 +226,13 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
     )
     kill(cluster.pids()[follower])
     code, report = fsck(cluster)
-    assert (code, report["findings"]) == (Exit.PARTLY, [])
+    assert (code, report["findings"]) == (Exit.PARTIAL, [])
     assert [one["thing"] for one in report["skipped"]] == [f"the state of {follower}"]
     damage(cluster.directory / follower)
     cluster.up()
 
     def is_back():
-        return fsck(cluster, "--repair")[0] == Exit.WRONG
+        return fsck(cluster, "--repair")[0] == Exit.FAILURE
 
     wait_until(is_back)
     code, report = fsck(cluster)
@@ -302,7 +302,7 @@ def test_bytes_that_are_lost(make_cluster):
     for path in cluster.directory.glob("chunk-*/data/chunks/*/*"):
         flip(path, 3 * BLOCK_BYTES)
     code, report = fsck(cluster, "--read", "--repair")
-    assert (code, report["damaged_blocks"], report["repaired_blocks"]) == (Exit.WRONG, 2, 0)
+    assert (code, report["damaged_blocks"], report["repaired_blocks"]) == (Exit.FAILURE, 2, 0)
     for one in report["findings"]:
         assert "/file" in one["thing"]
         assert "its data is lost" in one["reason"]
@@ -373,13 +373,13 @@ def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
     old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
     cluster = LiveCluster(old.directory)
     done = cluster.call("fsck", cluster.directory, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert "runs an earlier release" in done.stderr
     kill(cluster.pids()["meta-1"])
     cluster.up()  # the chunkserver still runs
     wait_until(lambda: fsck(cluster)[0] == Exit.OK)
     code, report = fsck(cluster, "--read")
-    assert (code, report["findings"]) == (Exit.PARTLY, [])
+    assert (code, report["findings"]) == (Exit.PARTIAL, [])
     (skipped,) = report["skipped"]
     assert skipped["thing"] == "the data on chunk-1"
     assert "earlier release" in skipped["reason"]

@@ -71,7 +71,7 @@ def test_up_again_starts_what_is_not_running(cluster, tidefs_command, wait_until
     def told():
         done = tidefs_command("status", cluster.directory, check=False)
         assert "chunk-2 does not run" in done.stdout
-        return done.returncode == Exit.WRONG  # and not that the metaserver has yet to answer
+        return done.returncode == Exit.FAILURE  # and not that the metaserver has yet to answer
 
     wait_until(told)
     assert "started chunk-2\n" in cluster.up().stdout

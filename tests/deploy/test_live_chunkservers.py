@@ -35,7 +35,7 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
     for name, content in bytes_of.items():
         (point / name).write_bytes(content)
     refused = chunkserver("drain", cluster.directory, "chunk-1", check=False)
-    assert refused.returncode == Exit.WRONG
+    assert refused.returncode == Exit.FAILURE
     assert "chunk-1 cannot be drained: 1 chunkservers that are up would be left" in refused.stderr
     assert "chunk-3 stores" in chunkserver("add", cluster.directory, "--label", "rack=b").stdout
     refused = chunkserver("remove", cluster.directory, "chunk-1", check=False)

@@ -122,7 +122,7 @@ def test_a_lost_disk(group, members, tidefs_command, wait_until):
 
     def one_leads():
         done = tidefs_command("up", group.directory, check=False)
-        assert done.returncode == Exit.PARTLY
+        assert done.returncode == Exit.PARTIAL
         assert f"`tidefs cluster replace {group.directory} meta-2`" in done.stderr
         return "leads (term" in done.stdout
 
@@ -130,7 +130,7 @@ def test_a_lost_disk(group, members, tidefs_command, wait_until):
     assert sorted(group.pids("metaserver")) == ["meta-1", "meta-3"]
     assert any("cluster replace" in problem for problem in group.status()["problems"])
     done = tidefs_command("cluster", "status", group.directory, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert "cluster replace" in done.stdout
     refused = tidefs_command("cluster", "remove", group.directory, "meta-1", "meta-3", check=False)
     assert refused.returncode == Exit.UNREACHABLE, refused.stderr

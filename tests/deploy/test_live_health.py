@@ -38,7 +38,7 @@ def test_a_leader_and_a_chunkserver_go_down_in_maintenance(
     assert cluster.healthy()
     assert "has ended; the server is still down" in maintenance("stop").stdout
     shown = tidefs_command("status", cluster.directory, check=False)
-    assert shown.returncode == Exit.WRONG
+    assert shown.returncode == Exit.FAILURE
     assert "warning CHUNKSERVER_DOWN: chunk-1 is down" in shown.stdout
 
 

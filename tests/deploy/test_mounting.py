@@ -123,7 +123,7 @@ def test_a_mount_point_that_is_none(kind, embedded, tidefs_command):
     if kind == "file":
         point.write_text("")
     done = tidefs_command("mount", embedded.directory, point, check=False)
-    assert done.returncode == Exit.LACKING
+    assert done.returncode == Exit.MISSING_PREREQUISITE
     assert str(point) in done.stderr
     assert not embedded.directory.exists()
 
@@ -169,7 +169,7 @@ def test_unknown_options(options, embedded, tidefs_command):
 
 def test_umount_of_what_is_not_mounted(stage, tidefs_command):
     done = tidefs_command("umount", stage, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert "not mounted" in done.stderr
 
 
@@ -351,7 +351,7 @@ def test_umount_fails_when_something_is_lost(make_cluster, tidefs_command):
     point = cluster.mount("mnt", "-o", "mode=nfs,soft,timeout=5s,driver=kernel")
     kill_while_writing(cluster, point)
     done = tidefs_command("umount", point, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert "lost" in done.stderr
     assert not os.path.ismount(point)
 

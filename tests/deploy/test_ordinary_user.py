@@ -104,7 +104,7 @@ def test_what_only_root_may_ask_for(word, driver, machine, point):
     directory = machine.directory / "refused"
     words = ["mount", directory, point, "-o", f"{word},driver={driver}"]
     done = machine.tidefs(*words, check=False)
-    assert done.returncode == Exit.LACKING
+    assert done.returncode == Exit.MISSING_PREREQUISITE
     assert f"-o {word}: only root" in done.stderr
     assert not machine.mounted(point)
 
@@ -115,7 +115,7 @@ def test_what_fusermount_refuses_is_said_in_its_words(driver, machine, point):
     closed = machine.directory / "closed"
     machine.root("mkdir", "-p", closed)
     done = machine.tidefs("mount", directory, closed, "-o", f"driver={driver}", check=False)
-    assert done.returncode == Exit.LACKING
+    assert done.returncode == Exit.MISSING_PREREQUISITE
     assert "no write access to mountpoint" in done.stderr
     assert str(closed) in done.stderr
 
@@ -130,7 +130,7 @@ def test_a_user_sees_what_sharing_means(machine, point):
 
     machine.user("chmod", "500", point)
     done = machine.tidefs("semantics", directory, *chosen, check=False)
-    assert done.returncode == Exit.LACKING
+    assert done.returncode == Exit.MISSING_PREREQUISITE
     assert "as a user who may write there" in done.stderr
     assert "Traceback" not in done.stderr
     machine.tidefs("umount", point)

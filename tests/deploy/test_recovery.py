@@ -229,7 +229,9 @@ def test_a_closed_cluster_is_restored_twice_on_new_machines(stage):
     said = call("cluster", "reinvite", two, "late", re.search(r"NAME (\w+)", said)[1]).stdout
     call("cluster", "rejoin", late, re.search(r"rejoin DIR (\S+)", said)[1])
     wait_until(lambda: call("chunkserver", "list", two).stdout.count(" up ") == 2)
-    refused(Exit.LACKING, "key of the cluster", "backup", "create", late, stage / "denied")
+    refused(
+        Exit.MISSING_PREREQUISITE, "key of the cluster", "backup", "create", late, stage / "denied"
+    )
     call("mount", two, point)
     assert has(point / "file", data)
     call("fsck", two, "--read")
@@ -271,7 +273,9 @@ def test_a_survivor_of_the_last_release_is_recovered(stage, tmp_path_factory):
     cluster, data = LiveCluster(stage / "cluster", release), os.urandom(CHUNKED)
     cluster.up("--metaservers", 3, "--chunkservers", 1)
     write((point := cluster.mount()) / "file", data)
-    refused(Exit.WRONG, "earlier release", "backup", "create", cluster.directory, stage / "backup")
+    refused(
+        Exit.FAILURE, "earlier release", "backup", "create", cluster.directory, stage / "backup"
+    )
     wait_until(
         lambda: says("are the same after", "cluster", "status", cluster.directory, "--verify")
     )
@@ -345,12 +349,12 @@ def test_servers_with_configuration_files(servers, tmp_path):  # noqa: F811
 def test_up_reports_a_fence_after_the_start_and_a_failed_start(make_cluster, capsys):
     live = make_cluster()
     cluster = open_cluster(live.directory)
-    up._tell(cluster, Started([], {"meta-2": Failure(Exit.FOREIGN, "meta-2 is lost")}))
+    up._print_summary(cluster, Started([], {"meta-2": Failure(Exit.FOREIGN, "meta-2 is lost")}))
     assert "nothing was started" in capsys.readouterr().out
     kill(live, "meta-1")
     (live.directory / "meta-1/data/fenced").write_text("by a recovery")
     with pytest.raises(TideError, match="tidefs cluster rejoin"):
-        up._tell(cluster, Started(["meta-1"], {}))
+        up._print_summary(cluster, Started(["meta-1"], {}))
 
 
 def test_reinvite_refuses_the_placeholder_for_the_name(stage):

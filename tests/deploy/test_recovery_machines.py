@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import pytest
 import trio
 from tidefs.deploy.admin.rpc_client import RpcClient
-from tidefs.deploy.admin.target import way_to
+from tidefs.deploy.admin.target import connection_settings_of
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.deploy.local_cluster import access
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
@@ -68,7 +68,7 @@ def check_file(source):
 
 def rejoin_with_token(directory, group, address):
     done = call("cluster", "rejoin", directory, address, check=False)
-    assert done.returncode == Exit.LACKING, done.stderr
+    assert done.returncode == Exit.MISSING_PREREQUISITE, done.stderr
     words = found(r"reinvite DIR NAME (.*)", done).split()
     words += ["--metaserver"] * ("--metaserver" not in words)
     token = found(r"rejoin DIR (\S+)", call("cluster", "reinvite", group, directory.name, *words))
@@ -160,7 +160,12 @@ def test_a_backup_from_before_a_replacement_does_not_revive_the_retired_key(stag
     assert authority(alpha) == new != old
     wait_chunkservers(alpha, 2)
     refused(
-        Exit.LACKING, "reinvite", "cluster", "rejoin", retired, found(r"rejoin DIR (\S+)", done)
+        Exit.MISSING_PREREQUISITE,
+        "reinvite",
+        "cluster",
+        "rejoin",
+        retired,
+        found(r"rejoin DIR (\S+)", done),
     )
     assert "unused" not in call("access", "list", alpha).stdout
     assert call("join", unused, stage / "unused", check=False).returncode
@@ -227,12 +232,12 @@ def test_a_refused_key_is_reported_until_it_is_readmitted(stage):
     alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
     add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
     call("down", beta, "--force")
-    speaker = holder_of((beta / "chunk-1/identity/certificate.pem").read_bytes())
-    access.keep_identity(beta / "chunk-1", *access.issued(alpha, speaker))
+    principal = holder_of((beta / "chunk-1/identity/certificate.pem").read_bytes())
+    access.store_identity(beta / "chunk-1", *access.issued(alpha, principal))
     call("up", beta)  # the chunkserver asks the follower in its own directory
     wait_until(lambda: says("KEY_REFUSED", "status", alpha))
     done = call("status", alpha, check=False)
-    assert f"chunkserver {speaker.number:016x} on beta is refused" in done.stdout
+    assert f"chunkserver {principal.number:016x} on beta is refused" in done.stdout
     code = re.search(r"readmit SOURCE ([\w-]+)", (beta / "chunk-1/log").read_text())[1]
     assert code not in done.stdout
     call("access", "readmit", alpha, code)
@@ -283,12 +288,12 @@ def test_a_member_that_answers_only_strangers_does_not_count_as_lost(stage, monk
     async def fail(*arguments):
         raise TideError(code)
 
-    monkeypatch.setattr(RpcClient, "ask", fail)
+    monkeypatch.setattr(RpcClient, "call", fail)
     addresses = [one for one in cluster.metaserver_addresses() if one.startswith("tcp:")]
     with pytest.raises(Failure, match="may be alive"):
-        find_running(way_to(cluster), addresses)
+        find_running(connection_settings_of(cluster), addresses)
     call("down", cluster.directory)
-    assert find_running(way_to(cluster), addresses) == []
+    assert find_running(connection_settings_of(cluster), addresses) == []
 
 
 def test_a_restore_with_a_configuration_file_keeps_the_newer_authority(stage, monkeypatch):

@@ -12,19 +12,19 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.access import write_secrets
 from tidefs.deploy.local_cluster.cluster import free_ports, open_cluster
 from tidefs.fs.access.identity_files import IdentityFiles
-from tidefs.fs.access.one_request import ask_once
+from tidefs.fs.access.one_request import request_once
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import OWNER
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import connect, no_requests
-from tidefs.fs.tls.certificates import Authority, issue, new_key, public_half
+from tidefs.fs.tls.certificates import Authority, issue, new_key, public_key_of
 from tidefs.fs.tls.network import Credentials, TlsNetwork
 from tidefs.tests.conftest import TIDEFS, LiveCluster, call
 from tidefs.tests.deploy.synced_files import SyncedFiles
@@ -84,7 +84,9 @@ class Retired:
         self.forged = {}
         for role, number in [*self.servers, *((CLIENT, one) for one in (OWNER, *clients))]:
             key, directory = new_key(), cluster.directory.parent / f"forged-{role}-{number}"
-            certificate = issue(authority, Speaker(self.cluster, role, number), public_half(key))
+            certificate = issue(
+                authority, Principal(self.cluster, role, number), public_key_of(key)
+            )
             files = [("key.pem", key), ("certificate.pem", certificate)]
             write_secrets(directory, [*files, ("authority.pem", authority.certificate)])
             self.forged[role, number] = IdentityFiles(directory, directory)
@@ -120,7 +122,7 @@ class Retired:
             for address in self.metaservers:
                 anonymous = TlsNetwork(RealNetwork(), ANONYMOUS)
                 try:
-                    found.add(await ask_once(ports_with(), anonymous, address, files.request()))
+                    found.add(await request_once(ports_with(), anonymous, address, files.request()))
                 except TideError as error:
                     found.add(error.code)
         return found
@@ -133,7 +135,7 @@ def test_everything_is_renewed_while_files_are_written(embedded):
     unused = re.search(
         r"mount (\S+)", embedded.call("access", "add", embedded.directory, "guest").stdout
     )
-    retired = Retired(embedded, [identity_of(laptop).read().own().speaker.number])
+    retired = Retired(embedded, [identity_of(laptop).read().own().principal.number])
     stage = embedded.directory.parent
     keys = {path: path.read_bytes() for path in stage.rglob("key.pem")}
     old, pids = authority_in(embedded.directory / "access"), embedded.pids()
@@ -203,7 +205,7 @@ def test_an_offline_laptop_is_named_and_catches_up_with_its_work(embedded):
     (laptop.point / "offline").write_text("kept")
     call("umount", laptop.point, check=False)  # it reports the unsent change
     assert not os.path.ismount(laptop.point)
-    retired = Retired(embedded, [identity_of(laptop).read().own().speaker.number])
+    retired = Retired(embedded, [identity_of(laptop).read().own().principal.number])
 
     command = [*TIDEFS, "access", "replace-authority", embedded.directory, "--yes"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as waiting:

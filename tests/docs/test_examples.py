@@ -1,6 +1,7 @@
 """The commands of the README and the tutorial work, and the tutorial shows their real output.
 
-``REWRITE_SCRIPTS=1 pytest tests/docs/test_examples.py`` writes the current output into the tutorial.
+``REWRITE_SCRIPTS=1 pytest tests/docs/test_examples.py`` writes the current output into the
+tutorial.
 """
 
 import os
@@ -16,10 +17,14 @@ from tidefs.tests.tidy.packages import ROOT
 pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
 TUTORIAL = ROOT / "docs" / "tutorial.md"
-BLOCK = re.compile(r"^(<!-- The output depends on timing. -->\n)?```console\n(.*?)^```$", re.M | re.S)
+BLOCK = re.compile(
+    r"^(<!-- The output depends on timing. -->\n)?```console\n(.*?)^```$", re.M | re.S
+)
 STEP = re.compile(r"^\$ (.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 PROGRESS = re.compile(r"^waiting for .*\n", re.MULTILINE)
-VARIABLE = re.compile(r"unix:\S+|\b[0-9a-f]{16}\b|(leader|follower) +(-|[\d.]+ \w+)|[\d.]+( \w?i?B)?")
+VARIABLE = re.compile(
+    r"unix:\S+|\b[0-9a-f]{16}\b|(leader|follower) +(-|[\d.]+ \w+)|[\d.]+( \w?i?B)?"
+)
 
 MAKE = """
 make() {{
@@ -54,7 +59,9 @@ def with_outputs(page, outputs):
 
 def test_the_tutorial(stage):
     page = TUTORIAL.read_text()
-    steps = [(*step, bool(note)) for note, text in BLOCK.findall(page) for step in STEP.findall(text)]
+    steps = [
+        (*step, bool(note)) for note, text in BLOCK.findall(page) for step in STEP.findall(text)
+    ]
     commands = [command for command, _, _ in steps]
     results = run_in_shell(commands, stage)
     assert_all_succeeded(commands, results)

@@ -94,28 +94,38 @@ def test_chmod_changes_the_mask_where_there_is_one():
 
 
 def test_without_a_default_list_the_umask_counts():
-    assert acl.born(0o2777, 0o027, None, is_directory=True) == (0o2750, None, None)
-    assert acl.born(0o4666, 0o7777, None, is_directory=False).mode == 0o4000, "only permissions"
-    assert acl.born(0o666, 0o022, (), is_directory=False).mode == 0o644, "an empty list is none"
+    assert acl.initial_permissions(0o2777, 0o027, None, is_directory=True) == (0o2750, None, None)
+    assert acl.initial_permissions(0o4666, 0o7777, None, is_directory=False).mode == 0o4000, (
+        "only permissions"
+    )
+    assert acl.initial_permissions(0o666, 0o022, (), is_directory=False).mode == 0o644, (
+        "an empty list is none"
+    )
 
 
 def test_with_a_default_list_the_umask_does_not_count():
-    born = acl.born(0o666, 0o077, FULL, is_directory=False)
-    assert born.mode == 0o660
-    assert born.default is None
-    assert born.access == a_list(
+    initial_permissions = acl.initial_permissions(0o666, 0o077, FULL, is_directory=False)
+    assert initial_permissions.mode == 0o660
+    assert initial_permissions.default is None
+    assert initial_permissions.access == a_list(
         (OWNER, 6), (USER, 5, 10), (GROUP, 5), (NAMED, 7, 20), (MASK, 6), (OTHER, 0)
     )
 
 
 def test_a_directory_hands_the_default_list_on():
-    born = acl.born(0o1777, 0o077, FULL, is_directory=True)
-    assert (born.mode, born.access, born.default) == (0o1761, FULL, FULL)
+    initial_permissions = acl.initial_permissions(0o1777, 0o077, FULL, is_directory=True)
+    assert (initial_permissions.mode, initial_permissions.access, initial_permissions.default) == (
+        0o1761,
+        FULL,
+        FULL,
+    )
 
 
 def test_a_minimal_default_list_leaves_nothing_but_a_mode():
-    born = acl.born(0o666, 0, a_list((OWNER, 7), (GROUP, 4), (OTHER, 0)), is_directory=False)
-    assert born == (0o640, None, None)
+    initial_permissions = acl.initial_permissions(
+        0o666, 0, a_list((OWNER, 7), (GROUP, 4), (OTHER, 0)), is_directory=False
+    )
+    assert initial_permissions == (0o640, None, None)
 
 
 def test_privileges():
@@ -144,9 +154,11 @@ def lists(draw):
 def test_list_and_mode_agree(value, mode, umask, is_directory):
     assert acl.decode(acl.encode(value)) == value
     assert acl.mode_bits(acl.with_mode(value, mode)) == mode & 0o777
-    born = acl.born(mode, umask, value, is_directory=is_directory)
-    assert born.mode & 0o777 == mode & acl.mode_bits(value), "never more than either allows"
-    assert born.mode & ~0o777 == mode & ~0o777
-    if born.access is not None:
-        assert acl.mode_bits(born.access) == born.mode & 0o777
-        assert acl.decode(acl.encode(born.access)) == born.access
+    initial_permissions = acl.initial_permissions(mode, umask, value, is_directory=is_directory)
+    assert initial_permissions.mode & 0o777 == mode & acl.mode_bits(value), (
+        "never more than either allows"
+    )
+    assert initial_permissions.mode & ~0o777 == mode & ~0o777
+    if initial_permissions.access is not None:
+        assert acl.mode_bits(initial_permissions.access) == initial_permissions.mode & 0o777
+        assert acl.decode(acl.encode(initial_permissions.access)) == initial_permissions.access

@@ -115,11 +115,11 @@ def test_a_log_level_that_does_not_exist():
 
 def test_once(caplog):
     caplog.set_level("INFO")
-    once = log.Once(logging.getLogger("x"))
+    once = log.WarningLimiter(logging.getLogger("x"))
     for _ in range(3):
         once.warn("a", "%s is down", "a")
         once.warn("b", "b is down")
-    once.well("a", "a is back")
-    once.well("a", "a is back")
+    once.recovered("a", "a is back")
+    once.recovered("a", "a is back")
     once.warn("a", "%s is down", "a")
     assert caplog.messages == ["a is down", "b is down", "a is back", "a is down"]

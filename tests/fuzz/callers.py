@@ -63,7 +63,7 @@ class SecuredFrames:
         await self._server.start()
         numbers, self.last = self._numbers, next_frame(self._mutator, self._numbers)
         if self._caller is None:
-            self._caller = await self._server.shake_hands(has_access=self._has_access)
+            self._caller = await self._server.handshake(has_access=self._has_access)
             if numbers.random() < 0.9:
                 await self._caller.send(HELLO_FRAME)
         caller = self._caller

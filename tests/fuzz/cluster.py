@@ -23,7 +23,7 @@ from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.messages.leases import Downgrade, Downgraded
 from tidefs.fs.ports import Ports
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.process.config import Size
 from tidefs.fs.rpc.handshake import Identity
@@ -93,14 +93,14 @@ class Cluster:
         nursery.start_soon(postman.run_forever)
         self._network = SimulatedNetwork(postman, str(seed), Trace(), lambda packet: ["frames"])
 
-    def ports(self, host, speaker):
+    def ports(self, host, principal):
         """The ports of a new machine."""
-        self._speakers[host] = speaker
+        self._speakers[host] = principal
         network = self._network.attach(host)
         adopt = network.adopt
 
         def vouch(stream):
-            stream.speaker = self._speakers.get(stream.peer.host)
+            stream.principal = self._speakers.get(stream.peer.host)
             adopt(stream)
 
         network.adopt = vouch
@@ -108,7 +108,7 @@ class Cluster:
         return Ports(SimulatedClock(), randomness, CrashDisk(randomness), network)
 
     async def start(self, version):
-        ports = self.ports("leader", Speaker(CLUSTER, METASERVER, 1))
+        ports = self.ports("leader", Principal(CLUSTER, METASERVER, 1))
         config = MetaserverConfig(
             cluster=CLUSTER,
             server=1,
@@ -137,7 +137,7 @@ class Cluster:
                 journal_segment=Size(5 * MIB),
                 scrub=Size(0),
             )
-            its = self.ports(host, Speaker(CLUSTER, CHUNKSERVER, number))
+            its = self.ports(host, Principal(CLUSTER, CHUNKSERVER, number))
             await self.nursery.start(partial(run_chunkserver, settings, its))
         await trio.sleep(2)
         assert self.state.totals.version == version
@@ -148,8 +148,8 @@ class Cluster:
         if access is not None and self.state.access(access.number) is None:
             await (await self.client()).call(AddAccess(access))
             await trio.sleep(0.1)  # the chunkservers get new keys
-        speaker = Speaker(CLUSTER, CLIENT, OWNER if access is None else access.number)
-        client = Client(self.ports(f"client-{len(self._speakers)}", speaker), self.nursery)
+        principal = Principal(CLUSTER, CLIENT, OWNER if access is None else access.number)
+        client = Client(self.ports(f"client-{len(self._speakers)}", principal), self.nursery)
         await client.open_session()
         return client
 

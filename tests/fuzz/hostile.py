@@ -151,7 +151,7 @@ class Hostile:
         _, source, source_capability = choose(self._chunks)
         if kind in (meta.Commit, meta.GetLayout, meta.ResumeSession) and choose((0, 1)):
             attributes = file
-        is_new = issubclass(kind, (*modlog.MAKING, meta.Link)) or not choose(range(8))
+        is_new = issubclass(kind, (*modlog.CREATING_CHANGES, meta.Link)) or not choose(range(8))
         if kind in (meta.SetXattr, meta.GetXattr, meta.RemoveXattr):
             name = choose(XATTRS)
         elif is_new:
@@ -247,11 +247,11 @@ class Hostile:
             subject = subject | {name: subject[f"source_{name}"] for name in names}
         elif info.cls is chunk.ChunkPart:
             subject = subject | {"source": 0, "source_offset": 0}
-        if info.cls is not modlog.Made:
+        if info.cls is not modlog.BatchedChange:
             return self._struct(info.fields, subject, leaves)
-        kind, inode, length = choose(modlog.LOGGED), 0, 0
+        kind, inode, length = choose(modlog.LOGGABLE_CHANGES), 0, 0
         fields = self._plausible_fields(kind, leaves)[0]
-        if kind in modlog.MAKING:
+        if kind in modlog.CREATING_CHANGES:
             self._made += 1
             inode = self._log.first + self._made
         elif kind is meta.Commit:

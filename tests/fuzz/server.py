@@ -16,16 +16,16 @@ from typing import NamedTuple
 from weakref import WeakSet
 
 import trio
-from tidefs.fs.access.guard import LOOK_AGAIN_S, Guard
+from tidefs.fs.access.guard import RECHECK_INTERVAL_S, Guard
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.base import reply_type
 from tidefs.fs.messages.chunk import ReadChunk, SyncChunk
 from tidefs.fs.ports import Ports
-from tidefs.fs.ports.network import Listener, Speaker, Stream
+from tidefs.fs.ports.network import Listener, Principal, Stream
 from tidefs.fs.ports.network_real import RealListener, RealNetwork, RealStream
 from tidefs.fs.rpc.peer import Incoming, Peer, connect, no_requests, serve
-from tidefs.fs.tls.certificates import Authority, issue, new_authority, new_key, public_half
+from tidefs.fs.tls.certificates import Authority, issue, new_authority, new_key, public_key_of
 from tidefs.fs.tls.network import Credentials, TlsNetwork
 from tidefs.fs.tls.stream import TlsStream
 from tidefs.tests.fuzz.samples import CLIENT, SERVER, sample
@@ -114,11 +114,11 @@ class Server:
         self._callers.add(caller)
         return caller
 
-    async def shake_hands(self, *, has_access: bool) -> Caller:
+    async def handshake(self, *, has_access: bool) -> Caller:
         """Connect, and speak TLS from then on."""
         below = await self.reach()
         secure = TlsStream(below.stream, self._contexts[has_access], is_server=False)
-        await secure.shake_hands()
+        await secure.handshake()
         return Caller(secure, below)
 
     async def check(self) -> None:
@@ -131,7 +131,9 @@ class Server:
 
     async def check_forgotten(self) -> None:
         """Nothing is left of who has gone."""
-        await trio.sleep(2 * LOOK_AGAIN_S)  # until its second look the guard has the last in hand
+        await trio.sleep(
+            2 * RECHECK_INTERVAL_S
+        )  # until its second look the guard has the last in hand
         await wait_all_tasks_blocked()
         kept = self._kept()  # less is possible: garbage of others, which had files open
         assert all(map(le, kept, self._before)), f"{kept} is left, and was {self._before}"
@@ -161,8 +163,8 @@ class Server:
         ports = Ports(SimulatedClock(), SimulatedRandomness("fuzz"), None, self._network)
         access = Access(9, "laptop")
         self._guard = Guard(SERVER.cluster, ports.clock, lambda who: access)
-        of_server = Speaker(SERVER.cluster, SERVER.role, SERVER.server)
-        of_client = Speaker(SERVER.cluster, CLIENT.role, access.number)
+        of_server = Principal(SERVER.cluster, SERVER.role, SERVER.server)
+        of_client = Principal(SERVER.cluster, CLIENT.role, access.number)
         own, theirs = (identity(directory, authority, one) for one in (of_server, of_client))
         stranger = Credentials("", "", theirs.authority)
         self._contexts = {
@@ -171,7 +173,7 @@ class Server:
         }
         secured = ports._replace(network=TlsNetwork(self._network, own, b"TIDE speaks TLS"))
         listener = Noted(await secured.network.listen(ADDRESS), self.streams)
-        handler, opened = self._guard.handling(answer), self._guard.opening(ask)
+        handler, opened = self._guard.wrap_handler(answer), self._guard.wrap_on_open(ask)
         with closing(listener):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._guard.run)
@@ -186,11 +188,11 @@ def _count(task: trio.lowlevel.Task) -> int:
     return 1 + sum(_count(one) for it in task.child_nurseries for one in it.child_tasks)
 
 
-def identity(directory: Path, authority: Authority, speaker: Speaker) -> Credentials:
+def identity(directory: Path, authority: Authority, principal: Principal) -> Credentials:
     """A key and a certificate, as files."""
     key = new_key()
-    certificate = issue(authority, speaker, public_half(key))
-    paths = directory / f"{speaker.role}.pem", directory / f"{speaker.role}.key"
+    certificate = issue(authority, principal, public_key_of(key))
+    paths = directory / f"{principal.role}.pem", directory / f"{principal.role}.key"
     for path, content in zip(paths, (certificate, key), strict=True):
         path.write_bytes(content)
     return Credentials(*map(str, paths), authority.certificate.decode())

@@ -6,14 +6,14 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Protocol
 
-from tidefs.client.fuse.protocol.negotiation import MESSAGE_MAX_BYTES, DisagreementError, agree
+from tidefs.client.fuse.protocol.negotiation import MESSAGE_MAX_BYTES, NegotiationError, agree
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.requests import OPCODE, MalformedRequestError, decode
 from tidefs.fs.codec import decode as decode_message
 from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import METHODS, Notice, Request
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.rpc.connection import HELLO, WELCOME, Connection
 from tidefs.fs.rpc.frames import EMPTY, Frame, FrameReader
 from tidefs.fs.rpc.handshake import welcome
@@ -63,7 +63,7 @@ class KernelRequests:
             header, arguments = decode(self._buffer, len(message))
             if header[OPCODE] == Opcode.INIT:
                 agree(*arguments)
-        except (MalformedRequestError, DisagreementError):
+        except (MalformedRequestError, NegotiationError):
             return False
         return True
 
@@ -173,7 +173,7 @@ class Certificates:
             if kind == b"CERTIFICATE":
                 fingerprint(self.last)
             else:
-                issue(self._authority, Speaker(SERVER.cluster, CLIENT.role, 1), self.last)
+                issue(self._authority, Principal(SERVER.cluster, CLIENT.role, 1), self.last)
         except TideError:
             return False
         return True

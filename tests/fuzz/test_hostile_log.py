@@ -7,7 +7,7 @@ import pytest
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, modlog, snapshots
-from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.base import to_wire
 from tidefs.metaserver.state.entries import Entry, Noop
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import OPERATIONS
@@ -60,7 +60,7 @@ class Log:
 
     def append(self, request, payload=b""):
         last, session = self.entries[-1], self.scene.client.session
-        index, fields = last.index + 1, unpack(pack(as_sent(request)))
+        index, fields = last.index + 1, unpack(pack(to_wire(request)))
         times = {"time_ns": last.time_ns + 10**6, "wall_ns": self.state.totals.wall_ns + 10**6}
         origin = {"session": session, "slot": 9, "sequence": index}
         entry = Entry(
@@ -102,7 +102,7 @@ def test_an_unlink_at_any_time_is_replayed(version, tmp_path):
     begun, home = log.append(modlog.BeginLog(0)), log.scene.home
     for batch, time_ns in enumerate(EXTREMES, 1):
         log.append(meta.MakeSymlink(home, b"name", b"target", 0, 0))
-        unlink = modlog.Made(meta.Unlink.METHOD, [home, b"name"], time_ns)
+        unlink = modlog.BatchedChange(meta.Unlink.METHOD, [home, b"name"], time_ns)
         assert log.append(modlog.Reintegrate(begun.log, batch, [unlink])).refused == []
     check_state(log.state)
     check_twin(log.state, log.entries, tmp_path / "twin")
@@ -114,7 +114,7 @@ def test_negative_numbers_are_replayed(version):
     begun = log.append(modlog.BeginLog(-1))
     log.append(snapshots.SetSchedule(-1, 0, 0))
     log.append(snapshots.SetTrash(-1, 0))
-    unlink = modlog.Made(meta.Unlink.METHOD, [-1, b"name"], 1, inode=1)
+    unlink = modlog.BatchedChange(meta.Unlink.METHOD, [-1, b"name"], 1, inode=1)
     assert log.append(modlog.Reintegrate(begun.log, 1, [unlink], overwritten=[-1])).refused
     overwritten = log.state.overwritten_in(log.scene.client.session)
     assert [log.state.handles_of(inode) for inode in overwritten] == [[]]

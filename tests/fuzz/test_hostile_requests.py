@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 import trio
-from tidefs.fs.access.rights import OF_CLIENTS
+from tidefs.fs.access.rights import CLIENT_REQUESTS
 from tidefs.fs.errors import Code
 from tidefs.fs.messages import chunk, meta, modlog
 from tidefs.metaserver.state.versions import NEWEST
@@ -25,7 +25,7 @@ WEIGHTS = {
 
 
 def weight(kind):
-    usual = 12 if issubclass(kind, meta.Change) else 4 if kind in OF_CLIENTS else 0.5
+    usual = 12 if issubclass(kind, meta.Change) else 4 if kind in CLIENT_REQUESTS else 0.5
     return WEIGHTS.get(kind, usual)
 
 

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import chunk, locks, meta, modlog, snapshots
-from tidefs.fs.messages.base import as_sent
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.fuzz.cluster import running
@@ -85,7 +85,7 @@ async def test_a_clone_that_is_delayed_past_a_snapshot_is_refused(scene):
     source = await client.call(meta.GetLayout(scene.files[1], 0, 1, False))
     (address,), other = place.replicas[0].addresses, place.replicas[1]
     request = clone_of_nothing(place, place.version, capability, source)
-    silent = ServerPlace(9, "silent", ["tcp:silent:1"])
+    silent = ServerAddress(9, "silent", ["tcp:silent:1"])
     request = replace(request, length=1, sources=[silent, other])
 
     async def clone():
@@ -128,7 +128,7 @@ async def test_an_unnamed_file_is_published_across_a_snapshot(scene):
 
 
 def made(request, time_ns=1):
-    return modlog.Made(request.METHOD, list(as_sent(request)), time_ns)
+    return modlog.BatchedChange(request.METHOD, list(to_wire(request)), time_ns)
 
 
 @BOTH

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA384
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.ports.network_real import RealStream
 from tidefs.fs.tls import stream as stream_module
 from tidefs.fs.tls.certificates import fingerprint, new_authority
@@ -25,9 +25,9 @@ from tidefs.tests.fuzz.server import identity
 @pytest.fixture
 async def ends(tmp_path, monkeypatch):
     """A client and a server after the handshake. The client's keys are in the file ``keys``."""
-    monkeypatch.setattr(stream_module, "TAKEN_AT_ONCE_BYTES", 1024)
-    speaker = Speaker(SERVER.cluster, SERVER.role, SERVER.server)
-    credentials = identity(tmp_path, new_authority(SERVER.cluster), speaker)
+    monkeypatch.setattr(stream_module, "SOCKET_READ_BYTES", 1024)
+    principal = Principal(SERVER.cluster, SERVER.role, SERVER.server)
+    credentials = identity(tmp_path, new_authority(SERVER.cluster), principal)
     streams = []
     for connected, is_server in zip(socket.socketpair(), (False, True), strict=True):
         connected.setblocking(False)
@@ -37,7 +37,7 @@ async def ends(tmp_path, monkeypatch):
         streams.append(TlsStream(RealStream(connected, "there"), context, is_server=is_server))
     async with trio.open_nursery() as nursery:
         for stream in streams:
-            nursery.start_soon(stream.shake_hands)
+            nursery.start_soon(stream.handshake)
     yield streams
     for stream in streams:
         stream.close()
@@ -72,7 +72,7 @@ def key_changes(secret):
 
 
 async def test_who_asks_for_new_keys_must_read_them(ends, tmp_path, monkeypatch):
-    monkeypatch.setattr(stream_module, "ANSWERS_MAX_BYTES", 1024)
+    monkeypatch.setattr(stream_module, "CONTROL_BACKLOG_MAX_BYTES", 1024)
     client, server = ends
     (secret,) = re.findall("CLIENT_TRAFFIC_SECRET_0 .* (.*)", (tmp_path / "keys").read_text())
     records, buffer = key_changes(bytes.fromhex(secret)), memoryview(bytearray(2000))

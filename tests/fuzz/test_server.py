@@ -28,7 +28,7 @@ async def server():
 
 
 async def greet(server, *, has_access):
-    caller = await server.shake_hands(has_access=has_access)
+    caller = await server.handshake(has_access=has_access)
     await caller.send(HELLO_FRAME)
     return caller
 
@@ -69,7 +69,7 @@ async def test_the_numbers_of_requests_may_be_far_apart(server, autojump_clock, 
 async def test_deep_and_long_values_are_not_shown_whole(server, autojump_clock, has_access, values):
     """The server looks at its log itself."""
     for hello in (b"", HELLO_FRAME):
-        caller = await server.shake_hands(has_access=has_access)
+        caller = await server.handshake(has_access=has_access)
         await caller.send(hello + frame_of(*values))
         await server.check()
         caller.close()

@@ -1,7 +1,7 @@
 """Drivers over disks that forget: alone, or several that hear each other."""
 
 import trio
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.process.config import Duration, Size
@@ -54,7 +54,7 @@ async def start_one(disk, clock, *, server=1, stores=None, founders=None) -> Dri
     recovered = await recover(disk, stores, "cluster", segment_bytes=SEGMENT_BYTES)
     ports = Ports(clock, RealRandomness(), disk, None)
     driver = await start_driver(
-        config, ports, recovered, founders or configuration_of([config.own_place])
+        config, ports, recovered, founders or configuration_of([config.own_address])
     )
     driver.space = None
     return driver
@@ -69,7 +69,7 @@ class Members:
     def __init__(self, nursery: trio.Nursery, count: int):
         self.nursery = nursery
         self.clock = FakeClock()
-        places = [ServerPlace(server, "", []) for server in range(1, count + 1)]
+        places = [ServerAddress(server, "", []) for server in range(1, count + 1)]
         self.founders = configuration_of(places)
         self.disks = {place.server: FakeDisk() for place in places}
         self.drivers: dict[int, Driver] = {}

@@ -7,7 +7,7 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.handshake import Identity
@@ -59,7 +59,7 @@ class Member(Metaserver):
         )
         self.server = server
         self.address = address_of(directory, server)
-        self.place = ServerPlace(server, "here", [self.address])
+        self.place = ServerAddress(server, "here", [self.address])
         self.running = False
         self.clock = SetClock()
 

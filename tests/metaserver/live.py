@@ -9,7 +9,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import GIB, HANDLES_PER_RESERVATION
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness
@@ -151,7 +151,7 @@ class FakeChunkserver:
         self.server = server
         self.labels = labels
         self.number = number
-        self.place = ServerPlace(number, host or f"host{number}", [f"unix:/nowhere/{number}"])
+        self.place = ServerAddress(number, host or f"host{number}", [f"unix:/nowhere/{number}"])
         self.free_bytes = 10 * GIB
         self.chunks: dict[int, FakeReplica] = {}
         self.asked: list[object] = []

@@ -87,7 +87,7 @@ async def tell(peer, *notices, payload=b""):
     """Tell all of them, three times, and wait until they were heard."""
     for _ in range(3):
         for notice in notices:
-            assert peer.tell(notice, [payload] if payload else ())
+            assert peer.notify(notice, [payload] if payload else ())
         await peer.call(Greet(7))
         await trio.testing.wait_all_tasks_blocked()
 
@@ -166,7 +166,7 @@ async def test_records_that_contradict_what_is_committed(member, caplog):
 async def test_an_append_whose_parts_do_not_fit(member, caplog, records, payload, words):
     peer = await speaking_as(member, LEADER, member.leader.group._run)
     for _ in range(3):
-        peer.tell(Append(TERM, 2, TERM, 0, len(records), records), [payload])
+        peer.notify(Append(TERM, 2, TERM, 0, len(records), records), [payload])
     await until(lambda: warnings(caplog, words))
     await peer.call(Greet(member.leader.group._run))
     peer.close("done")
@@ -254,7 +254,7 @@ async def test_a_client_that_speaks_like_a_member(member, caplog):
     hello = Identity(CLUSTER, "client", 0).hello()
     peer = await connect(member.ports, member.address, hello, no_requests, member.nursery)
     for _ in range(3):
-        peer.tell(RequestVote(TERM + 1, 1000, TERM, False, False))
+        peer.notify(RequestVote(TERM + 1, 1000, TERM, False, False))
         with pytest.raises(TideError) as caught:
             await peer.call(Greet(7))
         assert caught.value.code is Code.WRONG_ROLE

@@ -33,7 +33,7 @@ def test_without_members_it_is_a_group_of_one():
 def test_three_founders():
     config = read(member(1, "tcp:other:9") + member(2) + member(3))
     assert [place.server for place in config.founders("file")] == [1, 2, 3]
-    assert config.own_place.addresses == ["tcp:other:9"]
+    assert config.own_address.addresses == ["tcp:other:9"]
 
 
 @pytest.mark.parametrize(

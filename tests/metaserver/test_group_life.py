@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.process.config import Size
 
 from .group_live import LiveGroup
@@ -221,7 +221,7 @@ async def test_changes_that_would_hurt_are_refused(group):
 
 
 async def test_a_learner_that_never_comes_up_can_be_taken_away(group):
-    places = [ServerPlace(n, "here", [f"unix:/nowhere/{n}"]) for n in (8, 9)]
+    places = [ServerAddress(n, "here", [f"unix:/nowhere/{n}"]) for n in (8, 9)]
     leader = await group.leader()
     peer = await leader.connect()
     outcome = []

@@ -4,7 +4,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import GetMember, Greet, RequestVote
 from tidefs.fs.messages.recovery import AcceptRecovery, FenceMember, ReadBackup, RecordBackup
 from tidefs.fs.process.config import Duration
@@ -67,14 +67,14 @@ async def test_a_backup_ages(tmp_path, nursery):
 async def test_an_unknown_old_member_never_learns_the_new_term(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery).start()
     await server.stop()
-    await found(server.disk, server.config.own_place)
+    await found(server.disk, server.config.own_address)
     await server.start()
     heard = []
     hello = Identity(CLUSTER, "metaserver", 9).hello()
     old = await connect(server.ports(), server.address, hello, heard.append, nursery)
 
     assert await old.call(Greet(1)) == Done()
-    old.tell(RequestVote(5, 100, 4, pre=True, transfer=False))
+    old.notify(RequestVote(5, 100, 4, pre=True, transfer=False))
     assert await code_of(old.call(Greet(1))) is Code.FENCED
     client = await server.client()
     await client.create("a round of the log")
@@ -91,7 +91,7 @@ async def test_an_unknown_old_member_never_learns_the_new_term(tmp_path, nursery
 async def test_a_former_member_is_named_with_its_host_for_a_while(tmp_path, nursery, monkeypatch):
     server = await Metaserver(tmp_path, nursery).start()
     await server.stop()
-    await found(server.disk, server.config.own_place, [ServerPlace(9, "beta", [])])
+    await found(server.disk, server.config.own_address, [ServerAddress(9, "beta", [])])
     await server.start()
     hello = Identity(CLUSTER, "metaserver", 9).hello()
     old = await connect(server.ports(), server.address, hello, [].append, nursery)
@@ -111,7 +111,7 @@ async def test_chunks_that_are_lost_after_a_recovery_have_that_cause(tmp_path, n
         one.stop()
         one.chunks.clear()
     await server.stop()
-    await found(server.disk, server.config.own_place)
+    await found(server.disk, server.config.own_address)
     await server.start()
     for one in servers:
         await again(server, one)

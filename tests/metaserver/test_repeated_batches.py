@@ -5,7 +5,7 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 
 from .lease_holder import LeaseHolder
 from .live import Metaserver, until
@@ -21,7 +21,7 @@ async def test_what_a_repeated_batch_made_is_being_changed_by_somebody_else(serv
     ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     create = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
-    made = Made(create.METHOD, unpack(pack(create)), 5, inode=log.first)
+    made = BatchedChange(create.METHOD, unpack(pack(create)), 5, inode=log.first)
     batch = Reintegrate(log.log, 1, [made])
     await ann.change(batch)
     await bob.call(meta.GetAttributes(log.first))

@@ -26,7 +26,7 @@ from tidefs.fs.messages.monitoring import (
 from tidefs.fs.messages.quotas import OwnerKind, SetQuota
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 from tidefs.fs.metrics.catalog import HELP
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.metaserver.service.health import checks
 from tidefs.metaserver.service.monitoring import activity, cluster_samples
 from tidefs.tests.fuzz.cluster import CLUSTER, LEADER, running
@@ -65,7 +65,7 @@ async def metrics(admin):
 
 
 async def mount(cluster, host, options):
-    ports = cluster.ports(host, Speaker(CLUSTER, CLIENT, OWNER))
+    ports = cluster.ports(host, Principal(CLUSTER, CLIENT, OWNER))
     identity = Identity([LEADER], host, 42)
     return await open_client(ports, identity, parse_options([options]), cluster.nursery)
 

@@ -64,7 +64,7 @@ def test_each_kind_of_change_is_told(make_cluster, tidefs_command):
         }
     ]
     failed = tidefs_command("changes", work, "--since", "never", check=False)
-    assert (failed.returncode, "there are: before" in failed.stderr) == (Exit.WRONG, True)
+    assert (failed.returncode, "there are: before" in failed.stderr) == (Exit.FAILURE, True)
 
 
 def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_command, tmp_path):

@@ -82,10 +82,10 @@ def test_a_mount_is_disconnected_and_connected_again_by_hand(laptop, office):
 def test_only_a_mount_in_mode_coda_can_be_disconnected(standing, tidefs_command):
     point = standing.pair()[0].parent
     done = tidefs_command("disconnect", point, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert f"{point}: it is mounted in mode strict" in done.stderr
     done = tidefs_command("disconnect", standing.cluster.directory, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert "is not in a TideFS mount" in done.stderr
 
 
@@ -146,7 +146,7 @@ def test_only_who_has_mounted_gives_orders():
         words = ["--mode", "coda", "-o", f"cache_dir={point.parent}/cache"]
         machine.tidefs("mount", *words, machine.directory / "tide", point)
         done = machine.tidefs("disconnect", point, by=machine.root, check=False)
-        assert done.returncode == Exit.LACKING
+        assert done.returncode == Exit.MISSING_PREREQUISITE
         assert f"was mounted by user {USER.pw_uid}" in done.stderr
         assert "disconnected, as requested" in machine.tidefs("disconnect", point).stdout
         machine.tidefs("umount", point)
@@ -192,7 +192,7 @@ def test_conflicts_are_shown_and_resolved(laptop, office, conflicting):
     assert "+ours" in laptop.conflicts("diff", numbers[0]).stdout.splitlines()
 
     done = laptop.conflicts("resolve", numbers[3], "--with", "false", check=False)
-    assert (done.returncode, "nothing is changed" in done.stderr) == (Exit.WRONG, True)
+    assert (done.returncode, "nothing is changed" in done.stderr) == (Exit.FAILURE, True)
     done = laptop.conflicts("resolve", numbers[3], "--with", "git merge-file")
     assert done.stderr == ""
     assert not os.path.exists(listed[3]["base"])
@@ -224,7 +224,7 @@ def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
     ]
     assert line == {"path": f"/{laptop.file.name}", "priority": 7, "recursive": False}
     done = laptop.cluster.call("hoard", "status", laptop.point, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert f"/{laptop.file.name}" in done.stdout
     assert "1 file fetched (14 B)" in laptop.cluster.call("hoard", "walk", laptop.point).stdout
     status = ("hoard", "status", laptop.point)
@@ -238,4 +238,4 @@ def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
     laptop.cluster.call("hoard", "remove", laptop.file)
     assert "the hoard is empty" in laptop.cluster.call("hoard", "list", laptop.point).stdout
     done = laptop.cluster.call("hoard", "remove", laptop.file, check=False)
-    assert (done.returncode, "is not in the hoard" in done.stderr) == (Exit.WRONG, True)
+    assert (done.returncode, "is not in the hoard" in done.stderr) == (Exit.FAILURE, True)

@@ -45,7 +45,7 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
     saved.rename(point / "small" / "thesis")
     for _ in range(2):  # the second command finds nothing left to send
         done = call("reconnect", point, check=False)
-        assert done.returncode == Exit.PARTLY
+        assert done.returncode == Exit.PARTIAL
         assert "/small/thesis" in done.stdout
         assert "everything is sent" not in done.stdout
     for said in (
@@ -99,7 +99,7 @@ def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office
     notice = f"an earlier mount on {point} has 2 unsent changes"
     assert notice in call("mount", *CODA, embedded.directory, other).stdout
     done = call("reconnect", other, check=False)
-    assert (done.returncode, notice in done.stdout) == (Exit.PARTLY, True)
+    assert (done.returncode, notice in done.stdout) == (Exit.PARTIAL, True)
     assert notice in next(embedded.directory.glob("mounts/*other.log")).read_text()
 
     said = call("mount", *CODA, option, embedded.directory, point).stdout

@@ -47,27 +47,27 @@ class Promising(MemoryFileSystem):
 
     def known(self, node: Node) -> Known:
         directory, attributes = node.parent.inode, node.attributes()
-        believes = self.leases.may_believe_attributes(node.inode, attributes.data_version)
-        named = self.leases.may_believe_names(directory)
+        believes = self.leases.may_cache_attributes(node.inode, attributes.data_version)
+        named = self.leases.may_cache_names(directory)
         return Known(attributes, LONG_MS * believes, LONG_MS * named)
 
 
 @pytest.fixture
 def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Has one entry for each time that somebody's patience ran out."""
-    usual_ms = invalidation.KERNEL_DOOR_TIMEOUT_MS
-    monkeypatch.setattr(invalidation, "KERNEL_DOOR_TIMEOUT_MS", DOOR_TIMEOUT_MS)
+    usual_ms = invalidation.KERNEL_BARRIER_TIMEOUT_MS
+    monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", DOOR_TIMEOUT_MS)
     waits: list[int] = []
-    wait = invalidation._Door.wait
+    wait = invalidation._Barrier.wait
 
-    async def waited(door: invalidation._Door, doubted: trio.Event) -> None:
+    async def waited(door: invalidation._Barrier, doubted: trio.Event) -> None:
         await wait(door, doubted)
         if not doubted.is_set():
             waits.append(1)
         if len(waits) >= THREADS:  # the test has failed, and is to end soon
-            monkeypatch.setattr(invalidation, "KERNEL_DOOR_TIMEOUT_MS", usual_ms)
+            monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", usual_ms)
 
-    monkeypatch.setattr(invalidation._Door, "wait", waited)
+    monkeypatch.setattr(invalidation._Barrier, "wait", waited)
     return waits
 
 

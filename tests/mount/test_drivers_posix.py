@@ -523,7 +523,7 @@ async def test_who_was_told_to_forget_an_inode_has_forgotten_it(
         node = file_system.root.names[b"file"][1]
         node.data[:] = b"newer"
         assert await mount.run(lambda _: os.pread(file, 3, 0)) == b"old"
-        await mount.caches.forget_inode(node.inode)
+        await mount.caches.invalidate_inode_and_wait(node.inode)
         assert await mount.run(lambda _: os.pread(file, 10, 0)) == b"newer"
         node.data[:] = b"longer still"
         mount.caches.invalidate_inode(node.inode, attributes_only=True)

@@ -146,7 +146,7 @@ async def test_ready_means_usable_and_umount_ends_it(meta: SmallMeta, point: Pat
     async with mounted(meta, point) as ended:
         mount = mountinfo.mount_at(str(point))
         assert mount is not None
-        assert mount.ours
+        assert mount.is_tidefs
         assert mount.source == "tidefs:a,b \xef"
         assert status_file.status_of(mount).pid == os.getpid()  # type: ignore[union-attr]
         assert (await in_thread(os.stat, point)).st_ino == 1

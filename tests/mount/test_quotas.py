@@ -57,7 +57,7 @@ def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
         (Exit.USAGE, "--user or --group", ("home", "--files", "1")),
         (Exit.USAGE, "nothing to change", ("home", "--user", ME)),
         (Exit.USAGE, "too large", ("home", "--user", ME, "--files", "9" * 30)),
-        (Exit.WRONG, "no volume away", ("away", "--user", ME, "--files", "1")),
+        (Exit.FAILURE, "no volume away", ("away", "--user", ME, "--files", "1")),
     ]:
         done = quota("set", *arguments, check=False)
         assert (done.returncode, words in done.stderr) == (code, True), done.stderr

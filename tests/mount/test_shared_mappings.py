@@ -103,12 +103,12 @@ ON_AN_OLDER_KERNEL = textwrap.dedent("""
 async def test_an_older_kernel_maps_files_that_are_open_for_direct_io(tmp_path, monkeypatch):
     """One whose INIT does not offer that: but for O_APPEND, they go through its pages there."""
 
-    def agree(major, minor, readahead, flags, flags2, **more):
+    def negotiate(major, minor, readahead, flags, flags2, **more):
         flags2 &= ~(InitFlag.DIRECT_IO_ALLOW_MMAP >> 32)
         return kernel_driver_agree(major, minor, readahead, flags, flags2, **more)
 
-    kernel_driver_agree = kernel_driver.agree
-    monkeypatch.setattr(kernel_driver, "agree", agree)
+    kernel_driver_agree = kernel_driver.negotiate
+    monkeypatch.setattr(kernel_driver, "negotiate", negotiate)
     file_system = MemoryFileSystem()
     file_system.direct_io = True
 

@@ -150,7 +150,7 @@ def test_names_with_at_signs_and_commas_and_a_missing_snapshot(cluster, work):
     assert os.listdir(point) == ["file"]
     cluster.call("umount", point)
     refused = cluster.call("mount", cluster.directory, point, "--snapshot", "/work@x", check=False)
-    assert refused.returncode == Exit.LACKING
+    assert refused.returncode == Exit.MISSING_PREREQUISITE
     assert "/work has no snapshot x (it has: monday)" in refused.stderr
     assert not os.path.ismount(point)
 

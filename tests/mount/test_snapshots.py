@@ -172,7 +172,7 @@ def test_a_directory_that_was_just_made_can_have_one(make_cluster):
     point = make_cluster().mount()
     for number in range(50):
         (point / str(number)).mkdir()
-    snapshots.create(snapshots.place_of(point / "49"), "first")
+    snapshots.create(snapshots.directory_at(point / "49"), "first")
     assert os.listdir(point / "49" / ".snapshots") == ["first"]
 
 
@@ -196,13 +196,13 @@ def test_it_is_made_once_if_the_reply_of_the_mount_is_lost(make_cluster, monkeyp
         raise TideError(Code.DISCONNECTED, "the reply is lost")
 
     monkeypatch.setattr(snapshots, "call_mount", lose_reply)
-    snapshots.create(snapshots.place_of(point), "first")
+    snapshots.create(snapshots.directory_at(point), "first")
     assert made == os.listdir(bytes(point / ".snapshots")) == [b"first"]
 
 
 def test_it_is_made_without_the_help_of_the_mount(make_cluster, snapshot):
     point = make_cluster().mount()
-    status_file.socket_of(snapshots.place_of(point).mount).unlink()
+    status_file.socket_of(snapshots.directory_at(point).mount).unlink()
     snapshot("create", point, "first")
     assert os.listdir(point / ".snapshots") == ["first"]
 

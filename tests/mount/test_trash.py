@@ -189,7 +189,7 @@ def test_restore_replaces_nothing_and_empty_purges(standing):
         (here / name).unlink()
     (here / "taken").write_text("new")
     done = call("trash", "restore", here, check=False)
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     assert f"1 name exists, and the deleted versions stay in the trash: {here}/taken" in done.stderr
     assert [(here / name).read_text() for name in ("kept", "taken")] == ["old", "new"]
     call("trash", "restore", here / "taken", "--to", here / "earlier")

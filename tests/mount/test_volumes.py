@@ -132,15 +132,19 @@ def test_the_command(make_cluster, volume, wait_until):
     assert used(volume, cluster, "apart")["copies"] == 2
 
     for arguments, code, words in (
-        (("create", cluster, "team"), Exit.WRONG, "/team already exists"),
-        (("create", cluster, "team", "--nowhere"), Exit.WRONG, "the volume team already exists"),
-        (("create", cluster, "new", "--at", "/no/new"), Exit.WRONG, "there is no directory /no"),
+        (("create", cluster, "team"), Exit.FAILURE, "/team already exists"),
+        (("create", cluster, "team", "--nowhere"), Exit.FAILURE, "the volume team already exists"),
+        (("create", cluster, "new", "--at", "/no/new"), Exit.FAILURE, "there is no directory /no"),
         (("create", cluster, "new", "--quota", "much"), Exit.USAGE, "a size, such as 64 MiB"),
         (("set", cluster, "team"), Exit.USAGE, "nothing to change"),
         (("mount", cluster, "team"), Exit.USAGE, "give either a PATH"),
         (("mount", cluster, "team", "/team/inner/x"), Exit.CONFIG, "in itself or below"),
-        (("remove", cluster, "team"), Exit.WRONG, "is not empty: --force deletes"),
-        (("remove", cluster, "none"), Exit.WRONG, "there is no volume none; there are: root, team"),
+        (("remove", cluster, "team"), Exit.FAILURE, "is not empty: --force deletes"),
+        (
+            ("remove", cluster, "none"),
+            Exit.FAILURE,
+            "there is no volume none; there are: root, team",
+        ),
     ):
         done = volume(*arguments, check=False)
         assert (done.returncode, words in done.stderr) == (code, True), done.stderr

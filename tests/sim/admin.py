@@ -23,7 +23,7 @@ from .cluster import Cluster, Process, Server
 from .conditions import ViolationError
 
 if TYPE_CHECKING:
-    from tidefs.fs.messages.places import ServerPlace
+    from tidefs.fs.messages.places import ServerAddress
 
 MEMBERS_MOST = 5
 ASK_TIMEOUT_MS = 8_000
@@ -225,7 +225,7 @@ class Admin(Process):
         self._random.shuffle(addresses)
         return addresses
 
-    def _place(self, server: int) -> "ServerPlace | None":
+    def _place(self, server: int) -> "ServerAddress | None":
         places = [member.place for member in self.cluster.metaservers]
         return next((place for place in places if place.server == server), None)
 

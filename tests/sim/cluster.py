@@ -15,7 +15,7 @@ import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CLOCK_DRIFT_PARTS
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk import Disk
 
@@ -110,7 +110,7 @@ class Cluster:
         """Where the members are, as a person would write it into a configuration file now."""
         return [address for place in self.places() for address in place.addresses]
 
-    def places(self) -> list[ServerPlace]:
+    def places(self) -> list[ServerAddress]:
         """The members' places, for those who have not lost theirs."""
         return [member.place for member in self.metaservers if not member.lost]
 
@@ -222,7 +222,7 @@ class Server(Process):
         """``server``: its id; ``data_start``: where the bytes begin in chunk files, None: it holds
         none."""
         super().__init__(cluster, host)
-        self.place = ServerPlace(server, host, [f"tcp:{host}:1"])
+        self.place = ServerAddress(server, host, [f"tcp:{host}:1"])
         self.retired = False
         """It was removed from the group: it may end by itself."""
         self.lost = False

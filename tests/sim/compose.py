@@ -22,7 +22,7 @@ from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.process.config import Duration, Size
 from tidefs.fs.rpc import handshake
@@ -94,7 +94,7 @@ def _metaserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -
     return Server(cluster, f"m{number}", run, server=number, lie=lies.metaserver)
 
 
-async def _format(member: Server, founders: list[ServerPlace] | None) -> None:
+async def _format(member: Server, founders: list[ServerAddress] | None) -> None:
     """Before the machine is given to anybody: power does not fail meanwhile."""
     identity = handshake.Identity(CLUSTER_ID, METASERVER, member.place.server)
     await format_directory(member.disk, identity, "data", founders)
@@ -121,7 +121,7 @@ def _chunkserver(cluster: Cluster, number: int, options: "Options", lies: Lies) 
 
 
 def metaserver_config(
-    options: "Options", own: ServerPlace, members: list[ServerPlace]
+    options: "Options", own: ServerAddress, members: list[ServerAddress]
 ) -> MetaserverConfig:
     """Repair and garbage collection come soon, so that runs see them."""
     return MetaserverConfig(

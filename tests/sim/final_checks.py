@@ -16,7 +16,7 @@ from tidefs.fs.messages.chunk import ReadChunk
 from tidefs.fs.messages.health import NOTICE
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.messages.meta import GetLayout, GetStatus
-from tidefs.fs.messages.places import ChunkPlace
+from tidefs.fs.messages.places import ChunkLocation
 from tidefs.fs.messages.raft import Digest, GetDigest
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests
@@ -167,7 +167,7 @@ class Inspector:
             for place in (await self._ask_leader(asked)).chunks:
                 await self._compare_chunk(place, node.file, name)
 
-    async def _compare_chunk(self, place: ChunkPlace, file: FileModel, name: str) -> None:
+    async def _compare_chunk(self, place: ChunkLocation, file: FileModel, name: str) -> None:
         base = place.index * CHUNK_BYTES
         wanted = file.expected(base, min(CHUNK_BYTES, file.size - base))
         for replica in place.replicas:

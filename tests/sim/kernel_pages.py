@@ -214,7 +214,7 @@ class Kernel:
             pages = found.within(offset, offset + length) if length else found.there()
             await self.drop(inode, pages)
 
-    async def forget_inode(self, inode: int) -> None:
+    async def invalidate_inode_and_wait(self, inode: int) -> None:
         await self.drop(inode, self.inode(inode).there())
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
@@ -224,13 +224,13 @@ class Kernel:
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """No names are kept."""
 
-    async def look_again(self, parent: int, name: bytes) -> None:
+    async def expire_entry(self, parent: int, name: bytes) -> None:
         """No names are kept."""
 
     async def take_notices_forever(self) -> None:
         """Those for which nobody waits."""
         async for inode in self._noticed:
-            await self.forget_inode(inode)
+            await self.invalidate_inode_and_wait(inode)
 
 
 class Descriptor:

@@ -8,7 +8,7 @@ from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.access import OWNER, Access, AddAccess
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
 from tidefs.fs.messages.meta import Lookup
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 
 from .callers import Metaservers
 from .cluster import Cluster
@@ -32,16 +32,16 @@ class PlaceholderAuthority(AuthorityFiles):
 def identify_hosts(cluster: Cluster, cluster_id: str) -> None:
     """From now on the servers know who is at the other end of each connection."""
 
-    def speaker(host: str) -> Speaker:
+    def principal(host: str) -> Principal:
         roles = ((METASERVER, cluster.metaservers), (CHUNKSERVER, cluster.chunkservers))
         for role, servers in roles:
             for server in servers:
                 if server.host == host:
-                    return Speaker(cluster_id, role, server.place.server)
+                    return Principal(cluster_id, role, server.place.server)
         access = cluster.accesses.get(host)
-        return Speaker(cluster_id, CLIENT, OWNER if access is None else access.number)
+        return Principal(cluster_id, CLIENT, OWNER if access is None else access.number)
 
-    cluster.network.speaker_of = speaker
+    cluster.network.speaker_of = principal
 
 
 async def limit(

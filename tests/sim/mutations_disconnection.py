@@ -5,7 +5,7 @@ from typing import Any
 
 from msgspec.structs import replace
 from tidefs.client.coda.contents.base_versions import BaseVersions
-from tidefs.client.coda.disconnected.change_log import ChangeLog
+from tidefs.client.coda.disconnected.change_log import OfflineLog
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
@@ -13,7 +13,7 @@ from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.coda.reintegration.open_files import OpenFileReview
-from tidefs.client.coda.reintegration.places import Places
+from tidefs.client.coda.reintegration.places import RemoteNamespace
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch
@@ -37,9 +37,9 @@ def _logs_what_was_not_sent(add: Any) -> Any:
     """What the servers were asked for is taken for done, though the answer was lost."""
 
     def add_others(
-        self: ChangeLog, *arguments: Any, is_unclear: bool = False, **named: Any
+        self: OfflineLog, *arguments: Any, is_in_doubt: bool = False, **named: Any
     ) -> None:
-        if not is_unclear:
+        if not is_in_doubt:
             add(self, *arguments, **named)
 
     return add_others
@@ -57,7 +57,7 @@ def _forgets_what_is_sent(take_over: Any) -> Any:
 def _backwards(find_all: Any) -> Any:
     """The newest changes are sent first."""
 
-    def find(self: ChangeLog, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
+    def find(self: OfflineLog, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
         return reversed(list(find_all(self, after)))
 
     return find
@@ -75,7 +75,7 @@ def _any_version(base_of: Any) -> Any:
 def _as_it_is(_before: Any) -> Any:
     """What others have changed is taken for what was there before."""
 
-    def before(_self: Places, _inode: int, now: Attributes) -> Attributes:
+    def before(_self: RemoteNamespace, _inode: int, now: Attributes) -> Attributes:
         return now
 
     return before
@@ -141,19 +141,19 @@ BROKEN_DISCONNECTION: dict[str, Mutation] = {
         patched=patching(Leftovers, "_was_unsynced", _never), options=UNPLUGGED
     ),
     "takes-lost-requests-for-done": Mutation(
-        patched=patching(ChangeLog, "add", _logs_what_was_not_sent), options=ALONE
+        patched=patching(OfflineLog, "add", _logs_what_was_not_sent), options=ALONE
     ),
     "forgets-what-is-being-sent": Mutation(
         patched=patching(Emulator, "take_over", _forgets_what_is_sent), options=ALONE
     ),
     "sends-its-log-backwards": Mutation(
-        patched=patching(ChangeLog, "all", _backwards), options=ALONE
+        patched=patching(OfflineLog, "all", _backwards), options=ALONE
     ),
     "ignores-versions": Mutation(
         patched=all_of(
             patching(Batches, "_is_same", _always),
             patching(Batches, "_base_of", _any_version),
-            patching(Places, "before", _as_it_is),
+            patching(RemoteNamespace, "before", _as_it_is),
         ),
         options={**TOGETHER, "clients": 3, "travellers": 3, "think_max_s": 0.3, "steps": 60},
     ),

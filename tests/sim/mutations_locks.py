@@ -7,7 +7,7 @@ from tidefs.chunkserver.replication.write_order import WriteOrder
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.push import Pusher
 from tidefs.client.locks.manager import LockManager
-from tidefs.client.vfs.append import Appender, _Turn
+from tidefs.client.vfs.append import Appender, _AppendLock
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.session_locks import SessionLocks
 from tidefs.metaserver.sessions.session_leases import SessionLeases
@@ -59,10 +59,10 @@ def _believes_for_ever(_in_doubt: Any) -> Any:
     return lambda self, file: False
 
 
-def _takes_a_turn_unasked(_take_turn: Any) -> Any:
+def _takes_a_turn_unasked(_ensure_lock: Any) -> Any:
     async def take(self: Appender, file: File) -> None:
-        if not self.has_turn(file):
-            self._turns[file.inode] = _Turn(file, file.size, FOR_EVER_NS, waited=True)
+        if not self.has_append_lock(file):
+            self._held[file.inode] = _AppendLock(file, file.size, FOR_EVER_NS, waited=True)
 
     return take
 
@@ -128,7 +128,7 @@ BROKEN_LOCKS: dict[str, Mutation] = {
     "takes-late-writes": Mutation(
         patched=all_of(
             patching(WriteOrder, "check_fence", nothing),
-            patching(Pusher, "grant_anew", nothing_soon),
+            patching(Pusher, "renew_grants", nothing_soon),
         ),
         options=LOSING,
     ),
@@ -140,6 +140,6 @@ BROKEN_LOCKS: dict[str, Mutation] = {
         options=LOCKING,
     ),
     "appends-without-turn": Mutation(
-        patched=patching(Appender, "_take_turn", _takes_a_turn_unasked), options=APPENDING
+        patched=patching(Appender, "_ensure_lock", _takes_a_turn_unasked), options=APPENDING
     ),
 }

@@ -8,7 +8,7 @@ from tidefs.client.cache.attributes import AttributesCache
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
-from tidefs.client.modes import Trust
+from tidefs.client.modes import Validity
 from tidefs.client.modlog.log import ModificationLog, Record
 from tidefs.client.modlog.reintegrate import Reintegrator
 from tidefs.client.servers.future import settled
@@ -83,7 +83,7 @@ def _opens_what_it_knows(open_file: Any) -> Any:
         cached, files = self._attributes.get(inode), self._open_files._files
         if cached is None or files.peek(inode) is None:
             return open_file(self, inode, flags, **named)
-        return self._contents.open(self._open_files.open_made(cached.attributes), flags)
+        return self._contents.open(self._open_files.open_created(cached.attributes), flags)
 
     return open_known
 
@@ -196,12 +196,12 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     ),
     "closes-without-flush": Mutation(Lies(close_publishes_late=True), options=NFS),
     "trusts-for-an-hour": Mutation(
-        patched=patching(Trust, "for_age", _trusts_for_an_hour), options=NFS
+        patched=patching(Validity, "ttl_ms_for", _trusts_for_an_hour), options=NFS
     ),
     "shows-old-pages": Mutation(patched=patching(Mappings, "__init__", nothing), options=MAPPINGS),
     "ignores-recalls": Mutation(patched=patching(Recalls, "recalled", nothing), options=STRICT),
     "lets-go-while-it-reads": Mutation(
-        patched=patching(Recalls, "_give_back_leases", nothing_soon), options=STRICT_BYTES
+        patched=patching(Recalls, "_return_leases", nothing_soon), options=STRICT_BYTES
     ),
     "believes-after-its-lease": Mutation(
         patched=patching(AttributesCache, "__init__", _lease_for_ever),
@@ -215,7 +215,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
         options={**STRICT, "faults": ("reset", "reset", "partition"), "think_max_s": 0.3},
     ),
     "writes-without-claim": Mutation(
-        patched=patching(Leases, "claim", nothing_soon), options=STRICT_BYTES
+        patched=patching(Leases, "acquire_write_lease", nothing_soon), options=STRICT_BYTES
     ),
     "recalls-nothing": Mutation(patched=patching(Coherence, "is_free", _consents), options=STRICT),
     "recalls-late": Mutation(

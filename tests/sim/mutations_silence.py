@@ -60,7 +60,7 @@ def _syncs_what_it_can(_fsyncdir: Any) -> Any:
 def _opens_for_a_turn(obtain: Any) -> Any:
     async def obtain_and_open(self: Appender, file: File, *arguments: Any) -> None:
         await obtain(self, file, *arguments)
-        if self.has_turn(file):
+        if self.has_append_lock(file):
             self._files.opened(file)
 
     return obtain_and_open
@@ -68,9 +68,9 @@ def _opens_for_a_turn(obtain: Any) -> Any:
 
 def _closes_after_a_turn(give_back: Any) -> Any:
     async def give_back_and_close(self: Appender, file: File) -> None:
-        had_turn = self.has_turn(file)
+        had_turn = self.has_append_lock(file)
         await give_back(self, file)
-        if had_turn and not self.has_turn(file):
+        if had_turn and not self.has_append_lock(file):
             self._files.released(file)
 
     return give_back_and_close
@@ -116,8 +116,8 @@ BROKEN_SILENCE: dict[str, Mutation] = {
     ),
     "counts-turns-as-openings": Mutation(
         patched=all_of(
-            patching(Appender, "_obtain_turn", _opens_for_a_turn),
-            patching(Appender, "_give_back", _closes_after_a_turn),
+            patching(Appender, "_acquire_lock", _opens_for_a_turn),
+            patching(Appender, "_commit_and_release", _closes_after_a_turn),
             patching(OpenFiles, "_announce", _says_only_that_it_is_open),
         ),
         options={**MAIL, "mode": "strict", "think_max_s": 1.0},

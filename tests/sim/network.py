@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 import trio
 from tidefs.fs.codec import Buffer, checksum
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.ports.network import Listener, Speaker, Stream
+from tidefs.fs.ports.network import Listener, Principal, Stream
 
 from .postman import Postman
 from .trace import Trace
@@ -90,7 +90,7 @@ class SimulatedNetwork:
         """Told what arrives at a host, as the trace tells it."""
         self.slow_links: dict[str, SlowLink] = {}
         """By the host that opens the connections."""
-        self.speaker_of: Callable[[str], Speaker | None] = lambda _host: None
+        self.speaker_of: Callable[[str], Principal | None] = lambda _host: None
         """The identity that a host proves on its connections."""
         self._down: dict[str, bool] = {}
         self._held: dict[tuple[str, str], list[Packet] | None] = {}
@@ -186,7 +186,7 @@ class HostNetwork:
         near = stream(self, f"{number}a", address)
         far = stream(listener.port, f"{number}b", f"tcp:{self.host}:{number}")
         near.peer, far.peer = far, near
-        near.speaker, far.speaker = network.speaker_of(target), network.speaker_of(self.host)
+        near.principal, far.principal = network.speaker_of(target), network.speaker_of(self.host)
         network.trace.note("net", f"{self.host}>{target} connected {number}")
         self.adopt(near)
         listener.port.adopt(far)
@@ -271,7 +271,7 @@ class SimulatedListener:
 class SimulatedStream:
     """One side of a connection."""
 
-    speaker: Speaker | None = None
+    principal: Principal | None = None
     peer: "SimulatedStream"
 
     def __init__(

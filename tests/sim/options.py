@@ -5,7 +5,7 @@ from ast import literal_eval
 from dataclasses import asdict, dataclass, replace
 from typing import NamedTuple
 
-from tidefs.client.modes import MODES, Ground, mode_named
+from tidefs.client.modes import MODES, ValidityBasis, mode_named
 
 from .nemesis import CHUNK_FAULTS, FAULTS, POWER_FAULTS
 from .nemesis_disconnection import DISCONNECTION_FAULTS
@@ -58,7 +58,9 @@ COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
 """The modes in which nobody works on what others may have changed long ago."""
 
 LINEARIZABLE = tuple(
-    name for name in COHERENT if MODES[name].leases or MODES[name].attributes.ground is Ground.NEVER
+    name
+    for name in COHERENT
+    if MODES[name].leases or MODES[name].attributes.basis is ValidityBasis.NEVER
 )
 """The modes in which nothing is believed that is not true. (Where files are opened as a whole, that
 is an operation, and so is a close.)"""

@@ -20,7 +20,7 @@ if __name__ == "__main__":
     shrink()
 
 from tidefs.client.modes import MODES
-from tidefs.fs.process.process import use_memory_freely
+from tidefs.fs.process.process import tune_memory
 from tidefs.tests.sim.campaign import Campaign
 from tidefs.tests.sim.mutations import MUTATIONS
 from tidefs.tests.sim.simulation import How, Outcome, simulate
@@ -62,7 +62,7 @@ def main(
         raise click.UsageError("--trace needs --seed")
     how = How(mode=mode, faults=faults, changes=changes, mutation=mutation)
     if worker:
-        use_memory_freely()
+        tune_memory()
         for line in sys.stdin:
             click.echo(json.dumps(_run(int(line), how, None).to_plain()))
         return

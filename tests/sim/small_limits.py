@@ -26,17 +26,17 @@ def shrink() -> None:
     limits.FRAME_PAYLOAD_MAX_BYTES = 256 * KIB
     limits.READ_AHEAD_BYTES = 4 * limits.CACHE_BLOCK_BYTES
     limits.CLONE_MIN_BYTES = 16 * KIB
-    limits.FETCHED_AHEAD_MIN_BYTES = 32 * KIB
-    limits.DOWNGRADED_MIN = 2
+    limits.FETCH_AHEAD_MIN_BYTES = 32 * KIB
+    limits.DOWNGRADE_LEASES_MIN = 2
     limits.EXTENT_CHUNKS_MAX = 2
     limits.READDIR_ENTRIES_MAX = 4
-    limits.UPLOAD_KEPT_MS = 30_000
+    limits.UPLOAD_RETENTION_MS = 30_000
     limits.APPEND_MAX_BYTES = 128
     limits.SNAPSHOT_PIECE_BYTES = 4 * KIB
     # To spare the simulator most of what only says that somebody lives, or who leads:
     limits.LINK_CHECK_MS = 900
     limits.SEARCH_FIRST_MS = 150  # elections take longer here, too
-    limits.SEARCH_EAGER = 30
+    limits.SEARCH_QUERIES_BEFORE_BACKOFF = 30
 
 
 _KNOWN = {

@@ -59,7 +59,7 @@ def has_all(found: list[int], synced: list[int]) -> bool:
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=4))
 def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
     """Pages are overwritten; and, as in a new write-ahead log, some are added."""
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     chance = random.Random(f"{seed} database")
     synced = [0] * PAGES
 
@@ -112,7 +112,7 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypat
 @pytest.mark.parametrize("broken", [None, ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED])
 def test_everything_loses_power_at_once(broken: Any, is_fast: bool, monkeypatch: Any) -> None:
     """And a chunkserver that answers before its sync is noticed."""
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
     expected = page(29) + page(30) + page(29) * (PAGES - 2)
     kept: list[bool] = []
 
@@ -181,7 +181,7 @@ def test_its_mount_is_cut_off_for_longer_than_its_session() -> None:
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
 def test_two_mounts_take_turns(mode: str, monkeypatch: Any) -> None:
     """What the other one has written may not be synced, so an fdatasync must ask for all chunks."""
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
@@ -204,7 +204,7 @@ def test_two_mounts_take_turns(mode: str, monkeypatch: Any) -> None:
 
 def test_its_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
     """To write the pages again it needs a new claim, which comes only after its log was sent."""
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
     monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 10**6)  # all this happens before it is due
     many = 2 * WRITE_RANGES_MAX + 2
 

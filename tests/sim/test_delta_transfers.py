@@ -14,7 +14,7 @@ from tidefs.client.vfs.interface import NewAttributes
 from tidefs.client.wholefile.delta import receive, send
 from tidefs.fs import fingerprints
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CHUNK_BYTES, KEPT_FILE_MAX_BYTES, KIB, MIB
+from tidefs.fs.limits import BUFFERED_FILE_MAX_BYTES, CHUNK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import AssembleChunk, GetChunkRanges, GetFingerprints
 
 from .disconnection import all_conflicts, all_sent, met_servers
@@ -188,7 +188,7 @@ def test_a_reader_closes_the_replaced_file_and_opens_the_new_one(traffic: Counte
 
 
 def test_the_writer_needs_no_cached_basis(traffic: Counter[str]) -> None:
-    old = random.Random(2).randbytes(KEPT_FILE_MAX_BYTES + MIB)
+    old = random.Random(2).randbytes(BUFFERED_FILE_MAX_BYTES + MIB)
 
     async def scene(stage: Stage) -> None:
         office, writer = await stage.mount("office"), await stage.mount("writer", "afs")

@@ -20,7 +20,7 @@ SETTLED_S = 60
 
 @pytest.fixture(autouse=True)
 def small_disks(monkeypatch: Any) -> None:
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
 
 async def store(file: OpenFile, at: int, number: int) -> None:

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
-from tidefs.chunkserver.storage.store import LOOK_EVERY_NS
+from tidefs.chunkserver.storage.store import SPACE_CACHE_NS
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, SESSION_LEASE_MS
 
@@ -166,7 +166,7 @@ def test_who_writes_finds_the_disk_full_after_one_half():
                 await stage.seen("s1>c0", "reply")
                 space = disk.space()
                 disk.capacity_bytes = space.total_bytes - space.free_bytes
-                await trio.sleep(LOOK_EVERY_NS / 10**9)  # until the server sees it
+                await trio.sleep(SPACE_CACHE_NS / 10**9)  # until the server sees it
                 stage.cluster.network.open("c0", "s1")
         late = await (await stage.mount("c2")).open(PATH)
         found = {await file.read(AT, LENGTH) for file in (late, pair.mine, pair.theirs)}

@@ -265,7 +265,7 @@ def test_removing_the_file_ends_its_upload(run: Run, is_cut: bool) -> None:
 
 
 def test_an_upload_that_expired_starts_again(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kept_uploads, "UPLOAD_KEPT_MS", AWAY_S * 1_000)
+    monkeypatch.setattr(kept_uploads, "UPLOAD_RETENTION_MS", AWAY_S * 1_000)
 
     async def scene(laptop: Laptop) -> None:
         await laptop.write_offline(CONTENT[:MIB])

@@ -250,7 +250,7 @@ class Faults:
 def run(seed, monkeypatch, *, migrates=False):
     """``migrates``: the members report version 2 at first. The migration then visits one record in
     each entry, so that operations and faults come in between."""
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     if migrates:
         monkeypatch.setattr(transport, "NEWEST", BACK_REFERENCES - 1)
         monkeypatch.setattr(migration, "MIGRATED_AT_ONCE", 1)

@@ -27,7 +27,7 @@ CHANGES = {
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("deletion", DELETIONS)
 def test_a_later_change_by_another_mount_has_no_effect(deletion, change, monkeypatch):
-    monkeypatch.setattr(reintegrate, "SPACE_TO_KEEP_BYTES", 0)  # these disks are small
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
 
     async def scene(stage: Stage) -> None:
         here, there = await stage.mount("c0"), await stage.mount("c1")

@@ -89,11 +89,11 @@ class Updates:
                 change.excused = True
             change.logged = 0
 
-    def lose_power(self, host: str, is_only_here: Callable[[int], bool]) -> None:
-        """The host loses power. ``is_only_here``: whether no server has the bytes of an inode."""
+    def lose_power(self, host: str, is_local_only: Callable[[int], bool]) -> None:
+        """The host loses power. ``is_local_only``: whether no server has the bytes of an inode."""
         unsynced = [one for one in self.changes if one.host == host and not one.synced]
         done = [one for one in unsynced if one.number and one.answered < inf]
-        self.cuts.append([one for one in done if is_only_here(one.inode)])
+        self.cuts.append([one for one in done if is_local_only(one.inode)])
         is_writing = bool(unsynced) and unsynced[-1].answered == inf
         self.may_be_torn |= is_writing or any(map(self._is_in_place, self.cuts[-1]))
 

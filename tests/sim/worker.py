@@ -14,7 +14,7 @@ from typing import NamedTuple, NoReturn, TypeVar
 import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
-from tidefs.fs.limits import NFS_TRUST_MAX_MS
+from tidefs.fs.limits import NFS_TTL_MAX_MS
 
 from .conditions import Conditions, ViolationError
 from .model import Node, Path, Tree
@@ -31,7 +31,7 @@ DEPTH_MAX = 3
 NODES_MAX = 40
 LOOK_AGAIN_S = 1.0
 NEED_BYTES = ("open", "truncate")
-BELIEF_S = NFS_TRUST_MAX_MS / 1000 + 1
+BELIEF_S = NFS_TTL_MAX_MS / 1000 + 1
 """After so long nothing is believed any more that a client learned before."""
 
 

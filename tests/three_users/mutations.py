@@ -28,13 +28,13 @@ def trash_shows_changed_files_to_everybody(patch):
 
 
 def trash_omits_replaced_files(patch):
-    lost_name = Trash.lost_name
+    record_removal = Trash.record_removal
 
     def broken(*arguments, is_replaced=False, process=0):
         if not is_replaced:
-            lost_name(*arguments, process=process)
+            record_removal(*arguments, process=process)
 
-    patch(Trash, "lost_name", broken)
+    patch(Trash, "record_removal", broken)
 
 
 def snapshots_are_listed_for_everybody(patch):

@@ -31,4 +31,4 @@ def test_relations():
     assert limits.HEARTBEAT_MS * 3 < limits.CHUNKSERVER_DEAD_MS
     assert limits.GARBAGE_GRACE_MS > limits.SESSION_LEASE_MS
     assert limits.REPLICAS_MIN_DURING_REPAIR <= limits.REPLICAS_DEFAULT <= limits.REPLICAS_MAX
-    assert limits.NFS_TRUST_MIN_MS <= limits.NFS_TRUST_MAX_MS
+    assert limits.NFS_TTL_MIN_MS <= limits.NFS_TTL_MAX_MS

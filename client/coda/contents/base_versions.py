@@ -8,7 +8,7 @@ goes through the offline log, which preserves both versions.
 
 from __future__ import annotations
 
-from ....fs.attributes import Attributes, was_only_marked
+from ....fs.attributes import Attributes, was_only_invalidated
 from ....fs.errors import Code, TideError
 from ...vfs.core import Core
 from ...wholefile.container import Container
@@ -53,14 +53,14 @@ class BaseVersions:
         the servers with the cached one."""
         if container not in self._known:
             return True
-        cached = self._metadata.attributes.trusted(container.inode)
+        cached = self._metadata.attributes.get_valid(container.inode)
         return cached is not None and cached.attributes.data_version == container.version
 
     async def current(self, container: Container) -> int:
         """The data version that the container may replace; LAYOUT_CHANGED if another client has
         changed the file."""
         inode, attributes = container.inode, self._metadata.attributes
-        if attributes.trusted(inode) is None:
+        if attributes.get_valid(inode) is None:
             await self._metadata.fetch(inode)
         if container.version > LOCAL_VERSIONS:  # a later offline version has superseded it
             container.version = 0
@@ -69,6 +69,6 @@ class BaseVersions:
         if container.version and (now is None or now.data_version == container.version):
             return container.version
         is_base = before is not None and before.data_version == container.version
-        if now is not None and before is not None and is_base and was_only_marked(before, now):
+        if now is not None and before is not None and is_base and was_only_invalidated(before, now):
             return now.data_version
         raise TideError(Code.LAYOUT_CHANGED, f"inode {inode} was changed while it was open")

@@ -40,10 +40,10 @@ class HandOver:
         for record in records:
             self._local.learn(record.whole_file_request, record.reply)
 
-    def go_on(self, guessed: Iterable[int]) -> None:
+    def resume(self, guessed: Iterable[int]) -> None:
         for directory in guessed:
             self._metadata.forget_names(directory)
-        self._reintegrator.go_on()
+        self._reintegrator.resume()
 
     def hand_over(self) -> None:
         records, sent, stopped = self._reintegrator.hand_over()
@@ -78,7 +78,7 @@ class HandOver:
                     kept.append(container)
             except TideError as error:  # a local disk error
                 log.error("the writes to inode %d are lost: %s", inode, error)
-                self._metadata.not_as_believed([inode], error)
+                self._metadata.mispredicted([inode], error)
         return kept
 
     def _newest(self, record: Record, *, is_wanted: bool) -> Container | None:

@@ -22,7 +22,7 @@ from ....fs.limits import (
     OFFLINE_REMOVALS_PARTS,
     OFFLINE_WARNING_PERCENT,
 )
-from ....fs.messages.base import as_sent
+from ....fs.messages.base import to_wire
 from ....fs.messages.meta import Change, RemoveDirectory, Unlink
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
@@ -30,7 +30,7 @@ from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
-from .logged import inodes_of, place_freed_by, request_of
+from .logged import entry_freed_by, inodes_of, request_of
 from .optimise import Trails
 from .records import Base, LoggedChange, NewFile, Sending, Settings
 from .tree import Tree, decoded
@@ -60,12 +60,12 @@ class Fill(NamedTuple):
         )
 
 
-class ChangeLog:
+class OfflineLog:
     """All logged changes, in order."""
 
     def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
         self.trails = Trails()
-        self.sets = FileSets(tree, lambda place: bool(self.trails.at(place)))
+        self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self._kv = kv
         self._tree = tree
         self._optimises = optimises
@@ -76,9 +76,9 @@ class ChangeLog:
         for number, change in self.all():
             self._note(number, change, request_of(change))
         sending = self.sending
-        self._handed_out = set(() if sending is None else sending.changes)
+        self._frozen = set(() if sending is None else sending.changes)
         """The changes in flight, which must not be modified."""
-        tree.changed_here = self.touches
+        tree.has_local_changes = self.touches
 
     def __len__(self) -> int:
         return self._count
@@ -103,7 +103,7 @@ class ChangeLog:
         if trail.count > len(trail.own):
             return True  # another inode has replaced it somewhere
         requests = map(request_of, map(self.change, trail.own))
-        return any(place_freed_by(request) == (directory, name) for request in requests)
+        return any(entry_freed_by(request) == (directory, name) for request in requests)
 
     def stores(self, inode: int) -> bool:
         """Whether the file has unsent data."""
@@ -136,8 +136,8 @@ class ChangeLog:
         if base is None or base.attributes.data_version != version:
             return False
         inode = self._tree.inode(number)
-        is_here = inode is not None and inode.links > 0
-        if is_here or self._tree.find(base.parent, base.name):
+        exists_locally = inode is not None and inode.links > 0
+        if exists_locally or self._tree.find(base.parent, base.name):
             return True
         is_small = base.attributes.size <= REF_MAX_BYTES
         return is_small and git_directory_of(self._tree, base.parent) is not None
@@ -168,7 +168,7 @@ class ChangeLog:
                 " reintegrate it",
             )
 
-    def keep_bases(self, inodes: Iterable[int]) -> None:
+    def record_bases(self, inodes: Iterable[int]) -> None:
         """Record the bases of inodes that are about to be changed."""
         for number in inodes:
             key = keys.numbered(records.BASE, number)
@@ -176,9 +176,9 @@ class ChangeLog:
                 continue
             inode = self._tree.inode(number)
             if inode is not None:
-                place = self._tree.place(number) or (0, b"")
+                dentry = self._tree.entry(number) or (0, b"")
                 xattrs = dict(self._tree.tables.xattrs.of(number))
-                self._kv.put(key, pack(Base(inode.attributes(), *place, xattrs)))
+                self._kv.put(key, pack(Base(inode.attributes(), *dentry, xattrs)))
 
     def _is_on_servers(self, number: int) -> bool:
         """Whether an inode exists on the servers. A locally created inode keeps its local
@@ -186,7 +186,7 @@ class ChangeLog:
         packed = self._kv.get(keys.numbered(records.SERVER_NUMBER, number))
         if packed is None:
             return number < records.FIRST_LOCAL_INODE
-        return int(unpack(packed)) != records.NOT_THERE
+        return int(unpack(packed)) != records.NOT_ON_SERVERS
 
     def add(
         self,
@@ -196,20 +196,20 @@ class ChangeLog:
         made: int = 0,
         target: int = 0,
         displaced: int = 0,
-        is_unclear: bool = False,
+        is_in_doubt: bool = False,
         is_sent: bool = False,
     ) -> None:
-        """Add a change that was just applied locally. ``is_unclear``: see ``LoggedChange``.
+        """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
-        fields = list(as_sent(request))
+        fields = list(to_wire(request))
         change = LoggedChange(
-            request.METHOD, fields, time_ns, made, target, displaced, is_unclear=is_unclear
+            request.METHOD, fields, time_ns, made, target, displaced, is_in_doubt=is_in_doubt
         )
         if is_sent:
             self.append(change)
-            self.hand_out([self.end - 1])
-        elif self._optimises and not is_unclear:
+            self.freeze([self.end - 1])
+        elif self._optimises and not is_in_doubt:
             optimise.add(self, change, request)
         else:
             self.append(change)
@@ -227,8 +227,8 @@ class ChangeLog:
 
     def is_open(self, number: int) -> bool:
         """Whether a change may still be replaced."""
-        is_free = number not in self._handed_out and self._has(number)
-        return is_free and not self.change(number).is_unclear
+        is_free = number not in self._frozen and self._has(number)
+        return is_free and not self.change(number).is_in_doubt
 
     def _has(self, number: int) -> bool:
         return self._kv.get(keys.numbered(records.LOGGED, number)) is not None
@@ -272,7 +272,7 @@ class ChangeLog:
     def _removed(self, number: int, change: LoggedChange) -> set[int]:
         """Delete a change. Return the inodes that it affected."""
         self._kv.delete(keys.numbered(records.LOGGED, number))
-        self._handed_out.discard(number)
+        self._frozen.discard(number)
         self._count -= 1
         self._bytes -= _size(change)
         return self.trails.removed(number, change, request_of(change))
@@ -288,27 +288,27 @@ class ChangeLog:
     def send(self, sending: Sending) -> None:
         """Record a batch that is about to be sent, and freeze its changes."""
         self._kv.put(records.SENDING, pack(sending))
-        self.hand_out(sending.changes)
+        self.freeze(sending.changes)
 
     def sent(self) -> None:
         """Record that the outcome of the batch is known, and unfreeze the remaining changes."""
         self._kv.delete(records.SENDING)
-        self._handed_out.clear()
+        self._frozen.clear()
 
     @property
     def sender(self) -> int:
         """The session in which changes were last sent; 0: it was closed cleanly."""
         return self._settings.sender
 
-    def sends_in(self, session: int) -> None:
+    def set_sender(self, session: int) -> None:
         """Record the session in which changes are sent; 0: none."""
         if session != self._settings.sender:
             self._settings = replace(self._settings, sender=session)
             self._kv.put(records.SETTINGS, pack(self._settings))
 
-    def hand_out(self, numbers: Iterable[int]) -> None:
+    def freeze(self, numbers: Iterable[int]) -> None:
         """Freeze changes that are being sent, until they are ``done``."""
-        self._handed_out.update(numbers)
+        self._frozen.update(numbers)
 
     def done(self, number: int, change: LoggedChange) -> dict[int, Base | None]:
         """Remove a change that was applied or recorded as a conflict. Return the bases of the
@@ -335,14 +335,14 @@ class ChangeLog:
     def rebase(
         self,
         attributes: Attributes,
-        place: tuple[int, bytes] | None = None,
+        dentry: tuple[int, bytes] | None = None,
         xattrs: dict[bytes, bytes] | None = None,
     ) -> None:
-        """Update the base of an inode after local changes were applied remotely. ``place``
+        """Update the base of an inode after local changes were applied remotely. ``entry``
         (directory and name) and ``xattrs`` are given if they changed."""
         inode = attributes.inode
-        base = self.base(inode) or Base(attributes, *(self._tree.place(inode) or (0, b"")))
-        parent, name = place or (base.parent, base.name)
+        base = self.base(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
+        parent, name = dentry or (base.parent, base.name)
         known = base.xattrs if xattrs is None else xattrs
         new = Base(attributes, parent, name, known, sent_version=base.sent_version)
         if attributes.data_version == base.attributes.data_version:
@@ -384,28 +384,28 @@ class ChangeLog:
     def sends_as(self, file: NewFile) -> None:
         """Record that the first change is about to give its name to this remote file."""
         number, change = next(self.all())
-        self.put(number, replace(change, is_unclear=True, sent_as=file))
+        self.put(number, replace(change, is_in_doubt=True, sent_as=file))
 
     # --- remote names of local entries
 
-    def renamed(self, directory: int, name: bytes, there: bytes) -> None:
+    def renamed(self, directory: int, name: bytes, remote: bytes) -> None:
         """Record that a local name maps to another remote name, because another client has used it.
         Later changes in the log apply to the remote name."""
         key = keys.named(records.RENAMED, directory, name)
-        if name == there:
+        if name == remote:
             self._kv.delete(key)
         else:
-            self._kv.put(key, there)
+            self._kv.put(key, remote)
 
-    def name_there(self, directory: int, name: bytes) -> bytes:
+    def remote_name(self, directory: int, name: bytes) -> bytes:
         """The remote name of a local entry."""
         return self._kv.get(keys.named(records.RENAMED, directory, name)) or name
 
     def is_renamed(self, request: Change[Any]) -> bool:
         """Whether a name in the request maps to a different remote name."""
-        places = [("parent", "name"), ("new_parent", "new_name")]
-        named = [(getattr(request, one, 0), getattr(request, other, b"")) for one, other in places]
-        return any(self.name_there(*place) != place[1] for place in named if place[0])
+        entries = [("parent", "name"), ("new_parent", "new_name")]
+        named = [(getattr(request, one, 0), getattr(request, other, b"")) for one, other in entries]
+        return any(self.remote_name(*dentry) != dentry[1] for dentry in named if dentry[0])
 
     def _forget_renamed(self) -> None:
         """Drop the name mappings. The mount has used the remote names since the log became

@@ -35,7 +35,7 @@ class Kind(StrEnum):
 LOST = "a file that was lost when this machine stopped"
 
 
-class Place(msgspec.Struct, array_like=True, frozen=True):
+class RemoteEntry(msgspec.Struct, array_like=True, frozen=True):
     """A directory entry, with the remote inode number of the directory. If the servers have refused
     to create the parent, ``directory`` is the nearest existing ancestor and ``name`` is a relative
     path."""
@@ -64,7 +64,7 @@ class Redo(msgspec.Struct, array_like=True, frozen=True):
     uid: int = 0
     gid: int = 0
     link: bytes = b""
-    to: Place | None = None
+    to: RemoteEntry | None = None
     replaces: Attributes | None = None
     mtime_ns: int | None = None
 
@@ -89,11 +89,11 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """The path of the common ancestor in the cache directory; empty if it was not stored."""
     unused: str = ""
     """Some existing journals have a string in this position."""
-    place: Place | None = None
+    entry: RemoteEntry | None = None
     """The name in conflict."""
     their_version: Attributes | None = None
-    our_place: Place | None = None
-    """The remote entry that holds the local version. Equal to ``place`` if the remote version was
+    our_entry: RemoteEntry | None = None
+    """The remote entry that holds the local version. Equal to ``entry`` if the remote version was
     removed."""
     our_version: Attributes | None = None
     companions: list[bytes] = []
@@ -112,7 +112,7 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     @property
     def kept(self) -> str:
         """The file in the cache directory that holds the local version; empty if there is none."""
-        return "" if self.our_place or self.ours.startswith("/") else self.ours
+        return "" if self.our_entry or self.ours.startswith("/") else self.ours
 
 
 class Conflicts:
@@ -148,7 +148,7 @@ class Conflicts:
         """Add a conflict and return its number. ``also``: files in the cache directory that it
         reports in addition to ``ours``."""
         for path in {conflict.kept, *also} - {""}:
-            self._kv.put(records.TOLD + path.encode(), b"")
+            self._kv.put(records.REPORTED + path.encode(), b"")
         number = self._superseded(conflict)
         if not number:
             number, self._next = self._next, self._next + 1
@@ -163,8 +163,8 @@ class Conflicts:
         wanted = [_identity(new)]
         if new.kept and new.kind == Kind.REFUSED:
             wanted.append(_identity(replace(new, ours="")))
-        if new.our_place is not None:
-            wanted.append(("moved", new.place))
+        if new.our_entry is not None:
+            wanted.append(("moved", new.entry))
         return next((number for key in wanted for number in self._index.get(key, ())), 0)
 
     def has_version(self, path: str) -> bool:
@@ -203,20 +203,20 @@ class Conflicts:
 
     # --- later changes in the log
 
-    def moved(self, copy: Place, to: Place | None, path: str) -> None:
+    def moved(self, copy: RemoteEntry, to: RemoteEntry | None, path: str) -> None:
         """Record the new entry and path of a local version; None and empty: it was removed."""
         for number, conflict in self._find("copy", copy):
-            self.put(number, replace(conflict, ours=path, our_place=to, is_moved=True))
+            self.put(number, replace(conflict, ours=path, our_entry=to, is_moved=True))
 
-    def replaced(self, copy: Place, version: Attributes) -> None:
+    def replaced(self, copy: RemoteEntry, version: Attributes) -> None:
         """Record that a local change has replaced the conflict copy with this inode."""
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, our_version=version, is_pending=True))
 
-    def accepted(self, path: str, place: Place) -> None:
+    def accepted(self, path: str, dentry: RemoteEntry) -> None:
         """Resolve a refused file creation that has since succeeded, unless it has quarantined
         data."""
-        for number, conflict in self._find("same", Kind.REFUSED, path, place, ""):
+        for number, conflict in self._find("same", Kind.REFUSED, path, dentry, ""):
             if conflict.redo is not None and conflict.redo.action == Action.WRITE:
                 self.resolved(number)
 
@@ -231,14 +231,14 @@ class Conflicts:
 
     # --- files in the cache directory
 
-    def told(self) -> list[str]:
+    def reported(self) -> list[str]:
         """The quarantined files that conflicts have reported."""
-        return [key[len(records.TOLD) :].decode() for key, _ in self._kv.scan(records.TOLD)]
+        return [key[len(records.REPORTED) :].decode() for key, _ in self._kv.scan(records.REPORTED)]
 
-    def correct(self, told: Iterable[str], exists: Callable[[str], bool]) -> None:
-        """After a machine crash, mark the reported files (``told``) that did not reach stable
+    def correct(self, reported: Iterable[str], exists: Callable[[str], bool]) -> None:
+        """After a machine crash, mark the reported files (``reported``) that did not reach stable
         storage as lost."""
-        for path in told:
+        for path in reported:
             if exists(path):
                 continue
             for number, conflict in list(self.all()):
@@ -248,18 +248,18 @@ class Conflicts:
                     left = replace(conflict, ours=ours, detail=detail)
                     self.put(number, left)
 
-    def untold(self, paths: Iterable[str]) -> list[str]:
+    def unreported_files(self, paths: Iterable[str]) -> list[str]:
         """The quarantined files that no conflict has reported, because the process or the machine
         crashed in between."""
-        there = {records.TOLD + path.encode(): path for path in paths}
-        for key, _ in list(self._kv.scan(records.TOLD)):
-            if there.pop(key, None) is None:
+        unreported = {records.REPORTED + path.encode(): path for path in paths}
+        for key, _ in list(self._kv.scan(records.REPORTED)):
+            if unreported.pop(key, None) is None:
                 self._kv.delete(key)  # the user has removed the file
-        return sorted(there.values())
+        return sorted(unreported.values())
 
 
 def _identity(conflict: Conflict) -> tuple[object, ...]:
-    return "same", conflict.kind, conflict.path, conflict.place, conflict.ours
+    return "same", conflict.kind, conflict.path, conflict.entry, conflict.ours
 
 
 def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:
@@ -267,9 +267,9 @@ def _index_keys(conflict: Conflict) -> Iterator[tuple[object, ...]]:
     if conflict.ours:
         yield "version", conflict.path
     if conflict.is_moved:
-        yield "moved", conflict.place
-    elif conflict.our_place is not None:
-        yield "copy", conflict.our_place
+        yield "moved", conflict.entry
+    elif conflict.our_entry is not None:
+        yield "copy", conflict.our_entry
     if conflict.is_pending:
         yield ("pending",)
         if conflict.our_version is not None:

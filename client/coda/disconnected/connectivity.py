@@ -31,7 +31,7 @@ SILENT_WEAK_MS = 10_000
 STEADY_MS = 1_000
 """A server must have replied for this long before changes are sent."""
 STEADY_MAX_MS = 30_000
-CALM_MS = 60_000
+STABLE_MS = 60_000
 """After this uptime a link counts as stable again."""
 AGEING_MS = 30_000
 """The delay of a change on a weak connection: most files are soon changed again or deleted."""
@@ -77,20 +77,20 @@ class Connectivity:
         """A user waits for the log to become empty, so changes do not wait for AGEING_MS."""
         self.round_trip_ms = 0.0
         """Smoothed; 0: none was measured."""
-        self._heard_ns = now_ns
+        self._last_reply_ns = now_ns
         self.is_missing = state is State.DISCONNECTED
         """Whether the last probe got no reply."""
         self._missed_ns = now_ns - STEADY_MAX_MS * NS_PER_MS
         self._steady_since_ns: int | None = None if state.emulates else now_ns
         self._steady_ms = STEADY_MS
-        self._back_ns = now_ns - CALM_MS * NS_PER_MS
+        self._back_ns = now_ns - STABLE_MS * NS_PER_MS
         """When the disconnected state last ended."""
 
     # --- events
 
     def answered(self, now_ns: int, round_trip_ms: float) -> None:
         """Record a reply from a server."""
-        self._heard_ns, self.is_missing = now_ns, False
+        self._last_reply_ns, self.is_missing = now_ns, False
         if self._steady_since_ns is None:
             self._steady_since_ns = now_ns
         before = self.round_trip_ms or round_trip_ms
@@ -133,8 +133,8 @@ class Connectivity:
         if state is self.state:
             return
         if state is State.DISCONNECTED and self._is_silent(now_ns):
-            is_calm = now_ns - self._back_ns >= CALM_MS * NS_PER_MS
-            self._steady_ms = STEADY_MS if is_calm else min(2 * self._steady_ms, STEADY_MAX_MS)
+            is_stable = now_ns - self._back_ns >= STABLE_MS * NS_PER_MS
+            self._steady_ms = STEADY_MS if is_stable else min(2 * self._steady_ms, STEADY_MAX_MS)
             self._steady_since_ns = None
             self.round_trip_ms = 0.0  # the next link may be a different one
         elif self.state is State.DISCONNECTED:
@@ -143,7 +143,7 @@ class Connectivity:
 
     def _is_silent(self, now_ns: int) -> bool:
         limit_ms = SILENT_WEAK_MS if self.state is State.WEAK else SILENT_MS
-        return self.is_missing and now_ns - self._heard_ns >= limit_ms * NS_PER_MS
+        return self.is_missing and now_ns - self._last_reply_ns >= limit_ms * NS_PER_MS
 
     def _is_steady(self, now_ns: int) -> bool:
         since_ns = None if self.is_missing else self._steady_since_ns

@@ -72,14 +72,14 @@ from ....metaserver.state.operations.registry import decide
 from ....metaserver.state.read_requests import READS
 from ...modlog.log import Record, SentBatch
 from . import records
-from .change_log import ChangeLog
+from .change_log import OfflineLog
 from .local_locks import REQUESTS, LocalLocks
 from .records import Origin
 from .tree import Named, Tree
 from .volumes import VolumeBoundaries
 
 READ = (Lookup, GetAttributes, ReadLink, ReadDirectory, ListXattrs, GetXattr, Open, GetContent)
-MADE = (Create, CreateUnnamed, MakeDirectory, MakeSymlink)
+CREATING = (Create, CreateUnnamed, MakeDirectory, MakeSymlink)
 
 
 class Storage(KeyValue, Protocol):
@@ -103,7 +103,7 @@ class Emulator:
     """Answers all requests that a mount sends to metaservers."""
 
     def __init__(
-        self, storage: Storage, tree: Tree, log: ChangeLog, clock: Clock, disk: Disk
+        self, storage: Storage, tree: Tree, log: OfflineLog, clock: Clock, disk: Disk
     ) -> None:
         self.tree = tree
         self.log = log
@@ -124,16 +124,16 @@ class Emulator:
             GetSpace: lambda request: self._space(),
         }
 
-    def answer(self, request: Request[Any], *, is_unclear: bool = False) -> Message:
-        """Execute a request; raises NOT_CACHED or any error of the metaservers. ``is_unclear``: the
-        request was sent to the metaservers and is in doubt."""
+    def answer(self, request: Request[Any], *, is_in_doubt: bool = False) -> Message:
+        """Execute a request; raises NOT_CACHED or any error of the metaservers. ``is_in_doubt``:
+        the request was sent to the metaservers and is in doubt."""
         other = self._others.get(type(request))
         if other is not None:
             return _leased(other(request))
         if isinstance(request, REQUESTS):
             return self._lock(request)
         if isinstance(request, Change):
-            return _leased(self._change(request, is_unclear=is_unclear))
+            return _leased(self._change(request, is_in_doubt=is_in_doubt))
         if isinstance(request, READ):
             return _leased(self._read(request))
         raise _not_cached(type(request).__name__)
@@ -190,33 +190,33 @@ class Emulator:
 
     # --- changing
 
-    def _change(self, request: Change[Any], *, is_unclear: bool) -> Message:
+    def _change(self, request: Change[Any], *, is_in_doubt: bool) -> Message:
         if isinstance(request, Restore):
             raise TideError(
                 Code.CROSS_DEVICE, "restoring is not supported offline: mv(1) copies instead"
             )
         self.log.check_space(request)
         self._storage.reserve(accepted=isinstance(request, Unlink | RemoveDirectory))
-        is_cut = isinstance(request, SetAttributes) and request.size is not None
-        if is_cut or isinstance(request, Publish | Commit | Punch):
+        is_truncation = isinstance(request, SetAttributes) and request.size is not None
+        if is_truncation or isinstance(request, Publish | Commit | Punch):
             raise _not_cached("file data is stored in containers")  # see ``store``
         self._volumes.check(request)
-        reply = self._carry_out(request, is_unclear=is_unclear)
+        reply = self._apply_and_log(request, is_in_doubt=is_in_doubt)
         if isinstance(request, CreateUnnamed) and isinstance(reply, Node):
             self._volumes.unnamed[reply.attributes.inode] = request.parent
         self._storage.commit()
         return reply
 
-    def _carry_out(
+    def _apply_and_log(
         self,
         request: Change[Any],
         *,
-        is_unclear: bool = False,
+        is_in_doubt: bool = False,
         is_sent: bool = False,
         time_ns: int = 0,
         number: int = 0,
     ) -> Message:
-        """Apply and log a change. ``is_unclear`` and ``is_sent``: see ``ChangeLog.add``.
+        """Apply and log a change. ``is_in_doubt`` and ``is_sent``: see ``OfflineLog.add``.
         ``time_ns`` and ``number``, if given: the time of the change and the number of a new
         inode."""
         target, displaced = self._names_of(request)
@@ -241,10 +241,10 @@ class Emulator:
             if isinstance(request, Link):
                 self._log_named(request, now_ns)
             return reply
-        self.log.keep_bases([*touched, target, displaced])
+        self.log.record_bases([*touched, target, displaced])
         is_whiteout = isinstance(request, Rename) and request.flags & RenameFlags.WHITEOUT
         made = 0
-        if isinstance(request, MADE) or is_whiteout:
+        if isinstance(request, CREATING) or is_whiteout:
             made = number or self.log.next_inode()
         reply = self._performed(perform, now_ns, made)
         if isinstance(reply, Entry) and made and reply.attributes.inode != made:
@@ -258,10 +258,10 @@ class Emulator:
             made=made,
             target=target,
             displaced=displaced,
-            is_unclear=is_unclear,
+            is_in_doubt=is_in_doubt,
             is_sent=is_sent,
         )
-        self._note_places(request, made or target)
+        self._record_entries(request, made or target)
         return reply
 
     def _is_nameless(self, request: Change[Any]) -> bool:
@@ -276,7 +276,7 @@ class Emulator:
         earlier changes to the file."""
         inode = self._tables.inodes.require(request.inode)
         number = inode.number
-        self.log.keep_bases([request.parent])
+        self.log.record_bases([request.parent])
         made = Create(
             request.parent,
             request.name,
@@ -293,7 +293,7 @@ class Emulator:
             self.log.add(SetXattr(number, name, value, 0), now_ns)
         if inode.data_version >= records.LOCAL_VERSIONS:
             self.log.add(Publish(number, 0, inode.size, inode.mtime_ns, 0), now_ns)
-        self._note_places(request, number)
+        self._record_entries(request, number)
 
     def _log_whiteout(
         self, request: Rename, left: Attributes, now_ns: int, target: int, displaced: int
@@ -302,12 +302,12 @@ class Emulator:
         parent, name = request.parent, request.name
         moved = replace(request, flags=request.flags & ~RenameFlags.WHITEOUT)
         self.log.add(moved, now_ns, target=target, displaced=displaced)
-        self._note_places(moved, target)
+        self._record_entries(moved, target)
         made = Create(
             parent, name, left.kind, left.mode, left.uid, left.gid, left.device, True, False
         )
         self.log.add(made, now_ns, made=left.inode)
-        self._note_places(made, left.inode)
+        self._record_entries(made, left.inode)
 
     def closed(self, number: int) -> None:
         """Delete an unlinked inode after its last close."""
@@ -341,26 +341,26 @@ class Emulator:
             return target, 0
         return target, self.tree.find(request.new_parent, request.new_name) or 0
 
-    def _note_places(self, request: Change[Any], inode: int) -> None:
+    def _record_entries(self, request: Change[Any], inode: int) -> None:
         if isinstance(request, Rename):
-            self.tree.place_is(inode, request.new_parent, request.new_name)
+            self.tree.set_entry(inode, request.new_parent, request.new_name)
         elif isinstance(request, Create | MakeDirectory | MakeSymlink):
-            self.tree.place_is(inode, request.parent, request.name)
+            self.tree.set_entry(inode, request.parent, request.name)
             if isinstance(request, MakeDirectory):
                 self.tree.begin_names(inode)
             elif isinstance(request, Create):
                 self.log.sets.created((request.parent, request.name), self.locks.is_locked)
         elif isinstance(request, Link):
-            self.tree.place_is(request.inode, request.parent, request.name)
+            self.tree.set_entry(request.inode, request.parent, request.name)
 
-    def fetched(self, there: Attributes) -> Attributes:
+    def fetched(self, remote: Attributes) -> Attributes:
         """Record the remote attributes of a file whose data was fetched. Return its attributes,
         with local changes preserved."""
-        inode = self.tree.inode(there.inode)
-        if inode is None or not self.log.touches(there.inode):
-            self.tree.node(there)
-            return there
-        inode.size, inode.data_version = there.size, there.data_version
+        inode = self.tree.inode(remote.inode)
+        if inode is None or not self.log.touches(remote.inode):
+            self.tree.node(remote)
+            return remote
+        inode.size, inode.data_version = remote.size, remote.data_version
         self._tables.inodes.put(inode)
         return inode.attributes()
 
@@ -372,7 +372,7 @@ class Emulator:
         mtime_ns: int | None,
         base: Origin | None = None,
         *,
-        is_unclear: bool = False,
+        is_in_doubt: bool = False,
         may_be_sent: bool = False,
     ) -> Node:
         """Make the newest container the contents of a file, as Publish does on the servers.
@@ -383,7 +383,7 @@ class Emulator:
         self._storage.reserve(accepted=True)
         now_ns = self._clock.wall_ns()
         reply = self._store(
-            number, size, stored_bytes, mtime_ns, base, now_ns, is_unclear=is_unclear
+            number, size, stored_bytes, mtime_ns, base, now_ns, is_in_doubt=is_in_doubt
         )
         if may_be_sent and (before := self.log.base(number)):
             before_bytes = before.attributes.size
@@ -400,14 +400,14 @@ class Emulator:
         base: Origin | None,
         now_ns: int,
         *,
-        is_unclear: bool = False,
+        is_in_doubt: bool = False,
         is_sent: bool = False,
     ) -> Node:
         inode = self._tables.inodes.get(number)
         if inode is None:
             raise _not_cached(f"inode {number}")
         if inode.links:
-            self._keep_base(number, base)
+            self._record_base(number, base)
         inode.size, inode.chunks = size, 1
         self._tables.inodes.set_stored(inode, stored_bytes)
         if inode.data_version < records.LOCAL_VERSIONS:
@@ -418,7 +418,7 @@ class Emulator:
         self._tables.inodes.put(inode)
         if inode.links:
             request = Publish(number, 0, size, inode.mtime_ns, 0)
-            self.log.add(request, now_ns, is_unclear=is_unclear, is_sent=is_sent)
+            self.log.add(request, now_ns, is_in_doubt=is_in_doubt, is_sent=is_sent)
         return Node(inode.attributes(), leased=True)
 
     # --- taking over the write-back log
@@ -432,12 +432,12 @@ class Emulator:
         """
         self._agree_with(changes)
         # they have reserved numbers
-        self.tree.count += sum(bool(change.made_inode) for change in changes)
+        self.tree.count += sum(bool(change.created_inode) for change in changes)
         numbers, lost = [], []
         for at, change in enumerate(changes):
             end = self.log.end
             try:
-                self._make_again(change, is_sent=at < sent.changes)
+                self._replay(change, is_sent=at < sent.changes)
             except TideError as error:
                 lost.append(f"{change}: {error}")
             # Changes of an unlinked inode are not logged.
@@ -445,14 +445,14 @@ class Emulator:
         of_batch = numbers[: sent.changes]
         if any(of_batch):
             made = [
-                (one.made_inode, one.made_inode)
+                (one.created_inode, one.created_inode)
                 for one in changes[: sent.changes]
-                if one.made_inode
+                if one.created_inode
             ]
             self.log.send(records.Sending(sent.log, sent.batch, of_batch, made))
         return lost
 
-    def _make_again(self, change: Record, *, is_sent: bool) -> None:
+    def _replay(self, change: Record, *, is_sent: bool) -> None:
         request, after = change.whole_file_request, change.after[0]
         if isinstance(request, Publish):
             self._store(
@@ -463,13 +463,15 @@ class Emulator:
             return
         if isinstance(request, RemoveDirectory):
             self.tree.is_empty(after.inode)
-        self._carry_out(request, is_sent=is_sent, time_ns=change.time_ns, number=change.made_inode)
+        self._apply_and_log(
+            request, is_sent=is_sent, time_ns=change.time_ns, number=change.created_inode
+        )
 
     def _agree_with(self, changes: Sequence[Record]) -> None:
         """Update the tree, which may be incomplete or stale, to the state before the changes. They
         were made under write leases, so they show that state exactly."""
         seen: set[int] = set()
-        made = {change.made_inode for change in changes}
+        made = {change.created_inode for change in changes}
         names: dict[int, dict[bytes, Named | None]] = {}
         for change in changes:
             if change.before is not None and change.before.inode not in seen:
@@ -478,24 +480,24 @@ class Emulator:
                 if directory not in made:
                     names.setdefault(directory, {}).setdefault(name, found)
             for attributes in change.after:
-                if attributes.inode not in seen and attributes.inode != change.made_inode:
+                if attributes.inode not in seen and attributes.inode != change.created_inode:
                     self._learn(attributes, only_missing=True)
                 seen.add(attributes.inode)
         for directory, wanted in names.items():
             inode = self.tree.inode(directory)
             known = {name: self.tree.find(directory, name) for name in wanted}
-            told = {name: one.inode if one else 0 for name, one in wanted.items()}
-            if inode is not None and known != told:
-                self.tree.names_are((inode.attributes(), wanted))
+            expected = {name: one.inode if one else 0 for name, one in wanted.items()}
+            if inode is not None and known != expected:
+                self.tree.update_entries((inode.attributes(), wanted))
 
     def _learn(self, attributes: Attributes, *, only_missing: bool = False) -> None:
         is_missing = self.tree.inode(attributes.inode) is None
         if (is_missing or not only_missing) and self.tree.node(attributes):
             self.tree.check_name(attributes.inode)
 
-    def _keep_base(self, number: int, origin: Origin | None) -> None:
+    def _record_base(self, number: int, origin: Origin | None) -> None:
         is_first = not self.log.stores(number)
-        self.log.keep_bases([number])
+        self.log.record_bases([number])
         base = self.log.base(number)
         if base is None or origin is None or origin.data_version >= records.LOCAL_VERSIONS:
             return

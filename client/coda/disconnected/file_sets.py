@@ -16,7 +16,7 @@ from ....fs.codec import pack, unpack
 from ....fs.limits import NAME_MAX_BYTES
 from ....metaserver.state import keys
 from . import records
-from .logged import Place
+from .logged import EntryKey
 from .tree import Tree
 
 SUFFIXES = (b"-wal", b"-shm", b"-journal")
@@ -34,18 +34,18 @@ class FileSet(NamedTuple):
     suffixes: tuple[bytes, ...]
 
     @property
-    def main(self) -> Place:
+    def main(self) -> EntryKey:
         """The directory entry of the main file."""
         return self.directory, self.name
 
     @property
-    def companions(self) -> list[Place]:
+    def companions(self) -> list[EntryKey]:
         """The directory entries of the companions."""
         names = (self.name + suffix for suffix in self.suffixes)
         return [(self.directory, name) for name in names if len(name) <= NAME_MAX_BYTES]
 
     @property
-    def places(self) -> list[Place]:
+    def entries(self) -> list[EntryKey]:
         """All directory entries, the main file first."""
         return [self.main, *self.companions]
 
@@ -53,7 +53,7 @@ class FileSet(NamedTuple):
 class FileSets:
     """Recognises sets, from the names in the tree and from what programs do offline."""
 
-    def __init__(self, tree: Tree, is_logged: Callable[[Place], bool]) -> None:
+    def __init__(self, tree: Tree, is_logged: Callable[[EntryKey], bool]) -> None:
         """``is_logged``: whether a change in the offline log uses a name."""
         self._tree = tree
         self._kv = tree.kv
@@ -61,13 +61,13 @@ class FileSets:
 
     def locked(self, inode: int) -> None:
         """Record that a program has locked a file offline."""
-        place = self._tree.place(inode)
-        if place is not None and self._learned(place) is None and self._is_file(place):
-            self._kv.put(_key(place), pack([]))
+        dentry = self._tree.entry(inode)
+        if dentry is not None and self._learned(dentry) is None and self._is_file(dentry):
+            self._kv.put(_key(dentry), pack([]))
 
-    def created(self, place: Place, is_locked: Callable[[int], bool]) -> None:
+    def created(self, dentry: EntryKey, is_locked: Callable[[int], bool]) -> None:
         """Record that a program has created a file offline."""
-        for main, suffix in _splits(place):
+        for main, suffix in _splits(dentry):
             learned = self._learned(main)
             if learned is None or suffix in (*SUFFIXES, *learned) or len(learned) >= LEARNED_MAX:
                 continue
@@ -83,37 +83,37 @@ class FileSets:
         for key, _ in list(self._kv.scan(records.FILE_SET)):
             self._kv.delete(key)
 
-    def of(self, place: Place) -> FileSet | None:
+    def of(self, dentry: EntryKey) -> FileSet | None:
         """The set to which a name belongs."""
-        for main, suffix in _splits(place):
+        for main, suffix in _splits(dentry):
             suffixes = (*SUFFIXES, *(self._learned(main) or ()))
             if suffix in suffixes and self._is_used(main):
                 return FileSet(*main, suffixes)
-        learned = self._learned(place)
-        found = FileSet(*place, (*SUFFIXES, *(learned or ())))
+        learned = self._learned(dentry)
+        found = FileSet(*dentry, (*SUFFIXES, *(learned or ())))
         has_companion = learned is not None or any(map(self._is_used, found.companions))
-        return found if has_companion and self._is_used(place) else None
+        return found if has_companion and self._is_used(dentry) else None
 
-    def _learned(self, main: Place) -> list[bytes] | None:
+    def _learned(self, main: EntryKey) -> list[bytes] | None:
         packed = self._kv.get(_key(main))
         return None if packed is None else unpack(packed)
 
-    def _is_file(self, place: Place) -> bool:
-        inode = self._tree.inode(self._tree.find(*place) or 0)
+    def _is_file(self, dentry: EntryKey) -> bool:
+        inode = self._tree.inode(self._tree.find(*dentry) or 0)
         return inode is not None and inode.kind is Kind.FILE
 
-    def _is_used(self, place: Place) -> bool:
+    def _is_used(self, dentry: EntryKey) -> bool:
         """Whether a regular file has the name, or a logged change has freed it."""
-        return self._is_file(place) if self._tree.find(*place) else self._is_logged(place)
+        return self._is_file(dentry) if self._tree.find(*dentry) else self._is_logged(dentry)
 
 
-def _key(main: Place) -> bytes:
+def _key(main: EntryKey) -> bytes:
     return keys.named(records.FILE_SET, *main)
 
 
-def _splits(place: Place) -> Iterator[tuple[Place, bytes]]:
+def _splits(dentry: EntryKey) -> Iterator[tuple[EntryKey, bytes]]:
     """Each way to read a name as that of a main file with a suffix."""
-    directory, name = place
+    directory, name = dentry
     for at in range(1, len(name)):
         if name[at] in SEPARATORS:
             yield (directory, name[:at]), name[at:]

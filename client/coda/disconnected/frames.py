@@ -85,7 +85,7 @@ def chain(content: Buffer, at: int = START) -> Iterator[Frame]:
         at, last = frame.end, frame.checksum
 
 
-def valid_behind(content: bytes, at: int) -> Iterator[Frame]:
+def valid_frames_from(content: bytes, at: int) -> Iterator[Frame]:
     """Yield all valid frames at or after offset ``at``, skipping damage."""
     while (at := content.find(MAGIC, at)) >= 0:
         frame = frame_at(content, at)

@@ -26,10 +26,10 @@ def git_directory_of(tree: Tree, directory: int) -> tuple[int, list[bytes]] | No
     while len(names) < DEPTH_MAX:
         if all(tree.find(directory, name) for name in ENTRIES):
             return directory, names[::-1]
-        place = tree.place(directory)
-        if place is None:
+        dentry = tree.entry(directory)
+        if dentry is None:
             break
-        directory, name = place
+        directory, name = dentry
         names.append(name)
     return None
 

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
 from ....fs.codec import pack, unpack
-from ....fs.messages.base import Message, as_sent
-from ....fs.messages.modlog import Made, Reintegrated
+from ....fs.messages.base import Message, to_wire
+from ....fs.messages.modlog import BatchedChange, Reintegrated
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from . import records
@@ -27,70 +27,70 @@ _ONE = frozenset({"inode", "parent", "new_parent", "source"})
 _MANY = frozenset({"inodes", "open_inodes", "claims", "overwritten"})
 
 
-class Numbers:
+class InodeNumbers:
     """The inodes that have two numbers."""
 
     def __init__(self, kv: KeyValue) -> None:
         self._kv = kv
-        self._there: dict[int, int] = {}
-        self._here: dict[int, int] = {}
-        self._not_there: set[int] = set()
+        self._remote_of: dict[int, int] = {}
+        self._local_of: dict[int, int] = {}
+        self._local_only: set[int] = set()
         for key, packed in kv.scan(records.SERVER_NUMBER):
             self._note(keys.last_number(key), unpack(packed))
 
     def __bool__(self) -> bool:
-        return bool(self._there)
+        return bool(self._remote_of)
 
-    def add(self, here: int, there: int) -> None:
+    def add(self, local: int, remote: int) -> None:
         """Map a local inode number to a remote one."""
-        before = self.there(here)
-        if self._here.get(before) == here:
-            del self._here[before]
-        if here == there:
-            self.forget(here)
+        before = self.to_remote(local)
+        if self._local_of.get(before) == local:
+            del self._local_of[before]
+        if local == remote:
+            self.forget(local)
             return
-        self._not_there.discard(here)
-        self._kv.put(keys.numbered(records.SERVER_NUMBER, here), pack(there))
-        self._note(here, there)
+        self._local_only.discard(local)
+        self._kv.put(keys.numbered(records.SERVER_NUMBER, local), pack(remote))
+        self._note(local, remote)
 
     def forget(self, inode: int) -> None:
         """Drop the mapping of an inode that has a single number, or is no longer referenced."""
-        self._not_there.discard(inode)
-        self._there.pop(inode, None)
+        self._local_only.discard(inode)
+        self._remote_of.pop(inode, None)
         self._kv.delete(keys.numbered(records.SERVER_NUMBER, inode))
 
-    def not_there(self, inode: int) -> None:
+    def mark_local_only(self, inode: int) -> None:
         """Record that an inode has a reserved number but does not exist on the servers."""
-        self._kv.put(keys.numbered(records.SERVER_NUMBER, inode), pack(records.NOT_THERE))
-        self._not_there.add(inode)
+        self._kv.put(keys.numbered(records.SERVER_NUMBER, inode), pack(records.NOT_ON_SERVERS))
+        self._local_only.add(inode)
 
-    def is_only_here(self, inode: int) -> bool:
+    def is_local_only(self, inode: int) -> bool:
         """Whether the inode exists only locally."""
-        is_of_servers = inode < records.FIRST_LOCAL_INODE and inode not in self._not_there
-        return not is_of_servers and inode not in self._there
+        is_remote_number = inode < records.FIRST_LOCAL_INODE and inode not in self._local_only
+        return not is_remote_number and inode not in self._remote_of
 
-    def _note(self, here: int, there: int) -> None:
-        if there == records.NOT_THERE:
-            self._not_there.add(here)
+    def _note(self, local: int, remote: int) -> None:
+        if remote == records.NOT_ON_SERVERS:
+            self._local_only.add(local)
             return
-        self._there[here] = there
-        self._here.setdefault(there, here)
+        self._remote_of[local] = remote
+        self._local_of.setdefault(remote, local)
 
-    def there(self, inode: int) -> int:
+    def to_remote(self, inode: int) -> int:
         """The remote number of an inode."""
-        return self._there.get(inode, inode)
+        return self._remote_of.get(inode, inode)
 
-    def here(self, inode: int) -> int:
+    def to_local(self, inode: int) -> int:
         """The local number of an inode."""
-        return self._here.get(inode, inode)
+        return self._local_of.get(inode, inode)
 
     def to_servers(self, message: M) -> M:
         """Translate a request to remote numbers."""
-        return _renumbered(message, self._there) if self._there else message
+        return _renumbered(message, self._remote_of) if self._remote_of else message
 
     def from_servers(self, message: M) -> M:
         """Translate a reply to local numbers."""
-        return _renumbered(message, self._here) if self._here else message
+        return _renumbered(message, self._local_of) if self._local_of else message
 
 
 def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
@@ -104,8 +104,8 @@ def _renumbered(value: Any, numbers: Mapping[int, int]) -> Any:
     if isinstance(value, Reintegrated):
         versions = [(numbers.get(inode, inode), *rest) for inode, *rest in value.versions]
         return replace(value, versions=versions)
-    if isinstance(value, Made):
-        fields = list(as_sent(_renumbered(value.request, numbers)))
+    if isinstance(value, BatchedChange):
+        fields = list(to_wire(_renumbered(value.request, numbers)))
         return replace(value, fields=fields, inode=numbers.get(value.inode, value.inode))
     changed = {}
     for field in value.__struct_fields__:

@@ -32,7 +32,7 @@ from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
 from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
-from .salvage import ASIDE, kept_path, written_behind
+from .salvage import QUARANTINE, quarantine_path, written_from
 
 log = logging.getLogger(__name__)
 
@@ -80,7 +80,7 @@ def _nothing() -> None:
     pass
 
 
-Vouched = Callable[[Writes, Writes], Awaitable[bool]]
+Verifier = Callable[[Writes, Writes], Awaitable[bool]]
 """Whether all data that some writes refer to exists. The second argument is the earlier writes."""
 
 
@@ -122,7 +122,7 @@ class Journal:
         """The end offset and checksum of the last loaded frame, if the file is intact."""
         self._is_named = True
         """Whether the name of the file is on stable storage."""
-        self._is_sound = True
+        self._is_intact = True
         """False after a failed sync, when the state on stable storage is unknown."""
         self._tried_end = 0
         """The size of the file at the last failed rewrite."""
@@ -192,8 +192,8 @@ class Journal:
 
     async def sync(self) -> None:
         """Make all writes so far survive a machine crash."""
-        if not self._is_sound:
-            await self.write_anew()
+        if not self._is_intact:
+            await self.rewrite()
         needed = self._begun + 1
         async with self._syncing:
             if self._done >= needed:
@@ -215,7 +215,7 @@ class Journal:
         try:
             await file.sync()
         except TideError:
-            self._is_sound = self._is_sound and file is not self._file
+            self._is_intact = self._is_intact and file is not self._file
             raise
         return synced
 
@@ -236,11 +236,11 @@ class Journal:
     async def tidy(self) -> None:
         """Sync and rewrite the file, if either is due."""
         assert self._file is not None, "it has begun"
-        if self._changed or self._file.end != self._synced_end or not self._is_sound:
+        if self._changed or self._file.end != self._synced_end or not self._is_intact:
             await self.sync()
         if self._file.end > REWRITTEN_MIN_BYTES + max(2 * self._live_bytes, self._tried_end):
             self._tried_end = self._file.end
-            await self.write_anew()
+            await self.rewrite()
 
     async def close(self) -> None:
         """Sync everything, and close the file."""
@@ -251,12 +251,12 @@ class Journal:
 
     # --- rewriting
 
-    async def write_anew(self) -> None:
+    async def rewrite(self) -> None:
         """Replace the file with one that has only live pairs. Concurrent commits go to both files,
         and follow all older values in the new file."""
         async with self._rewriting:
             path = temporary_path(self._path)
-            self._remove_if_there(path)
+            self._remove_if_exists(path)
             file = FrameFile(self._disk.open(path, create=True))
             self._next = file
             try:
@@ -266,7 +266,7 @@ class Journal:
                     self._require(file)
                     self._disk.rename(path, self._path)
                     before, self._file, self._next = self._file, file, None
-                    self._is_named, self._is_sound, self._tried_end = False, True, 0
+                    self._is_named, self._is_intact, self._tried_end = False, True, 0
                     if before is not None:
                         before.close()
                     await self._sync_name()
@@ -277,7 +277,7 @@ class Journal:
                     file.close()
                     self._disk.remove(path)
 
-    def _remove_if_there(self, path: str) -> None:
+    def _remove_if_exists(self, path: str) -> None:
         if self._disk.exists(path):
             self._disk.remove(path)
 
@@ -297,7 +297,7 @@ class Journal:
 
     # --- opening
 
-    async def load(self, vouched: Vouched = always) -> None:
+    async def load(self, verifier: Verifier = always) -> None:
         """Read the file."""
         if not self._disk.exists(self._path):
             return
@@ -315,7 +315,7 @@ class Journal:
         for frame in frames:
             found = frame.writes()
             if frame.end > mark.end and found:
-                if not self.is_same_boot and not await vouched(found, pairs):
+                if not self.is_same_boot and not await verifier(found, pairs):
                     break
                 self.recent.update(found)
             for key in [key for key, value in found.items() if value is None]:
@@ -326,7 +326,7 @@ class Journal:
         del frames
         self._pairs = MemoryKeyValue(pairs)
         self._live_bytes = sum(map(len, pairs)) + sum(map(len, pairs.values()))
-        await self._look_behind(content, end)
+        await self._inspect_tail(content, end)
         if content.startswith(FIRST_LINE) and not (self.damage and self.damage.kept):
             self._found = end, last  # otherwise it is rewritten
 
@@ -340,16 +340,16 @@ class Journal:
                 " release, or use another cache directory",
             )
 
-    async def _look_behind(self, content: bytes, end: int) -> None:
+    async def _inspect_tail(self, content: bytes, end: int) -> None:
         """Examine the file after its valid ``end``. Quarantine it if changes or conflicts
         follow."""
         lost_bytes = len(content[end:].rstrip(b"\0"))
         if not lost_bytes and content.startswith(FIRST_LINE):
             return
-        kept, changes = "", len(written_behind(content, end, records.LOGGED))
-        if changes or written_behind(content, end, records.CONFLICT):
-            kept = kept_path(end, checksum(content))
-            self._disk.make_directory(ASIDE)
+        kept, changes = "", len(written_from(content, end, records.LOGGED))
+        if changes or written_from(content, end, records.CONFLICT):
+            kept = quarantine_path(end, checksum(content))
+            self._disk.make_directory(QUARANTINE)
             await replace_file(self._disk, kept, [content])
             await self._disk.sync_directory("")
         self.damage = Damage(lost_bytes, changes, kept)
@@ -363,10 +363,10 @@ class Journal:
     async def begin(self) -> None:
         """Open the loaded journal for writing."""
         if self._found is None:
-            await self.write_anew()
+            await self.rewrite()
             self.commit()
             return
-        self._remove_if_there(temporary_path(self._path))
+        self._remove_if_exists(temporary_path(self._path))
         file = self._disk.open(self._path)
         if self.damage is not None:
             file.truncate(self._found[0])

@@ -13,15 +13,15 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
-from .change_log import ChangeLog
+from .change_log import OfflineLog
 from .conflicts import Conflict, Conflicts, Kind
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
 from .frames import Writes
-from .inode_numbers import Numbers
-from .journal import Journal, Vouched, always
+from .inode_numbers import InodeNumbers
+from .journal import Journal, Verifier, always
 from .records import LOCAL_VERSIONS, ORDER
-from .salvage import ASIDE, described, unused_changes
+from .salvage import QUARANTINE, described, unused_changes
 from .servers import DisconnectableServers, RemoteServers
 from .tree import Tree
 
@@ -33,7 +33,7 @@ class Local(NamedTuple):
 
     journal: Journal
     tree: Tree
-    log: ChangeLog
+    log: OfflineLog
     conflicts: Conflicts
 
     @property
@@ -62,22 +62,22 @@ class Local(NamedTuple):
             remote,
             Emulator(self.journal, self.tree, self.log, ports.clock, ports.disk),
             connectivity,
-            Numbers(self.journal),
+            InodeNumbers(self.journal),
             ports.clock,
             self.journal,
         )
 
 
-async def open_local(ports: Ports, vouched: Vouched = always) -> Local:
-    """Open the journal and its tables. ``vouched``: see ``Journal.load``. After a machine crash,
+async def open_local(ports: Ports, verifier: Verifier = always) -> Local:
+    """Open the journal and its tables. ``verifier``: see ``Journal.load``. After a machine crash,
     the caller must still complete recovery."""
     journal = Journal(ports.disk, JOURNAL)
-    await journal.load(vouched)
+    await journal.load(verifier)
     journal.is_settled = journal.is_same_boot
     tree = Tree(journal)
-    local = Local(journal, tree, ChangeLog(journal, tree), Conflicts(journal))
+    local = Local(journal, tree, OfflineLog(journal, tree), Conflicts(journal))
     if journal.damage is not None and journal.damage.kept:
-        await _tell(ports.disk, local, journal.damage.kept, ports.clock.wall_ns())
+        await _report(ports.disk, local, journal.damage.kept, ports.clock.wall_ns())
     await journal.begin()
     return local
 
@@ -97,7 +97,7 @@ def stored_files(writes: Writes, before: Writes) -> list[tuple[int, int]]:
     return found
 
 
-async def set_log_aside(disk: Disk) -> tuple[str, int]:
+async def quarantine_log(disk: Disk) -> tuple[str, int]:
     """Clear the journal before the directory is used for another cluster. If it has unsent changes
     or conflicts, quarantine it. Return its path and the number of lines in its description."""
     if not disk.exists(JOURNAL):
@@ -107,15 +107,15 @@ async def set_log_aside(disk: Disk) -> tuple[str, int]:
         journal = Journal(disk, JOURNAL)
         await journal.load()
         tree = Tree(journal)
-        lines += [described(change, tree) for _, change in ChangeLog(journal, tree).all()]
+        lines += [described(change, tree) for _, change in OfflineLog(journal, tree).all()]
         lines += [f"conflict: {one.path}: {one.detail}" for _, one in Conflicts(journal).all()]
     except TideError as error:
         lines.append(str(error))
     if not lines:
         disk.remove(JOURNAL)
         return "", 0
-    disk.make_directory(ASIDE)
-    paths = (f"{ASIDE}/journal-of-another-cluster.{number}" for number in count(1))
+    disk.make_directory(QUARANTINE)
+    paths = (f"{QUARANTINE}/journal-of-another-cluster.{number}" for number in count(1))
     path = next(path for path in paths if not disk.exists(path))
     await replace_file(disk, f"{path}.txt", [_lines(lines)])
     disk.rename(JOURNAL, path)
@@ -123,7 +123,7 @@ async def set_log_aside(disk: Disk) -> tuple[str, int]:
     return path, len(lines)
 
 
-async def _tell(disk: Disk, local: Local, kept: str, now_ns: int) -> None:
+async def _report(disk: Disk, local: Local, kept: str, now_ns: int) -> None:
     """Describe the changes in a quarantined, damaged journal in a file beside it, and add a
     conflict."""
     changes = await unused_changes(disk, kept)
@@ -147,7 +147,10 @@ async def check_cluster(disk: Disk, known: str, found: str) -> None:
         return
     journal = Journal(disk, JOURNAL)
     await journal.load()
-    changes, conflicts = len(ChangeLog(journal, Tree(journal))), len(list(Conflicts(journal).all()))
+    changes, conflicts = (
+        len(OfflineLog(journal, Tree(journal))),
+        len(list(Conflicts(journal).all())),
+    )
     if changes or conflicts:
         raise TideError(
             Code.FOREIGN_FOLDER,

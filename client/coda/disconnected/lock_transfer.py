@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ....fs.errors import Code, TideError
 from ....fs.messages.locks import GetSessionLocks, LockAnswer, SetLock, Unlock, Withdraw
 from ...servers.interface import HeldLocks, MetaServers
-from .inode_numbers import Numbers
+from .inode_numbers import InodeNumbers
 from .local_locks import LocalLocks
 
 log = logging.getLogger(__name__)
@@ -20,7 +20,7 @@ class _Agreed(NamedTuple):
 
     session: int
     held: list[SetLock]
-    there: list[SetLock]
+    remote_requests: list[SetLock]
     answers: list[LockAnswer | None]
 
 
@@ -28,7 +28,7 @@ class LockTransfer:
     """Transfers the locks of one mount. The vfs sets ``locks``."""
 
     def __init__(
-        self, remote: MetaServers, local: LocalLocks, numbers: Numbers, *, is_local: bool
+        self, remote: MetaServers, local: LocalLocks, numbers: InodeNumbers, *, is_local: bool
     ) -> None:
         """``is_local``: the mount starts offline."""
         self.locks: HeldLocks | None = None
@@ -36,7 +36,7 @@ class LockTransfer:
         self._local = local
         self._numbers = numbers
         self._is_local = is_local
-        self._locked_there: list[SetLock] = []
+        self._remote_locks: list[SetLock] = []
         """Locks that an earlier connection may have left on the servers, with the inode numbers of
         that time: a conflict moves an open file to another inode."""
         self._agreed: _Agreed | None = None
@@ -48,7 +48,7 @@ class LockTransfer:
         self._agreed, self._is_local = None, True
         self._local.begin(session, held)
         if self.locks is not None:
-            self._locked_there = self._numbers.to_servers(held + self.locks.wanted())
+            self._remote_locks = self._numbers.to_servers(held + self.locks.wanted())
             self.locks.moved(session, [])
 
     def is_agreed(self) -> bool:
@@ -57,9 +57,13 @@ class LockTransfer:
             return True
         held, agreed = self.locks.held(), self._agreed
         if agreed is None:
-            return not held and not self._locked_there
-        there = self._numbers.to_servers(held)
-        return (agreed.session, agreed.held, agreed.there) == (self._remote.session, held, there)
+            return not held and not self._remote_locks
+        remote_requests = self._numbers.to_servers(held)
+        return (agreed.session, agreed.held, agreed.remote_requests) == (
+            self._remote.session,
+            held,
+            remote_requests,
+        )
 
     async def agree(self) -> None:
         """Request the locally held locks from the servers, and release those left by an earlier
@@ -67,27 +71,29 @@ class LockTransfer:
         while not self.is_agreed():
             assert self.locks is not None, "it has locks"
             session, held = self._remote.session, self.locks.held()
-            there = self._numbers.to_servers(held)
+            remote_requests = self._numbers.to_servers(held)
             try:
-                await self._release_old(session, there)
-                answers = [await self._lock_there(session, request) for request in there]
+                await self._release_old(session, remote_requests)
+                answers = [
+                    await self._lock_remotely(session, request) for request in remote_requests
+                ]
             except TideError as error:
                 if error.code is not Code.SESSION_EXPIRED:
                     raise
             else:
-                self._agreed = _Agreed(session, held, there, answers)
+                self._agreed = _Agreed(session, held, remote_requests, answers)
 
     async def _release_old(self, session: int, held: list[SetLock]) -> None:
-        old = [request for request in self._locked_there if request not in held]
+        old = [request for request in self._remote_locks if request not in held]
         if self._agreed is not None:
-            old += [request for request in self._agreed.there if request not in held]
+            old += [request for request in self._agreed.remote_requests if request not in held]
         if not old:
             return
-        there = await self._remote.call(GetSessionLocks(session), session=session)
+        remote_requests = await self._remote.call(GetSessionLocks(session), session=session)
         for request in old:
             inode, kind, owner = request.inode, request.kind, request.owner
             try:
-                for ticket in there.waiting:
+                for ticket in remote_requests.waiting:
                     await self._remote.call(Withdraw(inode, ticket), session=session)
             except TideError as error:
                 if error.code is not Code.STALE_HANDLE:
@@ -95,7 +101,7 @@ class LockTransfer:
             unlock = Unlock(inode, kind, owner, request.start, request.end)
             await self._remote.call(unlock, session=session)
 
-    async def _lock_there(self, session: int, request: SetLock) -> LockAnswer | None:
+    async def _lock_remotely(self, session: int, request: SetLock) -> LockAnswer | None:
         try:
             return await self._remote.call(request, session=session)
         except TideError as error:
@@ -106,7 +112,7 @@ class LockTransfer:
 
     def give(self, session: int) -> None:
         """Move the locks back to the servers."""
-        agreed, self._agreed, self._locked_there = self._agreed, None, []
+        agreed, self._agreed, self._remote_locks = self._agreed, None, []
         self._is_local = False
         if self.locks is not None:
             answers = [] if agreed is None else zip(agreed.held, agreed.answers, strict=True)

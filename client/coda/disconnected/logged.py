@@ -6,12 +6,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from ....fs.codec import convert
-from ....fs.messages.base import METHODS, as_sent
+from ....fs.messages.base import METHODS, to_wire
 from ....fs.messages.meta import Change, RemoveDirectory, Rename, RenameFlags, Unlink
 from ...modlog.log import INODE_FIELDS
 from .records import LoggedChange
 
-Place = tuple[int, bytes]
+EntryKey = tuple[int, bytes]
 """A directory, and a name in it."""
 
 
@@ -23,7 +23,7 @@ def request_of(change: LoggedChange) -> Change[Any]:
 
 def with_request(change: LoggedChange, request: Change[Any]) -> LoggedChange:
     """The same change with another request."""
-    return replace(change, method=request.METHOD, fields=list(as_sent(request)))
+    return replace(change, method=request.METHOD, fields=list(to_wire(request)))
 
 
 def inodes_of(change: LoggedChange, request: Change[Any]) -> set[int]:
@@ -43,7 +43,7 @@ def directories_of(request: Change[Any]) -> Iterable[int]:
     return named - {0}
 
 
-def place_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
+def entry_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
     """The directory entry that a change leaves unused."""
     if isinstance(request, Unlink | RemoveDirectory):
         return request.parent, request.name
@@ -52,7 +52,7 @@ def place_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
     return None
 
 
-def places_of(request: Change[Any]) -> list[Place]:
+def entries_of(request: Change[Any]) -> list[EntryKey]:
     """The names that a change creates, removes or replaces."""
     if isinstance(request, Rename):
         return [(request.parent, request.name), (request.new_parent, request.new_name)]

@@ -45,17 +45,17 @@ from ....fs.messages.meta import (
 )
 from ....metaserver.state.tables.inode import Inode
 from .logged import (
-    Place,
+    EntryKey,
     directories_of,
+    entries_of,
     inodes_of,
-    places_of,
     request_of,
     subject_of,
     with_request,
 )
 from .records import LoggedChange
 
-_OF_CONTENT = (Publish, SetAttributes, SetXattr, RemoveXattr)
+_CONTENT_CHANGES = (Publish, SetAttributes, SetXattr, RemoveXattr)
 """Changes that have no visible effect once the inode is deleted."""
 
 
@@ -82,7 +82,7 @@ class Trails:
 
     def __init__(self) -> None:
         self._of: dict[int, Trail] = {}
-        self._at: dict[Place, set[int]] = {}
+        self._at: dict[EntryKey, set[int]] = {}
 
     def __contains__(self, inode: int) -> bool:
         return inode in self._of
@@ -91,9 +91,9 @@ class Trails:
         """The changes of an inode."""
         return self._of.get(inode) or Trail()
 
-    def at(self, place: Place) -> Collection[int]:
+    def at(self, dentry: EntryKey) -> Collection[int]:
         """The numbers of the changes that use a name."""
-        return self._at.get(place, ())
+        return self._at.get(dentry, ())
 
     def stored(self) -> list[int]:
         """All files with changed data."""
@@ -101,8 +101,8 @@ class Trails:
 
     def added(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
         """Add a change to the index."""
-        for place in places_of(request):
-            self._at.setdefault(place, set()).add(number)
+        for dentry in entries_of(request):
+            self._at.setdefault(dentry, set()).add(number)
         for inode in inodes_of(change, request):
             trail = self._of.setdefault(inode, Trail())
             trail.count += 1
@@ -118,10 +118,10 @@ class Trails:
 
     def removed(self, number: int, change: LoggedChange, request: Change[Any]) -> set[int]:
         """Remove a change from the index. Return the inodes that it affected."""
-        for place in set(places_of(request)):
-            self._at[place].remove(number)
-            if not self._at[place]:
-                del self._at[place]
+        for dentry in set(entries_of(request)):
+            self._at[dentry].remove(number)
+            if not self._at[dentry]:
+                del self._at[dentry]
         trail = self._of[subject_of(change, request)]
         trail.own.remove(number)
         if isinstance(request, Publish):
@@ -181,7 +181,7 @@ def add(log: Log, change: LoggedChange, request: Change[Any]) -> None:
         case Rename():
             _rename(log, change, request)
         case _:
-            _append_of_names(log, change, request)
+            _append_entry_change(log, change, request)
 
 
 def _exists(log: Log, number: int) -> bool:
@@ -230,7 +230,7 @@ def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> N
     if at and log.is_open(at):
         before = request_of(log.change(at))
         assert isinstance(before, SetAttributes)
-        if log.is_last(at) or _may_go_back(log, at, before, request):
+        if log.is_last(at) or _may_move_earlier(log, at, before, request):
             _merged(log, at, change, _combined(log, before, request))
             return
         _drop_times(log, at, atime=request.atime_ns is not None, mtime=request.mtime_ns is not None)
@@ -247,7 +247,7 @@ def _is_empty(request: SetAttributes) -> bool:
     return astuple(request) == astuple(SetAttributes(request.inode))
 
 
-def _may_go_back(log: Log, at: int, before: SetAttributes, request: SetAttributes) -> bool:
+def _may_move_earlier(log: Log, at: int, before: SetAttributes, request: SetAttributes) -> bool:
     """Whether an attribute change may be merged into the earlier change ``at``."""
     if request.uid is not None or request.gid is not None or request.kill_privileges:
         return False
@@ -296,7 +296,7 @@ def _drop_times(log: Log, at: int, *, atime: bool = False, mtime: bool = False) 
 # --- names ------------------------------------------------------------------------------------
 
 
-def _append_of_names(log: Log, change: LoggedChange, request: Change[Any]) -> None:
+def _append_entry_change(log: Log, change: LoggedChange, request: Change[Any]) -> None:
     for directory in directories_of(request):
         at = log.trails.of(directory).attributes
         if at and log.is_open(at):
@@ -317,13 +317,13 @@ def _keep_time(log: Log, directory: int, given_ns: int = 0) -> None:
 
 def _remove_name(log: Log, change: LoggedChange, request: Unlink | RemoveDirectory) -> None:
     if not _exists(log, change.target):
-        there = _forget(log, change.target, request.parent, request.name)
-        if there == 0:
+        remote = _forget(log, change.target, request.parent, request.name)
+        if remote == 0:
             _keep_time(log, request.parent)
             return
-        if there is not None:
-            change = replace(change, target=there)
-    _append_of_names(log, change, request)
+        if remote is not None:
+            change = replace(change, target=remote)
+    _append_entry_change(log, change, request)
 
 
 def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
@@ -336,21 +336,21 @@ def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
     is_new = any(change.made == number for _, change, _ in changes)
     if not is_all or not is_new or any(_is_exchange(request) for *_, request in changes):
         for at, _, request in changes:
-            if isinstance(request, _OF_CONTENT):
+            if isinstance(request, _CONTENT_CHANGES):
                 log.remove(at)
         return None
-    there = None
+    remote = None
     for at, change, request in reversed(changes):
         log.remove(at)
         for directory in directories_of(request):
             inode = log.inode(directory)
             if inode is not None and inode.mtime_ns == change.time_ns:
                 _keep_time(log, directory)
-        if there is None and _name_given(request) == (parent, name):
-            there = change.displaced
+        if remote is None and _name_given(request) == (parent, name):
+            remote = change.displaced
         elif isinstance(request, Rename) and change.displaced:
             _remove_instead(log, at, change, request)
-    return there
+    return remote
 
 
 def _name_given(request: Change[Any]) -> tuple[int, bytes] | None:
@@ -379,11 +379,11 @@ def _rename(log: Log, change: LoggedChange, request: Rename) -> None:
     if change.displaced == change.target:
         return  # POSIX rename: two names of one file both stay
     if change.displaced and not _is_exchange(request) and not _exists(log, change.displaced):
-        there = _forget(log, change.displaced, request.new_parent, request.new_name)
-        if there is not None:
-            change = replace(change, displaced=there)
+        remote = _forget(log, change.displaced, request.new_parent, request.new_name)
+        if remote is not None:
+            change = replace(change, displaced=remote)
     if not _moved_on(log, change, request):
-        _append_of_names(log, change, request)
+        _append_entry_change(log, change, request)
 
 
 def _moved_on(log: Log, change: LoggedChange, request: Rename) -> bool:

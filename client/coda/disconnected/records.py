@@ -13,7 +13,7 @@ empty in a client:
 | ``H``                  | (path, priority, recursive) of each HoardEntry                    |
 | ``K`` number           | Conflict                                                          |
 | ``L`` number           | LoggedChange: an unsent change, in order                          |
-| ``N`` directory, name  | the remote name of the entry: see ``ChangeLog.renamed``           |
+| ``N`` directory, name  | the remote name of the entry: see ``OfflineLog.renamed``           |
 | ``P`` inode            | the remote number of a locally created inode, or a marker that an |
 |                        | inode with a reserved number does not exist on the servers        |
 | ``R`` inode, entry     | empty: the inode has, or had, this entry (directory, name)        |
@@ -37,7 +37,7 @@ import msgspec
 
 from ....fs.attributes import Attributes
 
-TOLD = b"A"
+REPORTED = b"A"
 BASE = b"B"
 COMPLETE = b"C"
 HOARDED = b"H"
@@ -46,7 +46,7 @@ LOGGED = b"L"
 SENDING = b"F"
 RENAMED = b"N"
 SERVER_NUMBER = b"P"
-PLACE = b"R"
+ENTRY = b"R"
 SENT = b"V"
 SETTINGS = b"S"
 WANTED = b"W"
@@ -66,7 +66,7 @@ FIRST_LOCAL_INODE = 1 << 55
 """The first number for inodes that are created offline. The servers count from 1, and a kernel node
 ID has 56 bits for the number (`client/fuse/nodeids.py`)."""
 
-NOT_THERE = 0
+NOT_ON_SERVERS = 0
 """Stored as the remote number of an inode that has a reserved number but exists only locally."""
 
 LOCAL_VERSIONS = 1 << 48
@@ -167,7 +167,7 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """The inode whose entry the change replaces."""
     since_ns: int = 0
     """The time of the first change that was merged into this one; 0: ``time_ns``."""
-    is_unclear: bool = False
+    is_in_doubt: bool = False
     """The change was sent and its reply was lost: the servers may have applied it."""
     sent_as: NewFile | None = None
     """The remote file that the in-doubt request may have linked under this name."""

@@ -127,11 +127,11 @@ class Replies:
             return
         if isinstance(request, MakeSymlink):
             self._tree.target(reply.attributes.inode, request.target)
-        self._names_are((reply.parent, {request.name: _named(reply.attributes)}))
+        self._update_entries((reply.parent, {request.name: _named(reply.attributes)}))
 
     def _removed(self, request: Any, reply: Removed) -> None:
         self._one(request, Node(reply.parent))
-        self._names_are((reply.parent, {request.name: None}))
+        self._update_entries((reply.parent, {request.name: None}))
         self._one(request, Node(reply.attributes))
 
     def _renamed(self, request: Any, reply: RenameDone) -> None:
@@ -142,8 +142,8 @@ class Replies:
         for attributes in (reply.parent, reply.new_parent):
             self._one(request, Node(attributes))
         if displaced is not None and displaced.inode == moved.inode:  # both names stay
-            self._names_are((reply.parent, {request.name: _named(moved)}))
-            self._names_are((reply.new_parent, {request.new_name: _named(moved)}))
+            self._update_entries((reply.parent, {request.name: _named(moved)}))
+            self._update_entries((reply.new_parent, {request.new_name: _named(moved)}))
             return
         if displaced is not None and request.flags & RenameFlags.EXCHANGE:
             self._tree.node(displaced)
@@ -151,9 +151,9 @@ class Replies:
         old = {request.name: None if stays is None else _named(stays)}
         new: dict[bytes, Named | None] = {request.new_name: _named(moved)}
         if request.parent == request.new_parent:
-            self._names_are((reply.parent, {**old, **new}))
+            self._update_entries((reply.parent, {**old, **new}))
         else:
-            self._names_are((reply.parent, old), (reply.new_parent, new))
+            self._update_entries((reply.parent, old), (reply.new_parent, new))
         if displaced is not None:  # its entry was replaced
             self._one(request, Node(displaced))
 
@@ -170,8 +170,8 @@ class Replies:
         for attributes in reply.restored:
             self._tree.node(attributes, only_known=True)
 
-    def _names_are(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
-        self._tree.names_are(*directories)
+    def _update_entries(self, *directories: tuple[Attributes, dict[bytes, Named | None]]) -> None:
+        self._tree.update_entries(*directories)
         for directory, names in directories:
             part = self._parts.get(directory.inode)
             if part is None:

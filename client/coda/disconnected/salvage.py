@@ -19,12 +19,12 @@ from ....metaserver.state import keys
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
 from .conflicts import Conflict, Kind
-from .frames import FIRST_LINE, START, chain, valid_behind
+from .frames import FIRST_LINE, START, chain, valid_frames_from
 from .logged import request_of
 from .records import LoggedChange
 from .tree import Tree, decoded
 
-ASIDE = "aside"
+QUARANTINE = "aside"
 """The quarantine directory, for files that the user should examine."""
 _NAME = re.compile(r"journal-damaged-at-(\d+)\.[0-9a-f]+")
 
@@ -55,7 +55,7 @@ class JournalImage:
     def __init__(self, content: bytes) -> None:
         end = max((frame.end for frame in chain(content)), default=START)
         self.is_damaged = not content.startswith(FIRST_LINE) or bool(content[end:].strip(b"\0"))
-        self._pairs = MemoryKeyValue(written_behind(content, 0, b""))
+        self._pairs = MemoryKeyValue(written_from(content, 0, b""))
         self.tree = Tree(self._pairs)
         self.changes: list[LoggedChange] = self._records(records.LOGGED, LoggedChange)
         self.conflicts: list[Conflict] = self._records(records.CONFLICT, Conflict)
@@ -74,15 +74,15 @@ class JournalImage:
         return found
 
 
-def kept_path(end: int, checksum: int) -> str:
+def quarantine_path(end: int, checksum: int) -> str:
     """The quarantine path of a journal that was replayed up to ``end``."""
-    return f"{ASIDE}/journal-damaged-at-{end}.{checksum:x}"
+    return f"{QUARANTINE}/journal-damaged-at-{end}.{checksum:x}"
 
 
-def written_behind(content: bytes, at: int, prefix: bytes) -> dict[bytes, bytes]:
+def written_from(content: bytes, at: int, prefix: bytes) -> dict[bytes, bytes]:
     """The pairs with ``prefix`` that result from all valid frames from offset ``at`` on."""
     left: dict[bytes, bytes] = {}
-    for frame in valid_behind(content, at):
+    for frame in valid_frames_from(content, at):
         for key, value in frame.writes().items():
             if key.startswith(prefix):
                 left.pop(key, None)
@@ -101,7 +101,7 @@ async def unused_changes(disk: Disk, path: str) -> list[tuple[int, LoggedChange]
         content = await file.read(0, file.size())
     finally:
         file.close()
-    found = written_behind(content, int(name[1]), records.LOGGED)
+    found = written_from(content, int(name[1]), records.LOGGED)
     return [
         (keys.last_number(key), decoded(LoggedChange, packed))
         for key, packed in sorted(found.items())
@@ -112,12 +112,12 @@ def described(change: LoggedChange, tree: Tree) -> str:
     """A one-line description of a change for the user."""
     request = request_of(change)
     when = datetime.fromtimestamp(change.time_ns // 10**9, UTC).isoformat(sep=" ")
-    words = [when, type(request).__name__]
+    parts = [when, type(request).__name__]
     for field, value in asdict(request).items():
         if field in ("inode", "parent", "new_parent"):
-            words.append(f"{field}={tree.path(value)}" if value else "")
+            parts.append(f"{field}={tree.path(value)}" if value else "")
         elif value not in (None, 0, b"", False):
-            words.append(f"{field}={value!r}")
+            parts.append(f"{field}={value!r}")
     if change.made:
-        words.append(f"made={change.made}")
-    return " ".join(filter(None, words))
+        parts.append(f"made={change.made}")
+    return " ".join(filter(None, parts))

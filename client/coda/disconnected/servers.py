@@ -59,7 +59,7 @@ from ...servers.interface import HeldLocks, MetaServers, SessionEvents, UnsentCh
 from ...servers.retryable_errors import opened_inode, opens
 from .connectivity import NS_PER_MS, Connectivity, State
 from .emulator import Emulator, Storage
-from .inode_numbers import Numbers
+from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
 from .records import Origin
 from .replies import Replies
@@ -79,7 +79,7 @@ FAR_NS = 3_600 * 10**9
 
 
 NEW_BYTES = (Publish, Commit)
-OF_NAMES = (
+METADATA_CHANGES = (
     *(Create, MakeDirectory, MakeSymlink, Link, Unlink, RemoveDirectory, Rename),
     *(SetXattr, RemoveXattr),
 )
@@ -92,7 +92,7 @@ class RemoteServers(MetaServers, Protocol):
         """Wait for a reply from the leader; TideError on timeout."""
         ...
 
-    def set_cut_off(self, cut_off: bool) -> None:
+    def set_offline(self, cut_off: bool) -> None:
         """Set whether requests that wait for a server fail with NOT_CACHED."""
         ...
 
@@ -104,7 +104,7 @@ class WriteBack(Protocol):
         """Pass all unsent changes to ``take_over``, because emulation is about to start."""
         ...
 
-    def go_on(self, guessed: Iterable[int]) -> None:
+    def resume(self, guessed: Iterable[int]) -> None:
         """Resume after reconnecting. In the directories ``guessed``, the remote entries may differ
         from those that the emulator reported, even at the same version."""
         ...
@@ -143,7 +143,7 @@ class DisconnectableServers:
         remote: RemoteServers,
         emulator: Emulator,
         connectivity: Connectivity,
-        numbers: Numbers,
+        numbers: InodeNumbers,
         clock: Clock,
         storage: Storage,
     ) -> None:
@@ -166,7 +166,7 @@ class DisconnectableServers:
         self.write_back: WriteBack | None = None
         self._remote = remote
         self._emulator = emulator
-        self._teacher = Replies(emulator.tree)
+        self._tree_updater = Replies(emulator.tree)
         self.clock = clock
         self._storage = storage
         self._events: SessionEvents | None = None
@@ -182,9 +182,9 @@ class DisconnectableServers:
         self._replies: list[tuple[Request[Any], Message]] = []
         """The replies that have not been applied to the tree yet."""
         emulator.locks.begin(self._session, [])  # the mount may start offline
-        emulator.locks.granted = self._granted_here
+        emulator.locks.granted = self._granted_locally
         remote.listen(self)
-        remote.set_cut_off(self.state is State.DISCONNECTED)
+        remote.set_offline(self.state is State.DISCONNECTED)
 
     @property
     def state(self) -> State:
@@ -240,31 +240,31 @@ class DisconnectableServers:
         now_ns, before = self.clock.monotonic_ns(), self.state
         log.info("%s, was %s", after.value, before.value)
         if after.emulates is not before.emulates:
-            self._change_sides(after, now_ns)
+            self._switch_emulation(after, now_ns)
         else:
             self.connectivity.enter(after, now_ns)
-        self._remote.set_cut_off(after is State.DISCONNECTED)
+        self._remote.set_offline(after is State.DISCONNECTED)
         if after is State.DISCONNECTED:
             for scope in self._working:
                 scope.cancel()
         self.changed.set()
         self.changed = trio.Event()
 
-    def _change_sides(self, after: State, now_ns: int) -> None:
+    def _switch_emulation(self, after: State, now_ns: int) -> None:
         self.interrupted()
         if after.emulates:
             # requests in flight may still be applied in this session
             if not self._emulator.log.sender:
-                self._emulator.log.sends_in(self.session_there)
+                self._emulator.log.set_sender(self.remote_session)
             self.catch_up()
             if self.write_back is not None:
                 self.write_back.hand_over()
             self.cut_off()
             for inode, count in self._opened.items():
                 for _ in range(count):
-                    self._remote.released(self.numbers.there(inode))
+                    self._remote.released(self.numbers.to_remote(inode))
         if self._events is not None:
-            self._events.claims()
+            self._events.leases_to_reclaim()
         self.connectivity.enter(after, now_ns)
         if self._events is None:
             return
@@ -273,7 +273,7 @@ class DisconnectableServers:
             self._events.linked()
             return
         if self.write_back is not None:
-            self.write_back.go_on(self._emulator.tree.take_guessed())
+            self.write_back.resume(self._emulator.tree.take_guessed())
         self._emulator.log.sets.clear()
         self._open_again()
         session, self._session = self._session, self._remote.session
@@ -288,21 +288,21 @@ class DisconnectableServers:
         assert self._nursery is not None, "it runs"
         for inode, count in self._opened.items():
             for _ in range(count):
-                self._remote.opened(self.numbers.there(inode), known=False)
+                self._remote.opened(self.numbers.to_remote(inode), known=False)
         self._nursery.start_soon(self._announce, list(self._opened))
 
     async def _announce(self, inodes: Sequence[int]) -> None:
         for inode in inodes:
             if self.emulates or inode not in self._opened:
                 continue
-            there = self.numbers.there(inode)
-            self._remote.opened(there)  # it may be closed before the servers answer
+            remote = self.numbers.to_remote(inode)
+            self._remote.opened(remote)  # it may be closed before the servers answer
             try:
-                await self._remote.exchange(Open(there, 0))
+                await self._remote.exchange(Open(remote, 0))
             except TideError as error:
                 log.warning("cannot reopen inode %s on the servers: %s", inode, error)
             finally:
-                self._remote.released(there)
+                self._remote.released(remote)
 
     # --- locks
 
@@ -336,13 +336,13 @@ class DisconnectableServers:
         """Move changes from the write-back log to the offline log; see ``Emulator.take_over``.
         Return the resulting attributes of the inodes."""
         for change in changes:
-            if change.made_inode:
-                self.numbers.not_there(change.made_inode)
+            if change.created_inode:
+                self.numbers.mark_local_only(change.created_inode)
         for lost in self._emulator.take_over(changes, sent):
             log.error("a change that was already applied locally is lost: %s", lost)
         for change in changes:
-            if change.made_inode and not self._emulator.log.touches(change.made_inode):
-                self.numbers.forget(change.made_inode)  # it was removed, too
+            if change.created_inode and not self._emulator.log.touches(change.created_inode):
+                self.numbers.forget(change.created_inode)  # it was removed, too
         try:
             self._storage.commit()
         except TideError as error:  # the next commit includes them
@@ -359,7 +359,7 @@ class DisconnectableServers:
     def _learn(self, count: int) -> None:
         replies, self._replies = self._replies[:count], self._replies[count:]
         for request, reply in replies:
-            self._teacher.learn(request, reply)
+            self._tree_updater.learn(request, reply)
         try:
             self._storage.commit()
         except TideError as error:  # the next commit includes the updates
@@ -372,7 +372,7 @@ class DisconnectableServers:
         reachable. ``was_sent``: the request is in doubt. File data is never forwarded, because
         earlier changes may be in the log: the caller must use ``store``."""
         try:
-            reply: Any = self._emulator.answer(request, is_unclear=was_sent)
+            reply: Any = self._emulator.answer(request, is_in_doubt=was_sent)
         except TideError as error:
             is_lookup = isinstance(request, Lookup) and request.name not in (b".", b"..")
             may_ask = error.code is Code.NOT_CACHED or (is_lookup and error.code is Code.NO_ENTRY)
@@ -395,7 +395,7 @@ class DisconnectableServers:
         entries with the local ones."""
         directory, cookie, found = request.inode, 0, []
         while True:
-            page = ReadDirectory(self.numbers.there(directory), cookie, READDIR_ENTRIES_MAX)
+            page = ReadDirectory(self.numbers.to_remote(directory), cookie, READDIR_ENTRIES_MAX)
             reply: Listing = self.numbers.from_servers(await self._remote.call(page))
             found += reply.entries
             if reply.end:
@@ -406,7 +406,7 @@ class DisconnectableServers:
         log, tree = self._emulator.log, self._emulator.tree
         for entry in found:
             if not log.may_have_taken(entry.attributes.inode, directory, entry.name):
-                tree.others_made(directory, entry.name, entry.attributes)
+                tree.add_remote_entry(directory, entry.name, entry.attributes)
         tree.begin_names(directory)
         return self._emulator.answer(request)
 
@@ -415,12 +415,12 @@ class DisconnectableServers:
 
         def learn(reply: Any) -> Any:
             found: Entry = self.numbers.from_servers(reply)
-            place, emulator = (request.parent, request.name), self._emulator
-            if emulator.log.may_have_taken(found.attributes.inode, *place):
+            dentry, emulator = (request.parent, request.name), self._emulator
+            if emulator.log.may_have_taken(found.attributes.inode, *dentry):
                 raise TideError(Code.NO_ENTRY, f"{request.name!r} was removed on this machine")
             learned = self._learner(request)(reply)
             if emulator.log.touches(request.parent):
-                emulator.tree.others_made(*place, found.attributes)
+                emulator.tree.add_remote_entry(*dentry, found.attributes)
             return learned
 
         return learn
@@ -455,11 +455,11 @@ class DisconnectableServers:
             removed = reply.attributes
         return removed is not None and not removed.links and removed.inode in self._opened
 
-    def _opened_late(self, there: int) -> None:
+    def _opened_late(self, remote: int) -> None:
         """Release a file that the servers opened during emulation, when the mount does not report
         opens and closes to them."""
-        self._remote.opened(there)
-        self._remote.released(there)
+        self._remote.opened(remote)
+        self._remote.released(remote)
 
     def _is_elsewhere(self, request: Request[Any]) -> bool:
         """Whether a request needs file data that is not cached and can be fetched."""
@@ -471,8 +471,8 @@ class DisconnectableServers:
         return known.size > 0 and known.data_version != request.known_data_version
 
     async def _fetched(self, request: Any) -> tuple[Any, memoryview]:
-        there = GetContent(self.numbers.there(request.inode), request.known_data_version)
-        reply, content = await self._remote.exchange(there)
+        remote = GetContent(self.numbers.to_remote(request.inode), request.known_data_version)
+        reply, content = await self._remote.exchange(remote)
         reply = self.numbers.from_servers(reply)
         return replace(reply, attributes=self._emulator.fetched(reply.attributes)), content
 
@@ -482,7 +482,7 @@ class DisconnectableServers:
         def answer(error: TideError) -> Any:
             if self._takes_over(request, error):
                 return self._emulated(request, was_sent=True)
-            self._teacher.refused(request, error)
+            self._tree_updater.refused(request, error)
             return None
 
         return answer
@@ -497,7 +497,7 @@ class DisconnectableServers:
         a machine sleeps during a change. Reintegration determines the outcome before it repeats the
         change.
         """
-        if error.code is Code.SESSION_EXPIRED and session is None and _is_of_names(request):
+        if error.code is Code.SESSION_EXPIRED and session is None and _is_metadata_change(request):
             if not self.emulates:
                 self._enter(State.REINTEGRATING)
             return True
@@ -534,8 +534,8 @@ class DisconnectableServers:
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
         was_sent = not self.emulates
-        is_of_log = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
-        if is_of_log and not was_sent:  # the write-back sender has not yet noticed the takeover
+        is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
+        if is_write_back and not was_sent:  # the write-back sender has not yet noticed the takeover
             raise TideError(Code.NOT_CACHED, "write-back is suspended while offline")
         if was_sent:
             try:
@@ -543,8 +543,8 @@ class DisconnectableServers:
                     self.numbers.to_servers(request), payload, session=session
                 )
             except TideError as error:
-                if is_of_log or not self._takes_over(request, error, session):
-                    self._teacher.refused(request, error)
+                if is_write_back or not self._takes_over(request, error, session):
+                    self._tree_updater.refused(request, error)
                     raise
             else:
                 return self._learner(request)(reply), content
@@ -607,15 +607,15 @@ class DisconnectableServers:
             if not always:
                 return None
             self._enter(State.REINTEGRATING)
-        if place := self._emulator.tree.place(inode):
-            self._sync_set_with_log(place)
-        return self._emulator.store(inode, size, stored_bytes, mtime_ns, base, is_unclear=was_sent)
+        if dentry := self._emulator.tree.entry(inode):
+            self._sync_set_with_log(dentry)
+        return self._emulator.store(inode, size, stored_bytes, mtime_ns, base, is_in_doubt=was_sent)
 
-    def _sync_set_with_log(self, place: tuple[int, bytes]) -> None:
+    def _sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
         """A logged change of one file of a set is useless without the other files."""
-        files = self._emulator.log.sets.of(place)
-        for other in files.places if files else ():
-            if other != place and (member := self._emulator.tree.find(*other)):
+        files = self._emulator.log.sets.of(dentry)
+        for other in files.entries if files else ():
+            if other != dentry and (member := self._emulator.tree.find(*other)):
                 self.sync_with_log(member)
 
     async def sync(self) -> None:
@@ -629,7 +629,7 @@ class DisconnectableServers:
         return self._session if self.emulates else self._remote.session
 
     @property
-    def session_there(self) -> int:
+    def remote_session(self) -> int:
         """The current or most recent session on the servers."""
         return self._remote.session
 
@@ -647,8 +647,8 @@ class DisconnectableServers:
         before, self._events = self._events, events
         return before
 
-    def go_first(self, unsent: UnsentChanges) -> None:
-        self._remote.go_first(_Unsent(unsent, self))
+    def send_first(self, unsent: UnsentChanges) -> None:
+        self._remote.send_first(_Unsent(unsent, self))
 
     async def settled(self) -> None:
         if self.state is not State.DISCONNECTED:
@@ -661,7 +661,7 @@ class DisconnectableServers:
     def opened(self, inode: int, *, known: bool = True) -> None:
         self._opened[inode] = self._opened.get(inode, 0) + 1
         if not self.emulates:
-            self._remote.opened(self.numbers.there(inode), known=known)
+            self._remote.opened(self.numbers.to_remote(inode), known=known)
 
     def is_open(self, inode: int) -> bool:
         """Whether a file is open on this mount."""
@@ -692,14 +692,14 @@ class DisconnectableServers:
             del self._opened[inode]
             self._emulator.closed(inode)
         if not self.emulates:
-            self._remote.released(self.numbers.there(inode), known=known)
+            self._remote.released(self.numbers.to_remote(inode), known=known)
 
     def reserved(self, inode: int, index: int, handle: int) -> None:
         if not self.emulates:
-            self._remote.reserved(self.numbers.there(inode), index, handle)
+            self._remote.reserved(self.numbers.to_remote(inode), index, handle)
 
     def committed(self, inode: int, index: int, handle: int) -> None:
-        self._remote.committed(self.numbers.there(inode), index, handle)
+        self._remote.committed(self.numbers.to_remote(inode), index, handle)
 
     # --- SessionEvents: notifications from the real servers
 
@@ -714,15 +714,15 @@ class DisconnectableServers:
         if not self.emulates and self._events is not None:
             self._events.expired(session)
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         if self.emulates or self._events is None:
             return []
-        return [self.numbers.there(inode) for inode in self._events.claims()]
+        return [self.numbers.to_remote(inode) for inode in self._events.leases_to_reclaim()]
 
     def downgraded(self) -> list[int]:
         if self.emulates or self._events is None:
             return []
-        return [self.numbers.there(inode) for inode in self._events.downgraded()]
+        return [self.numbers.to_remote(inode) for inode in self._events.downgraded()]
 
     def granted(self, notice: LocksGranted) -> None:
         if not self.emulates and self._events is not None:
@@ -731,11 +731,11 @@ class DisconnectableServers:
     def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
         if self._events is None:
             return None
-        here = [self.numbers.here(inode) for inode in inodes]
+        local = [self.numbers.to_local(inode) for inode in inodes]
         if not self.emulates:
-            self.changed_elsewhere(here)
-            return self._events.recalled(here)
-        others = [inode for inode in here if not self._emulator.log.touches(inode)]
+            self.changed_elsewhere(local)
+            return self._events.recalled(local)
+        others = [inode for inode in local if not self._emulator.log.touches(inode)]
         if others and self._nursery is not None and self.state is not State.DISCONNECTED:
             self._nursery.start_soon(self._learn_again, others)
         return None
@@ -758,7 +758,7 @@ class DisconnectableServers:
         self._learn(len(self._replies))
         await self._recall(list(inodes))
 
-    def _granted_here(self, notice: LocksGranted) -> None:
+    def _granted_locally(self, notice: LocksGranted) -> None:
         if self._events is not None:
             self._events.granted(notice)
 
@@ -773,9 +773,9 @@ def _instead_of_none(known: TideError) -> Callable[[TideError], None]:
     return failed
 
 
-def _is_of_names(request: Request[Any]) -> bool:
+def _is_metadata_change(request: Request[Any]) -> bool:
     """Whether a request changes entries or attributes, so that the emulator can apply it even if it
     is in doubt."""
     if isinstance(request, SetAttributes):
         return request.size is None
-    return isinstance(request, OF_NAMES)
+    return isinstance(request, METADATA_CHANGES)

@@ -67,7 +67,7 @@ class Tree:
         self.tables = self.state.tables
         self.tables.totals.version = records.STATE_VERSION
         self.tables.totals.next_inode = INODES_END
-        self.changed_here: Callable[[int], bool] = lambda inode: False
+        self.has_local_changes: Callable[[int], bool] = lambda inode: False
         """Whether an inode has unsent changes, which make the servers' replies about it stale."""
         self.replaced: set[int] = set()
         """Files whose data version has changed since they were first cached."""
@@ -81,7 +81,7 @@ class Tree:
         self.count = 0
         """The number of cached inodes, excluding locally created ones."""
         for key, _ in kv.scan(keys.INODE):
-            self.count += _is_of_servers(keys.last_number(key))
+            self.count += _is_remote_number(keys.last_number(key))
 
     # --- queries
 
@@ -141,21 +141,21 @@ class Tree:
 
     # --- locations
 
-    def place(self, inode: int) -> tuple[int, bytes] | None:
+    def entry(self, inode: int) -> tuple[int, bytes] | None:
         """A directory entry of an inode; a former entry if the inode is unlinked."""
         former = None
-        for place in self._places(inode):
-            if self.tables.names.resolve(*place) == inode:
-                return place
-            former = place
+        for entry_key in self._entries(inode):
+            if self.tables.names.resolve(*entry_key) == inode:
+                return entry_key
+            former = entry_key
         return former
 
     def names_of(self, inode: int) -> list[tuple[int, bytes]]:
         """The cached directory entries of an inode."""
-        return [one for one in self._places(inode) if self.tables.names.resolve(*one) == inode]
+        return [one for one in self._entries(inode) if self.tables.names.resolve(*one) == inode]
 
-    def _places(self, inode: int) -> Iterator[tuple[int, bytes]]:
-        for key, _ in self.kv.scan(keys.numbered(records.PLACE, inode)):
+    def _entries(self, inode: int) -> Iterator[tuple[int, bytes]]:
+        for key, _ in self.kv.scan(keys.numbered(records.ENTRY, inode)):
             yield int.from_bytes(key[9:17], "big"), key[17:]
 
     def mount(self, directory: int) -> None:
@@ -170,30 +170,30 @@ class Tree:
     def top(self) -> int:
         """The directory at which paths begin: the root, or a mounted volume whose entry is
         unknown."""
-        return self.mounted if self.place(self.mounted) is None else ROOT
+        return self.mounted if self.entry(self.mounted) is None else ROOT
 
     def path(self, inode: int) -> str:
         """The path of an inode within the mount, for display."""
         names: list[str] = []
         while inode != ROOT and len(names) < DEPTH_MAX:
-            place = self.place(inode)
-            if place is None and inode == self.mounted:
+            entry_key = self.entry(inode)
+            if entry_key is None and inode == self.mounted:
                 break
-            if place is None:
+            if entry_key is None:
                 return "/".join([f"(inode {inode})", *reversed(names)])
-            inode, name = place
+            inode, name = entry_key
             names.append(name.decode(errors="backslashreplace"))
         return "/" + "/".join(reversed(names))
 
-    def place_is(self, inode: int, directory: int, name: bytes) -> None:
+    def set_entry(self, inode: int, directory: int, name: bytes) -> None:
         """Record an entry of an inode. For a directory, remove any other entry."""
-        self.kv.put(_place_key(inode, directory, name), b"")
+        self.kv.put(_entry_key(inode, directory, name), b"")
         known = self.inode(inode)
         if known is None or known.kind is not Kind.DIRECTORY:
             return
-        for place in list(self._places(inode)):
-            if place != (directory, name):
-                self._lost_name(*place, inode)
+        for entry_key in list(self._entries(inode)):
+            if entry_key != (directory, name):
+                self._lost_name(*entry_key, inode)
         if known.parent != directory:
             known.parent = directory
             self.tables.inodes.put(known)
@@ -204,13 +204,13 @@ class Tree:
         """Cache attributes from a reply, which may be out of order. Return whether the inode is
         new; the caller must then give it a name or call ``check_name``."""
         number = attributes.inode
-        if attributes.change <= self._seen.get(number, 0) or self.changed_here(number):
+        if attributes.change <= self._seen.get(number, 0) or self.has_local_changes(number):
             return False
         known = self.inode(number)
         if known is None:
             if only_known:
                 return False
-            self.count += _is_of_servers(number)
+            self.count += _is_remote_number(number)
             self.has_new_directories |= attributes.kind is Kind.DIRECTORY
         elif attributes.change <= known.change:
             self._seen[number] = known.change
@@ -262,13 +262,13 @@ class Tree:
         """Present a file at this data version until the next reply about it. Return whether its
         version was different."""
         inode = self.inode(number)
-        if inode is None or inode.data_version == version or self.changed_here(number):
+        if inode is None or inode.data_version == version or self.has_local_changes(number):
             return False
         inode.data_version, inode.size = version, size
         inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
         self._seen.pop(number, None)
         inode.change -= 1  # so that the next reply counts as newer
-        inode.ctime_ns -= 1  # the servers never had this state: see ``was_only_marked``
+        inode.ctime_ns -= 1  # the servers never had this state: see ``was_only_invalidated``
         self.tables.inodes.put(inode)
         return True
 
@@ -279,10 +279,10 @@ class Tree:
             return 0
         found: Any = unpack(packed)
         # An earlier release did not store the remote version: assume the current one.
-        here, there = found if isinstance(found, list) else (found, known.data_version)
-        return there if here == version else 0
+        local, remote = found if isinstance(found, list) else (found, known.data_version)
+        return remote if local == version else 0
 
-    def was_written_here(self, number: int, version: int) -> bool:
+    def was_written_locally(self, number: int, version: int) -> bool:
         """Whether the remote version of a file has, or will get, data from the offline log."""
         known = self.inode(number)
         if known is None or not known.links:
@@ -302,9 +302,9 @@ class Tree:
                 self.kv.put(keys.numbered(records.SENT, known.number), pack(versions))
             known.change = 0
             self.tables.inodes.put(known)
-            for place in list(self._places(known.number)):
-                if self.tables.names.resolve(*place) != known.number:
-                    self.kv.delete(_place_key(known.number, *place))
+            for entry_key in list(self._entries(known.number)):
+                if self.tables.names.resolve(*entry_key) != known.number:
+                    self.kv.delete(_entry_key(known.number, *entry_key))
             if known.kind is Kind.DIRECTORY:
                 self._adopt_directory(known, attributes)
                 return
@@ -320,11 +320,11 @@ class Tree:
             self.begin_names(number)
             self.want(number, names=True)
         elif self.is_complete(number):  # none of its entries is cached
-            self.not_complete(number)
+            self.mark_incomplete(number)
         if known.size != attributes.size:
-            self._size_is(number, known.size)
+            self._set_size(number, known.size)
 
-    def _size_is(self, directory: int, names: int) -> None:
+    def _set_size(self, directory: int, names: int) -> None:
         """Set the local entry count of a directory, so that the next reply counts as newer."""
         inode = self.tables.inodes.require(directory)
         inode.size, inode.change = names, inode.change - 1
@@ -339,11 +339,11 @@ class Tree:
         """Cache all extended attributes that an inode had at this ``change``."""
         inode = self.inode(number)
         if inode is not None and change >= inode.change:
-            self._xattrs_are(inode, values, change)
+            self._set_xattrs(inode, values, change)
 
-    def _xattrs_are(self, inode: Inode, values: Mapping[bytes, bytes], change: int) -> None:
+    def _set_xattrs(self, inode: Inode, values: Mapping[bytes, bytes], change: int) -> None:
         number = inode.number
-        if self.changed_here(number) or not inode.xattrs:
+        if self.has_local_changes(number) or not inode.xattrs:
             return  # the cached attributes take precedence
         self.tables.xattrs.drop_all(number)
         for name, value in values.items():
@@ -367,45 +367,45 @@ class Tree:
         values.pop(name, None)
         if value is not None:
             values[name] = value
-        self._xattrs_are(inode, values, change if known_at == change - 1 else known_at)
+        self._set_xattrs(inode, values, change if known_at == change - 1 else known_at)
 
     # --- updating entries
 
-    def names_are(self, *directories: tuple[Attributes, Mapping[bytes, Named | None]]) -> None:
+    def update_entries(self, *directories: tuple[Attributes, Mapping[bytes, Named | None]]) -> None:
         """Cache entries that were valid at the given directory attributes; None: a negative
         entry."""
-        found = [(one, self._news(one, names)) for one, names in directories]
-        for directory, news in found:
-            for name, (before, _) in news.items():
+        found = [(one, self._differences(one, names)) for one, names in directories]
+        for directory, differences in found:
+            for name, (before, _) in differences.items():
                 if before is not None:
                     self._leave(directory.inode, name, before.inode)
-        for directory, news in found:
-            for name, (before, now) in news.items():
+        for directory, differences in found:
+            for name, (before, now) in differences.items():
                 if now is not None:  # a replaced entry keeps its position
                     cookie = self._next_cookie(directory.inode) if before is None else before.cookie
                     self._enter(directory.inode, name, Dentry(now.inode, now.kind, cookie))
-            self._learned(directory, len(news))
+            self._learned(directory, len(differences))
 
-    def _news(
+    def _differences(
         self, directory: Attributes, names: Mapping[bytes, Named | None]
     ) -> dict[bytes, tuple[Dentry | None, Named | None]]:
         """The entries that differ from the cache, each with its old and new value."""
         inode = self.inode(directory.inode)
-        if inode is None or self.changed_here(inode.number):
+        if inode is None or self.has_local_changes(inode.number):
             return {}
         if inode.data_version != directory.data_version:  # a newer reply arrived first
             for found in names.values():
                 if found is not None:
                     self.check_name(found.inode)
             return {}
-        news = {}
+        differences = {}
         for name, now in names.items():
             before = self.tables.names.find(inode, name)
             if (before and before.inode) != (now and now.inode):
-                news[name] = before, now
-        return news
+                differences[name] = before, now
+        return differences
 
-    def others_made(self, directory: int, name: bytes, attributes: Attributes) -> None:
+    def add_remote_entry(self, directory: int, name: bytes, attributes: Attributes) -> None:
         """Merge a remote entry into a directory that has local changes."""
         self.node(attributes)
         inode, found = self.inode(directory), self.inode(attributes.inode)
@@ -431,13 +431,13 @@ class Tree:
         if number:
             self._enter(directory, name, Dentry(number, Kind.FILE, self._next_cookie(directory)))
 
-    def _learned(self, directory: Attributes, news: int) -> None:
-        """Update the completeness of a directory after ``news`` entries have changed."""
+    def _learned(self, directory: Attributes, differences: int) -> None:
+        """Update the completeness of a directory after ``differences`` entries have changed."""
         number, version = directory.inode, directory.data_version
-        if self.changed_here(number):
+        if self.has_local_changes(number):
             return
         listed_at = self._listed_at(number)
-        if news and listed_at == version - news:
+        if differences and listed_at == version - differences:
             self._is_complete(number, version)
         elif listed_at != version:
             self.want(number, names=True)
@@ -453,11 +453,11 @@ class Tree:
         """Cache the complete listing that a directory had at these attributes."""
         number = directory.inode
         inode = self.inode(number)
-        if inode is None or self.changed_here(number):
+        if inode is None or self.has_local_changes(number):
             return
         for listed in list(self.tables.names.listing(number, 0)):
-            there = names.get(listed.name)
-            if there is None or (there.inode, there.cookie) != (listed.inode, listed.cookie):
+            remote = names.get(listed.name)
+            if remote is None or (remote.inode, remote.cookie) != (listed.inode, listed.cookie):
                 self._leave(number, listed.name, listed.inode)
         for name, dentry in names.items():
             if self.kv.get(keys.named(keys.DENTRY, number, name)) is None:
@@ -480,7 +480,7 @@ class Tree:
             inode.size = 0
             self.tables.inodes.put(inode)
 
-    def not_complete(self, directory: int) -> None:
+    def mark_incomplete(self, directory: int) -> None:
         """Mark a directory as incomplete, and schedule a listing."""
         self.kv.delete(keys.numbered(records.COMPLETE, directory))
         self.want(directory, names=True)
@@ -495,11 +495,11 @@ class Tree:
     def _enter(self, directory: int, name: bytes, dentry: Dentry) -> None:
         self.kv.put(keys.named(keys.DENTRY, directory, name), pack(dentry))
         self.kv.put(keys.paired(keys.LISTING, directory, dentry.cookie), pack((dentry.inode, name)))
-        self.place_is(dentry.inode, directory, name)
+        self.set_entry(dentry.inode, directory, name)
 
     def _leave(self, directory: int, name: bytes, inode: int) -> None:
         """Remove an entry if it refers to this inode."""
-        self.kv.delete(_place_key(inode, directory, name))
+        self.kv.delete(_entry_key(inode, directory, name))
         key = keys.named(keys.DENTRY, directory, name)
         packed = self.kv.get(key)
         dentry = None if packed is None else Dentry(*unpack(packed))
@@ -510,7 +510,7 @@ class Tree:
 
     def check_name(self, inode: int) -> None:
         """Schedule an inode for eviction if it has no cached entry."""
-        if inode not in (ROOT, self.mounted) and next(self._places(inode), None) is None:
+        if inode not in (ROOT, self.mounted) and next(self._entries(inode), None) is None:
             self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
     def _lost_name(self, directory: int, name: bytes, inode: int) -> None:
@@ -521,8 +521,8 @@ class Tree:
         self.want(directory, names=True)
 
     def _lost_all_names(self, inode: int) -> None:
-        for place in list(self._places(inode)):
-            self._lost_name(*place, inode)
+        for entry_key in list(self._entries(inode)):
+            self._lost_name(*entry_key, inode)
         self.kv.put(keys.numbered(keys.ORPHAN, inode), b"")
 
     # --- pending refreshes
@@ -547,7 +547,7 @@ class Tree:
             self.kv.delete(key)
         return found
 
-    def give_up(self, inode: int) -> None:
+    def cancel_refresh(self, inode: int) -> None:
         """Cancel the refresh of an inode."""
         self.kv.delete(keys.numbered(records.WANTED, inode))
 
@@ -558,10 +558,10 @@ class Tree:
         dropped = 0
         for key, _ in list(islice(self.kv.scan(keys.ORPHAN), count)):
             number = keys.last_number(key)
-            if self.changed_here(number) or is_open(number):
+            if self.has_local_changes(number) or is_open(number):
                 continue
             inode = self.inode(number)
-            if inode is not None and inode.links and next(self._places(number), None) is not None:
+            if inode is not None and inode.links and next(self._entries(number), None) is not None:
                 self.kv.delete(key)  # it was found under another name
             else:
                 self._forget(number)
@@ -574,7 +574,7 @@ class Tree:
         self._lost_all_names(number)
         self.tables.xattrs.drop_all(number)
         was_known = self.kv.delete(keys.numbered(keys.INODE, number))
-        self.count -= was_known and _is_of_servers(number)
+        self.count -= was_known and _is_remote_number(number)
         for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
             self.kv.delete(keys.numbered(prefix, number))
         self.replaced.discard(number)
@@ -616,12 +616,12 @@ def _inode(attributes: Attributes, known: Inode | None) -> Inode:
     return inode
 
 
-def _is_of_servers(inode: int) -> bool:
+def _is_remote_number(inode: int) -> bool:
     return inode < records.FIRST_LOCAL_INODE
 
 
-def _place_key(inode: int, directory: int, name: bytes) -> bytes:
-    return keys.paired(records.PLACE, inode, directory) + name
+def _entry_key(inode: int, directory: int, name: bytes) -> bytes:
+    return keys.paired(records.ENTRY, inode, directory) + name
 
 
 def decoded(kind: type[Any], packed: bytes) -> Any:

@@ -64,8 +64,8 @@ class VolumeBoundaries:
         inode = self._tree.inode(request.inode)
         if inode is None or inode.kind is Kind.DIRECTORY:
             return
-        place = self._tree.place(inode.number)
-        directory = self.unnamed.get(inode.number) if place is None else place[0]
+        dentry = self._tree.entry(inode.number)
+        directory = self.unnamed.get(inode.number) if dentry is None else dentry[0]
         if directory is not None and not self._tree.find(request.parent, request.name):
             self._check_same(directory, request.parent, roots)
 
@@ -87,8 +87,8 @@ class VolumeBoundaries:
         for _ in range(DEPTH_MAX):
             if directory == ROOT or directory in roots:
                 return directory
-            place = self._tree.place(directory)
-            if place is None:
+            dentry = self._tree.entry(directory)
+            if dentry is None:
                 return directory if directory == self._tree.mounted else 0
-            directory = place[0]
+            directory = dentry[0]
         return 0

@@ -42,7 +42,7 @@ HOARDED_PARTS = 3, 4
 """The hoard's share of the cache, as a fraction. The rest is for other files."""
 
 
-def _untold(walked: Walked) -> None:
+def _ignore(walked: Walked) -> None:
     pass
 
 
@@ -120,7 +120,7 @@ class Hoard:
     async def _find_members(self) -> None:
         """Apply the list to the local tree, without contacting the servers."""
         async with self._walking:
-            walk = self._new_walk(None, _untold)
+            walk = self._new_walk(None, _ignore)
             await walk.run(self.all())
             self._adopt(walk)
 
@@ -133,12 +133,12 @@ class Hoard:
 
     # --- walks
 
-    async def walk(self, told: Callable[[Walked], None] = _untold) -> Walked:
-        """Fetch what is missing or stale, reporting progress to ``told``. DISCONNECTED unless the
-        mount is connected."""
+    async def walk(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
+        """Fetch what is missing or stale, reporting progress to ``on_progress``. DISCONNECTED
+        unless the mount is connected."""
         async with self._walking:
             self._check_connected()
-            walk = self._new_walk(self.refresher, told, fetches=True)
+            walk = self._new_walk(self.refresher, on_progress, fetches=True)
             self._unfinished = walk.members
             try:
                 walked = await self._compare(walk)
@@ -149,11 +149,11 @@ class Hoard:
             self._adopt(walk)
             return walked
 
-    async def status(self, told: Callable[[Walked], None] = _untold) -> Walked:
+    async def status(self, on_progress: Callable[[Walked], None] = _ignore) -> Walked:
         """Report what would be missing if the mount went offline. A connected mount compares names
         and versions with the servers, and leaves fetching to the next walk."""
         if self._servers.state is State.CONNECTED:
-            walk = self._new_walk(self.refresher, told)
+            walk = self._new_walk(self.refresher, on_progress)
             walked = await self._compare(walk)
             if walked.missing:
                 self._changed.set()
@@ -161,7 +161,7 @@ class Hoard:
                     self._urgent.set()
             if not self._servers.emulates:
                 return walked
-        walked = await self._new_walk(None, told).run(self.all())
+        walked = await self._new_walk(None, on_progress).run(self.all())
         return walked._replace(check=self._last_check())
 
     async def _compare(self, walk: Walk) -> Walked:
@@ -200,11 +200,17 @@ class Hoard:
             )
 
     def _new_walk(
-        self, refresher: Refresher | None, told: Callable[[Walked], None], *, fetches: bool = False
+        self,
+        refresher: Refresher | None,
+        on_progress: Callable[[Walked], None],
+        *,
+        fetches: bool = False,
     ) -> Walk:
         part, parts = HOARDED_PARTS
         share_bytes = self._containers.capacity_bytes * part // parts
-        return Walk(self._tree, self._containers, refresher, share_bytes, told, fetches=fetches)
+        return Walk(
+            self._tree, self._containers, refresher, share_bytes, on_progress, fetches=fetches
+        )
 
     # --- automatic walks
 

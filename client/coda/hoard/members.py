@@ -43,13 +43,13 @@ class Members:
     def _is_on_list(self, inode: int) -> bool:
         if not self.names and not self.directories:
             return False
-        place = self._tree.place(inode)
-        if place is None or self._tree.find(*place) != inode:
+        dentry = self._tree.entry(inode)
+        if dentry is None or self._tree.find(*dentry) != inode:
             return False
         for _ in range(DEPTH_MAX):
-            if place in self.names or place[0] in self.directories:
+            if dentry in self.names or dentry[0] in self.directories:
                 return True
-            place = self._tree.place(place[0])
-            if place is None:
+            dentry = self._tree.entry(dentry[0])
+            if dentry is None:
                 break
         return False

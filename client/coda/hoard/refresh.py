@@ -52,7 +52,7 @@ class Refresher:
     def is_leased(self, directory: KnownInode, inodes: Sequence[int]) -> bool:
         """Whether leases guarantee that a directory's entries and the inodes' attributes are
         current."""
-        return self._tree.is_listed(directory) and self._attributes.trusts_all(
+        return self._tree.is_listed(directory) and self._attributes.all_valid(
             [directory.number, *inodes]
         )
 
@@ -91,7 +91,7 @@ class Refresher:
         """Fetch all extended attributes at a single version."""
         for _ in range(ATTEMPTS):
             await self._metadata.fetch(inode)
-            before = self._attributes.trusted(inode)
+            before = self._attributes.get_valid(inode)
             if before is None:
                 continue
             change = before.attributes.change
@@ -104,7 +104,7 @@ class Refresher:
                 if error.code is not Code.NO_ATTRIBUTE:
                     raise
                 continue
-            after = self._attributes.trusted(inode)
+            after = self._attributes.get_valid(inode)
             if after is not None and after.attributes.change == change:
                 self._servers.catch_up()
                 known = self._tree.inode(inode)

@@ -14,7 +14,12 @@ import trio
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
-from ....fs.limits import HOARD_WALK_MS, KNOWN_INODES_MAX, LISTED_BY_ITSELF_MAX, USED_SOON_MS
+from ....fs.limits import (
+    HOARD_WALK_MS,
+    OFFLINE_INODES_MAX,
+    OFFLINE_PREFETCH_DELAY_MS,
+    PREFETCHED_ENTRIES_MAX,
+)
 from ..disconnected.connectivity import State
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import Tree, Wanted
@@ -53,7 +58,7 @@ class UsedInodes:
         while True:
             if self._servers.state is not State.DISCONNECTED:
                 await self._fetch_volumes()
-            await trio.sleep(USED_SOON_MS / 1000)
+            await trio.sleep(OFFLINE_PREFETCH_DELAY_MS / 1000)
             if self._servers.state is State.CONNECTED:
                 await self.fetch_wanted()
                 await self.drop()
@@ -84,10 +89,10 @@ class UsedInodes:
 
     async def _fetch(self, one: Wanted) -> None:
         number, began = one.inode.number, trio.current_time()
-        is_too_long = one.names and one.inode.size > LISTED_BY_ITSELF_MAX
+        is_too_long = one.names and one.inode.size > PREFETCHED_ENTRIES_MAX
         try:
             if is_too_long:
-                self._tree.give_up(number)
+                self._tree.cancel_refresh(number)
             elif one.names:
                 await self._refresher.names(number)
             if self._tree.lacks(one.inode):
@@ -96,11 +101,11 @@ class UsedInodes:
             if error.code is Code.NOT_CACHED:
                 return  # the mount went offline
             log.debug("inode %d stays incomplete: %s", number, error)
-            self._tree.give_up(number)
+            self._tree.cancel_refresh(number)
             if error.code is Code.STALE_HANDLE:  # so an entry for it is stale
-                place = self._tree.place(number)
-                if place is not None:
-                    self._tree.want(place[0], names=True)
+                dentry = self._tree.entry(number)
+                if dentry is not None:
+                    self._tree.want(dentry[0], names=True)
         ended = trio.current_time()
         self._not_before[number] = ended + PAUSES * (ended - began)
 
@@ -108,9 +113,9 @@ class UsedInodes:
         """Evict unlinked inodes, and the least used ones if the tree is too large."""
         while self._tree.drop_nameless(DROPPED_AT_ONCE, self._servers.is_open):
             await trio.lowlevel.checkpoint()
-        if self._tree.count > KNOWN_INODES_MAX and trio.current_time() >= self._evict_after:
+        if self._tree.count > OFFLINE_INODES_MAX and trio.current_time() >= self._evict_after:
             await self._evict()
-            if self._tree.count > KNOWN_INODES_MAX:  # all of it is in use
+            if self._tree.count > OFFLINE_INODES_MAX:  # all of it is in use
                 self._evict_after = trio.current_time() + HOARD_WALK_MS / 1000
 
     async def _evict(self) -> None:
@@ -119,10 +124,12 @@ class UsedInodes:
         recent = self._refresher.recently_used()
         for directory in self._tree.complete():
             await trio.lowlevel.checkpoint()
-            if self._tree.count <= KNOWN_INODES_MAX * 9 // 10:
+            if self._tree.count <= OFFLINE_INODES_MAX * 9 // 10:
                 return
             inodes = {directory, *(inode for _, inode in self._tree.names(directory))}
-            stays = any(map(self._is_hoarded, inodes)) or any(map(self._tree.changed_here, inodes))
+            stays = any(map(self._is_hoarded, inodes)) or any(
+                map(self._tree.has_local_changes, inodes)
+            )
             if stays or not recent.isdisjoint(inodes) or self._has_names(inodes - {directory}):
                 continue
             self._tree.forget_names(directory)

@@ -15,7 +15,7 @@ import trio
 
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
-from ....fs.limits import CONTENTS_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
+from ....fs.limits import GET_CONTENTS_FILES_MAX, HOARDED_INODES_MAX, INLINE_MAX_BYTES
 from ...wholefile.store import Containers
 from ..disconnected.records import HoardCheck, HoardEntry
 from ..disconnected.tree import KnownInode, Tree
@@ -62,7 +62,7 @@ class Walk:
         containers: Containers,
         refresher: Refresher | None,
         share_bytes: int,
-        told: Callable[[Walked], None],
+        on_progress: Callable[[Walked], None],
         *,
         fetches: bool = False,
     ) -> None:
@@ -76,7 +76,7 @@ class Walk:
         self._containers = containers
         self._refresher = refresher
         self._fetches = fetches
-        self._told = told
+        self._on_progress = on_progress
         self._todo: list[_Item] = []
         self._busy = 0
         self._waiting = trio.lowlevel.ParkingLot()
@@ -109,7 +109,7 @@ class Walk:
             finally:
                 self._busy -= 1
                 self._waiting.unpark_all()
-            self._told(self.walked)
+            self._on_progress(self.walked)
             self._steps += 1
             if not self._steps % STEP:
                 await trio.lowlevel.checkpoint()
@@ -199,7 +199,7 @@ class Walk:
             if number in self.members.inodes or not self._admit(inode, path):
                 continue
             await self._add_details(inode, path)
-            if self._is_here(inode):
+            if self._is_available(inode):
                 continue
             item = _Item(number, path, fetches=True)
             if not self._fetches:
@@ -250,7 +250,7 @@ class Walk:
             before.missing,
         )
 
-    def _is_here(self, inode: KnownInode) -> bool:
+    def _is_available(self, inode: KnownInode) -> bool:
         """Whether the current version of a file is readable offline."""
         if inode.kind is not Kind.FILE or not inode.size:
             return True
@@ -261,7 +261,7 @@ class Walk:
 
     def _is_cached(self, number: int) -> bool:
         inode = self._tree.inode(number)
-        return inode is None or self._is_here(inode)
+        return inode is None or self._is_available(inode)
 
     def _count_if_outdated(self, inode: int) -> bool:
         """Count a file whose current version is not cached. Return whether an older version is."""
@@ -273,18 +273,18 @@ class Walk:
         """Fetch small files, many per request."""
         assert self._refresher is not None or not items
         numbers = list(items)
-        for start in range(0, len(numbers), CONTENTS_MAX):
-            batch = numbers[start : start + CONTENTS_MAX]
+        for start in range(0, len(numbers), GET_CONTENTS_FILES_MAX):
+            batch = numbers[start : start + GET_CONTENTS_FILES_MAX]
             if self._refresher is not None and len(batch) > 1:
                 with suppress(TideError):  # they are then fetched singly
                     await self._refresher.small_files(batch)
             for number in batch:
                 inode = self._tree.inode(number)
-                if inode is not None and self._is_here(inode):
+                if inode is not None and self._is_available(inode):
                     self._count(fetched=1, fetched_bytes=inode.size)
                 else:
                     self._todo.append(items[number])
-            self._told(self.walked)
+            self._on_progress(self.walked)
         self._waiting.unpark_all()
 
     async def _fetch(self, item: _Item) -> None:

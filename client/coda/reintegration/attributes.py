@@ -46,12 +46,12 @@ def merged(
     ), conflicts
 
 
-def with_old_bytes(now: Attributes, before: Attributes) -> Attributes:
+def with_base_data(now: Attributes, before: Attributes) -> Attributes:
     """The attributes to record after a change that did not affect a file's data. Remote data
     changes stay hidden until they are merged.
 
     The servers never had this state. It is backdated, so that their next reply counts as newer and
-    does not look like a mark (``was_only_marked``).
+    does not look like a mark (``was_only_invalidated``).
     """
     if now.data_version == before.data_version:
         return now
@@ -73,7 +73,7 @@ def changed_permissions(before: Attributes, now: Attributes) -> dict[str, int]:
 
 def at_version(now: Attributes, change: int, data_version: int) -> Attributes:
     """The attributes of an inode right after a batch, derived from possibly newer attributes."""
-    # A later remote change must not look like a mark: see ``was_only_marked``.
+    # A later remote change must not look like a mark: see ``was_only_invalidated``.
     ctime_ns = now.ctime_ns - (now.change != change)
     return replace(now, ctime_ns=ctime_ns, change=change, data_version=data_version)
 

@@ -10,7 +10,7 @@ from ...wholefile.container import Container
 from ...wholefile.delta.bases import lookalike
 from ...wholefile.delta.by_size import is_large, is_similar
 from ...wholefile.store import Containers
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.records import Base
 
@@ -25,7 +25,7 @@ class LoggedBases:
     until that change is sent. The offline log identifies it.
     """
 
-    def __init__(self, local: Local, numbers: Numbers, containers: Containers) -> None:
+    def __init__(self, local: Local, numbers: InodeNumbers, containers: Containers) -> None:
         self._log = local.log
         self._tree = local.tree
         self._numbers = numbers
@@ -40,18 +40,19 @@ class LoggedBases:
 
     async def on_servers(self, container: Container) -> list[int]:
         await self._read_log()
-        place = self._tree.place(container.inode)
+        dentry = self._tree.entry(container.inode)
         ranked = sorted(
-            ((base.parent, base.name) != place, abs(base.attributes.size - container.size), inode)
+            ((base.parent, base.name) != dentry, abs(base.attributes.size - container.size), inode)
             for inode, base in self._replaced.items()
-            if (base.parent, base.name) == place or is_similar(container.size, base.attributes.size)
+            if (base.parent, base.name) == dentry
+            or is_similar(container.size, base.attributes.size)
         )
         found = [container.inode, *(inode for *_, inode in ranked[:REPLACED_MAX])]
         similar = lookalike(container, self._containers.by_size.near(container.size))
         if similar is not None:
             found.append(similar.inode)
-        known = (inode for inode in dict.fromkeys(found) if not self._numbers.is_only_here(inode))
-        return [self._numbers.there(inode) for inode in known]
+        known = (inode for inode in dict.fromkeys(found) if not self._numbers.is_local_only(inode))
+        return [self._numbers.to_remote(inode) for inode in known]
 
     async def _read_log(self) -> None:
         while changes := list(islice(self._log.all(self._read), CHANGES_PER_TURN)):

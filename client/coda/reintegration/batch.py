@@ -28,7 +28,7 @@ from typing import Any, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, Kind, was_only_marked
+from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
@@ -38,7 +38,7 @@ from ....fs.limits import (
     REINTEGRATED_AT_ONCE_MAX,
     REINTEGRATED_BYTES_MAX,
 )
-from ....fs.messages.base import as_sent
+from ....fs.messages.base import to_wire
 from ....fs.messages.meta import (
     Change,
     Create,
@@ -54,29 +54,29 @@ from ....fs.messages.meta import (
     SetXattr,
     Unlink,
 )
-from ....fs.messages.modlog import LOGGED, MAKING, Made, Reintegrated
+from ....fs.messages.modlog import CREATING_CHANGES, LOGGABLE_CHANGES, BatchedChange, Reintegrated
 from ...file_io.file import File
 from ...modlog.log import renumbered
 from ...modlog.sender import BatchSender
 from ...vfs.core import Core
 from ...wholefile.container import Container, exactly
 from ...wholefile.store import Containers
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.logged import (
     directories_of,
+    entry_freed_by,
     inodes_of,
-    place_freed_by,
     request_of,
 )
 from ..disconnected.records import Base, LoggedChange, Sending, SentGroup
-from .attributes import at_version, may_still_write, with_old_bytes
-from .claims import Claims
+from .attributes import at_version, may_still_write, with_base_data
+from .claims import WriteLeases
 from .group_outcome import note_applied
-from .questions import MISSED, Questions, each
+from .questions import MISSED, Queries, each
 from .remote import UNREACHABLE
 from .resuming import ResumingTransfers, Uploader
-from .stride import Stride
+from .stride import StepSize
 
 log = logging.getLogger(__name__)
 
@@ -126,17 +126,17 @@ class Batches:
     def __init__(
         self,
         core: Core,
-        claims: Claims,
+        write_leases: WriteLeases,
         containers: Containers,
         local: Local,
-        numbers: Numbers,
+        numbers: InodeNumbers,
         settle: Settle,
         uploader: Uploader,
     ) -> None:
         """``core``: a client that talks directly to the servers."""
         self.limits: Limits | None = None
         self._sender = BatchSender(core.meta)
-        self._claims = claims
+        self._write_leases = write_leases
         self._containers = containers
         self._local = local
         self._log = local.log
@@ -145,15 +145,17 @@ class Batches:
         self._numbers = numbers
         self._settle = settle
         self._transfers = ResumingTransfers(core, uploader)
-        self._stride = Stride(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
+        self._step_size = StepSize(
+            core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS
+        )
         self._contents: dict[int, tuple[int, bytes]] = {}
         """By change: the size of the version that the batch publishes, and its data if inline."""
-        self._there = Questions(core.meta)
+        self._queries = Queries(core.meta)
         self._seen: dict[int, Attributes] = {}
         """The attributes of each inode when it was compared."""
         self._done = 0
         """How many changes have left the log."""
-        self._alone: set[int] = set()
+        self._send_singly: set[int] = set()
         """Changes that must be sent singly."""
         self._refused: set[int] = set()
         """Changes that were refused once."""
@@ -165,7 +167,7 @@ class Batches:
         if await self.recover():
             return self._done - before
         units = self._next_units(is_due)
-        self._log.hand_out(item.number for unit in units for item in unit)
+        self._log.freeze(item.number for unit in units for item in unit)
         staged: dict[int, File] = {}
         try:
             units = await self._readable(await self._unchanged(units))
@@ -174,7 +176,7 @@ class Batches:
             run = [item for unit in units for item in unit]
             if run:
                 await self._upload(run, staged)
-                if self._alone.isdisjoint(item.number for item in run):
+                if self._send_singly.isdisjoint(item.number for item in run):
                     await self._send(run, staged)
         finally:
             if self._log.sending is None:
@@ -199,7 +201,7 @@ class Batches:
             container = unit[0].container
             if container is not None and _is_large(unit[0]):
                 uploaded_bytes += container.data.bytes
-            too_large = size_bytes > self._stride.bytes or uploaded_bytes > UPLOADED_MAX_BYTES
+            too_large = size_bytes > self._step_size.bytes or uploaded_bytes > UPLOADED_MAX_BYTES
             if units and (too_large or len(taken) + len(unit) > REINTEGRATED_AT_ONCE_MAX):
                 break
             units.append(unit)
@@ -213,7 +215,7 @@ class Batches:
         end = 0
         for at, unit in enumerate(units, 1):
             for item in unit:
-                left, taken = _places(item.request)
+                left, taken = _freed_and_used(item.request)
                 if left and self._tree.find(*left):
                     missing.add(left)
                 if self._log.stores(item.change.made):
@@ -231,8 +233,10 @@ class Batches:
         request = request_of(change)
         # If the data of a new file is sent singly, so is its creation: the name then appears only
         # together with the data.
-        is_alone = not self._alone.isdisjoint((number, *self._log.trails.of(change.made).stores))
-        if change.is_unclear or is_alone or not isinstance(request, LOGGED):
+        is_single = not self._send_singly.isdisjoint(
+            (number, *self._log.trails.of(change.made).stores)
+        )
+        if change.is_in_doubt or is_single or not isinstance(request, LOGGABLE_CHANGES):
             return None
         is_ordinary = self.limits is None or self.limits.is_ordinary(number, change)
         file = request.inode if isinstance(request, Publish) else change.made
@@ -271,20 +275,24 @@ class Batches:
         bases = {inode for item in run for inode in based_on(item)} - made
         if self.limits is not None:
             bases |= self.limits.directories(run)
-        now = await self._there.attributes({self._numbers.there(inode): inode for inode in bases})
+        now = await self._queries.attributes(
+            {self._numbers.to_remote(inode): inode for inode in bases}
+        )
         self._seen = now
         for inode, attributes in now.items():
             base = self._log.base(inode)
-            if base is not None and was_only_marked(base.attributes, attributes):
+            if base is not None and was_only_invalidated(base.attributes, attributes):
                 self._log.rebase(replace(attributes, inode=inode))
         needed = needed_names(run)
-        looked_at = [item for item in run if self._must_look(item, made, now, needed)]
-        lost = await self._lost_names(looked_at)
-        lost |= last_names(run, {inode: one.links for inode, one in now.items()}, self._is_here)
+        looked_up = [item for item in run if self._needs_lookup(item, made, now, needed)]
+        lost = await self._lost_names(looked_up)
+        lost |= last_names(
+            run, {inode: one.links for inode, one in now.items()}, self._exists_locally
+        )
         for at, unit in enumerate(units):
             if any(item.number in lost or not self._is_same(item, made, now) for item in unit):
                 if not at:
-                    self._alone.add(unit[0].number)
+                    self._send_singly.add(unit[0].number)
                 return units[:at]
         return units
 
@@ -295,7 +303,7 @@ class Batches:
             if container is None or container.verified:
                 continue
             if not await self._containers.verify(container):
-                self._alone.add(unit[0].number)
+                self._send_singly.add(unit[0].number)
                 return units[:at]
         return units
 
@@ -304,24 +312,24 @@ class Batches:
         for inode in based_on(item):
             if inode in made:
                 continue
-            base, there = self._log.base(inode), now.get(inode)
-            if base is None or there is None or not there.links:
+            base, remote = self._log.base(inode), now.get(inode)
+            if base is None or remote is None or not remote.links:
                 return False
-            if not may_still_write(base.attributes, there):
+            if not may_still_write(base.attributes, remote):
                 return False
             if isinstance(item.request, SetAttributes):
-                if there.change != base.attributes.change:
+                if remote.change != base.attributes.change:
                     return False
-            elif there.kind is Kind.FILE and there.data_version != base.attributes.data_version:
+            elif remote.kind is Kind.FILE and remote.data_version != base.attributes.data_version:
                 return False
         return True
 
-    def _is_here(self, inode: int) -> bool:
+    def _exists_locally(self, inode: int) -> bool:
         """Whether an inode is still linked locally after all changes."""
         known = self._tree.inode(inode)
         return known is not None and known.links > 0
 
-    def _must_look(
+    def _needs_lookup(
         self, item: Item, made: set[int], now: Mapping[int, Attributes], needed: set[int]
     ) -> bool:
         """Whether a replaced or ``needed`` name must be looked up, because another client has
@@ -332,29 +340,29 @@ class Batches:
         directory, _ = _name_used(item.request)
         if directory in made:
             return False
-        base, there = self._log.base(directory), now.get(directory)
-        if base is None or there is None:
+        base, remote = self._log.base(directory), now.get(directory)
+        if base is None or remote is None:
             return True
         version = base.attributes.data_version
-        return there.data_version != version or not self._tree.was_listed(directory, version)
+        return remote.data_version != version or not self._tree.was_listed(directory, version)
 
     async def _lost_names(self, run: Sequence[Item]) -> set[int]:
         """The changes whose destination name now refers to a different inode."""
         lost: set[int] = set()
 
-        async def look(item: Item) -> None:
+        async def check(item: Item) -> None:
             directory, name = _name_used(item.request)
-            found = await self._there.lookup(self._numbers.there(directory), name)
-            if found != self._numbers.there(item.change.displaced):
+            found = await self._queries.lookup(self._numbers.to_remote(directory), name)
+            if found != self._numbers.to_remote(item.change.displaced):
                 lost.add(item.number)
 
-        await each(look, run)
+        await each(check, run)
         return lost
 
     def _known_near(self, inode: int, made: set[int]) -> int:
         """An inode in the same volume that exists on the servers."""
-        while inode in made or self._numbers.is_only_here(inode):
-            inode, _ = self._tree.place(inode) or (self._tree.top, b"")
+        while inode in made or self._numbers.is_local_only(inode):
+            inode, _ = self._tree.entry(inode) or (self._tree.top, b"")
         return inode
 
     # --- file data
@@ -372,7 +380,7 @@ class Batches:
                 async with self._transfers.frozen(container) as view:
                     content = b""
                     if view.data.end > INLINE_MAX_BYTES:
-                        beside = self._numbers.there(self._known_near(container.inode, made))
+                        beside = self._numbers.to_remote(self._known_near(container.inode, made))
                         staged[item.number], _ = await self._transfers.stage(
                             view, beside, sync=True
                         )
@@ -382,7 +390,7 @@ class Batches:
             except TideError as error:
                 if error.code in UNREACHABLE:
                     raise
-                self._alone.add(item.number)  # sending it singly reports the reason
+                self._send_singly.add(item.number)  # sending it singly reports the reason
 
         files = [item for item in run if item.container is not None]
         await each(upload, sorted(files, key=_is_large), UPLOADS_AT_ONCE)
@@ -397,26 +405,26 @@ class Batches:
         sending = Sending(
             request.log, request.batch, [item.number for item in run], list(numbers.items())
         )
-        endangered = {self._numbers.there(inode): inode for inode in _endangered_by(run)}
-        touched = {self._numbers.there(inode) for inode in _touched_by(run)}
+        endangered = {self._numbers.to_remote(inode): inode for inode in _endangered_by(run)}
+        touched = {self._numbers.to_remote(inode) for inode in _touched_by(run)}
         try:
-            async with self._claims.on(touched):
+            async with self._write_leases.on(touched):
                 if not await self._is_as_seen(endangered):
                     return
                 self._log.send(sending)
                 await self._journal.sync()
-                with self._stride.step(sum(map(len, payload))):
-                    reply = await self._claims.send(request, payload)
+                with self._step_size.step(sum(map(len, payload))):
+                    reply = await self._write_leases.send(request, payload)
         except TideError as error:
             if self._log.sending is None or error.code is Code.LAYOUT_CHANGED:  # it was not sent
                 self._log.sent()
                 return
             log.debug("the outcome of a batch is not known: %s", error)
             if not await self.recover() and error.code is not Code.SESSION_EXPIRED:
-                self._alone.update(sending.changes)  # sending them singly reports the reasons
+                self._send_singly.update(sending.changes)  # sending them singly reports the reasons
         else:
             self._sender.answered(sending.log, sending.batch)
-            await self._carried_out(sending, reply)
+            await self._record_applied(sending, reply)
 
     async def send_group(
         self,
@@ -429,13 +437,13 @@ class Batches:
         was lost."""
         await self._sender.reserve(0)
         time_ns = max(change.time_ns for change in changes.values())
-        made = [Made(one.METHOD, list(as_sent(one)), time_ns) for one in requests]
+        made = [BatchedChange(one.METHOD, list(to_wire(one)), time_ns) for one in requests]
         request = self._sender.request(made)
         sending = Sending(request.log, request.batch, list(changes), [], effect)
         self._log.send(sending)
         await self._journal.sync()
         try:
-            reply = await self._claims.send(request)
+            reply = await self._write_leases.send(request)
         except TideError as error:
             if error.code is Code.LAYOUT_CHANGED:  # it was not sent
                 self._log.sent()
@@ -444,13 +452,13 @@ class Batches:
                 raise
             return True
         self._sender.answered(sending.log, sending.batch)
-        await self._carried_out(sending, reply)
+        await self._record_applied(sending, reply)
         return not reply.refused
 
     async def _is_as_seen(self, inodes: Mapping[int, int]) -> bool:
         """Whether inodes are unchanged since they were compared, which the servers do not fully
         check. ``inodes`` maps remote to local numbers."""
-        now = await self._there.attributes(inodes) if inodes else {}
+        now = await self._queries.attributes(inodes) if inodes else {}
         return all(
             inode in now and inode in self._seen and now[inode].change == self._seen[inode].change
             for inode in inodes.values()
@@ -458,13 +466,13 @@ class Batches:
 
     async def _packed(
         self, run: Sequence[Item], staged: Mapping[int, File], numbers: Mapping[int, int]
-    ) -> tuple[list[Made], list[Buffer]]:
+    ) -> tuple[list[BatchedChange], list[Buffer]]:
         """The changes in wire form, with the data of small files."""
 
-        def there(inode: int) -> int:
-            return numbers.get(inode) or self._numbers.there(inode)
+        def to_remote(inode: int) -> int:
+            return numbers.get(inode) or self._numbers.to_remote(inode)
 
-        changes: list[Made] = []
+        changes: list[BatchedChange] = []
         payload: list[Buffer] = []
         touched: set[int] = set(numbers)
         for item in run:
@@ -475,7 +483,7 @@ class Batches:
             elif isinstance(request, SetAttributes) and request.inode not in touched:
                 base = self._base_of(request.inode).change
             changes.append(
-                to_send(item.change, request, there, base=base, payload_bytes=len(content))
+                to_send(item.change, request, to_remote, base=base, payload_bytes=len(content))
             )
             touched |= inodes_of(item.change, request)
         return changes, payload
@@ -508,7 +516,7 @@ class Batches:
                 raise
             return await self._found(sending)
         if reply is not None:
-            await self._carried_out(sending, reply)
+            await self._record_applied(sending, reply)
             return True
         self._log.sent()
         self._journal.commit()
@@ -517,32 +525,33 @@ class Batches:
     async def _found(self, sending: Sending) -> bool:
         """Recover a batch whose log the servers have forgotten. The inodes that it created prove
         that it was applied. Its other changes remain in doubt: see `unclear.py`."""
-        here = {there: inode for inode, there in sending.made}
-        found = await self._there.attributes(here)
+        local_numbers = {remote: inode for inode, remote in sending.made}
+        found = await self._queries.attributes(local_numbers)
         settled: dict[int, Base | None] = {}
         for number in filter(None, sending.changes):
             change = self._log.change(number)
             if change.made in found:
-                there = found[change.made]
-                self._numbers.add(change.made, there.inode)
-                self._log.rebase(replace(there, inode=change.made))
+                remote = found[change.made]
+                self._numbers.add(change.made, remote.inode)
+                self._log.rebase(replace(remote, inode=change.made))
                 settled |= self._log.done(number, change)
                 self._done += 1
             else:
-                self._log.put(number, replace(change, is_unclear=True))
+                self._log.put(number, replace(change, is_in_doubt=True))
         self._finish(settled)
         return bool(found)
 
-    async def _carried_out(self, sending: Sending, reply: Reintegrated) -> None:
+    async def _record_applied(self, sending: Sending, reply: Reintegrated) -> None:
         """Record all effects of an executed batch atomically."""
         if sending.group is not None:
             await self._group_applied(sending, sending.group, reply)
             return
-        created = {there: inode for inode, there in sending.made}
-        here = {
-            inode: created.get(inode) or self._numbers.here(inode) for inode, *_ in reply.versions
+        created = {remote: inode for inode, remote in sending.made}
+        local_numbers = {
+            inode: created.get(inode) or self._numbers.to_local(inode)
+            for inode, *_ in reply.versions
         }
-        now = await self._there.attributes(here)
+        now = await self._queries.attributes(local_numbers)
         refused = {one.at: one for one in reply.refused}
         sent = [(at, number) for at, number in enumerate(sending.changes) if number]
         for at, number in sent:
@@ -551,13 +560,13 @@ class Batches:
                 self._numbers.add(change.made, dict(sending.made)[change.made])
         done = [self._log.change(number) for at, number in sent if at not in refused]
         own = own_versions(done)
-        for there, version, data_version in reply.versions:
-            inode = here[there]
+        for remote, version, data_version in reply.versions:
+            inode = local_numbers[remote]
             known = self._tree.inode(inode)
             attributes = now.get(inode) or (known and known.attributes())
             if attributes and self._log.touches(inode):
                 attributes = replace(at_version(attributes, version, data_version), inode=inode)
-                self._log.rebase(self._without_others(attributes, own[inode]))
+                self._log.rebase(self._without_remote_changes(attributes, own[inode]))
         settled: dict[int, Base | None] = {}
         for at, number in sent:
             if at not in refused:
@@ -566,7 +575,7 @@ class Batches:
                 continue
             log.info("change %d is refused in a batch: %s", number, refused[at].detail)
             if refused[at].code not in MISSED or number in self._refused:
-                self._alone.add(number)
+                self._send_singly.add(number)
             self._refused.add(number)
         for change in done:
             self._log.was_created(change.made)
@@ -582,12 +591,12 @@ class Batches:
             log.info("a group of changes is refused: %s", reply.refused[0].detail)
         else:
             settled = await note_applied(
-                self._local, self._numbers, self._there, sending, effect, reply
+                self._local, self._numbers, self._queries, sending, effect, reply
             )
             self._done += len(sending.changes)
         self._finish(settled)
 
-    def _without_others(self, now: Attributes, own: int) -> Attributes:
+    def _without_remote_changes(self, now: Attributes, own: int) -> Attributes:
         """The attributes to record after a batch that added ``own`` data versions to an inode. If
         other clients have changed its data or entries too, the old version is retained, so that
         their changes are detected later."""
@@ -595,10 +604,10 @@ class Batches:
         if base is None or now.data_version == base.attributes.data_version + own:
             return now
         if now.kind is Kind.DIRECTORY:
-            self._tree.not_complete(now.inode)
+            self._tree.mark_incomplete(now.inode)
             # So that the next reply counts as newer.
             return replace(now, change=now.change - 1, data_version=base.attributes.data_version)
-        return with_old_bytes(now, base.attributes)
+        return with_base_data(now, base.attributes)
 
     def _finish(self, settled: Mapping[int, Base | None]) -> None:
         self._log.sent()
@@ -642,13 +651,13 @@ def needed_names(run: Sequence[Item]) -> set[int]:
             needed.update(() if giver is None else (giver,))
         if isinstance(request, Link):
             links.setdefault(request.inode, []).append(item.number)
-        if isinstance(request, (*MAKING, Link, Rename)):
+        if isinstance(request, (*CREATING_CHANGES, Link, Rename)):
             givers[_name_used(request)] = item.number
     return needed
 
 
 def last_names(
-    run: Sequence[Item], links: Mapping[int, int], is_here: Callable[[int], bool]
+    run: Sequence[Item], links: Mapping[int, int], exists_locally: Callable[[int], bool]
 ) -> set[int]:
     """The changes in a run that would delete a remote file which still has another local name,
     because another client has removed that name. ``links``: the remote link counts."""
@@ -664,7 +673,7 @@ def last_names(
         if lost not in left or (isinstance(request, Rename) and _is_exchange(request)):
             continue
         left[lost] -= 1
-        if left[lost] < 1 and is_here(lost):
+        if left[lost] < 1 and exists_locally(lost):
             last.add(item.number)
     return last
 
@@ -688,9 +697,11 @@ def _is_exchange(request: Rename) -> bool:
     return bool(request.flags & RenameFlags.EXCHANGE)
 
 
-def _places(request: Change[Any]) -> tuple[tuple[int, bytes] | None, tuple[int, bytes] | None]:
+def _freed_and_used(
+    request: Change[Any],
+) -> tuple[tuple[int, bytes] | None, tuple[int, bytes] | None]:
     """The name that a change frees, and the one that it uses."""
-    freed = place_freed_by(request)
+    freed = entry_freed_by(request)
     match request:
         case Rename() if freed:
             return freed, (request.new_parent, request.new_name)
@@ -729,22 +740,22 @@ def _inline_bytes(item: Item) -> int:
 def to_send(
     change: LoggedChange,
     request: Change[Any],
-    there: Callable[[int], int],
+    to_remote: Callable[[int], int],
     *,
     base: int = 0,
     payload_bytes: int = 0,
-) -> Made:
-    """Convert a change for a batch. ``there`` returns the current or future remote number of an
+) -> BatchedChange:
+    """Convert a change for a batch. ``to_remote`` returns the current or future remote number of an
     inode."""
-    request = renumbered(request, there)
+    request = renumbered(request, to_remote)
     inode = 0
-    if isinstance(request, MAKING):
-        inode = there(change.made)
+    if isinstance(request, CREATING_CHANGES):
+        inode = to_remote(change.made)
     elif isinstance(request, Unlink | RemoveDirectory | Rename):
-        inode = there(change.target)
+        inode = to_remote(change.target)
     if isinstance(request, Create):
         request = replace(request, open=False, exclusive=True)
     elif isinstance(request, Rename) and not change.displaced:
         request = replace(request, flags=request.flags | RenameFlags.NOREPLACE)
-    fields = list(as_sent(request))
-    return Made(request.METHOD, fields, change.time_ns, payload_bytes, inode, base)
+    fields = list(to_wire(request))
+    return BatchedChange(request.METHOD, fields, change.time_ns, payload_bytes, inode, base)

@@ -20,14 +20,14 @@ import trio
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
-from ....fs.limits import CONFIRMED_MAX
+from ....fs.limits import LEASE_BATCH_MAX
 from ....fs.messages.base import Message
 from ....fs.messages.leases import Claim, ClaimFree, Nodes
 from ....fs.messages.locks import LocksGranted
 from ....fs.messages.meta import Change, Node
 from ...servers.future import then
 from ...servers.interface import MetaServers
-from ...servers.retry import ask_until
+from ...servers.retry import request_until
 from .questions import each
 
 R = TypeVar("R", bound=Message)
@@ -36,7 +36,7 @@ TIMEOUT_MS = 500
 """The longest time for which a recall waits while the session checks its inodes."""
 
 
-class Claims:
+class WriteLeases:
     """The write leases of one session, which must accept leases. Implements ``SessionEvents``, and
     forwards the events to the previous listener."""
 
@@ -54,9 +54,9 @@ class Claims:
         """Hold write leases on inodes while the caller checks them and calls ``send``. STALE_HANDLE
         if an inode does not exist."""
         while missing := sorted(set(inodes) - self._held):
-            for start in range(0, len(missing), CONFIRMED_MAX):
-                await self._ask_free(missing[start : start + CONFIRMED_MAX])
-            await each(self._claim, [inode for inode in missing if inode not in self._held])
+            for start in range(0, len(missing), LEASE_BATCH_MAX):
+                await self._acquire_free(missing[start : start + LEASE_BATCH_MAX])
+            await each(self._acquire, [inode for inode in missing if inode not in self._held])
         self._in_use, self._free = frozenset(inodes), trio.Event()
         try:
             yield
@@ -64,7 +64,7 @@ class Claims:
             self._in_use = frozenset()
             self._free.set()
 
-    async def _ask_free(self, inodes: list[int]) -> None:
+    async def _acquire_free(self, inodes: list[int]) -> None:
         """Acquire write leases on the inodes that no other client uses."""
 
         def learn(reply: Nodes) -> None:
@@ -73,10 +73,10 @@ class Claims:
 
         await then(self._meta.start(ClaimFree(inodes)), learn)
 
-    async def _claim(self, inode: int) -> None:
-        await ask_until(partial(self._held.__contains__, inode), partial(self._ask, inode))
+    async def _acquire(self, inode: int) -> None:
+        await request_until(partial(self._held.__contains__, inode), partial(self._request, inode))
 
-    async def _ask(self, inode: int) -> None:
+    async def _request(self, inode: int) -> None:
         def learn(reply: Node) -> None:
             if reply.leased:
                 self._held.add(inode)
@@ -102,9 +102,9 @@ class Claims:
         if self._in_use.isdisjoint(inodes):
             self._held.difference_update(inodes)
             return rest
-        return self._give_up(inodes, self._free, rest)
+        return self._release(inodes, self._free, rest)
 
-    async def _give_up(
+    async def _release(
         self, inodes: list[int], free: trio.Event, rest: Awaitable[None] | None
     ) -> None:
         with trio.move_on_after(TIMEOUT_MS / 1000):
@@ -115,10 +115,10 @@ class Claims:
         if rest is not None:
             await rest
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         """The leases to reclaim on a new connection: those that a change in flight needs."""
         self._held.intersection_update(self._in_use if self._is_sending else ())
-        rest = [] if self._next is None else self._next.claims()
+        rest = [] if self._next is None else self._next.leases_to_reclaim()
         return [*rest, *(inode for inode in self._held if inode not in rest)]
 
     def downgraded(self) -> list[int]:

@@ -19,17 +19,17 @@ from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Pub
 from ...vfs.core import Core
 from ...wholefile.container import checksum_of_all, exactly
 from ...wholefile.store import Containers
-from ..disconnected.conflicts import Kind as Why
+from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
 from ..disconnected.local import Local
-from ..disconnected.logged import places_of, request_of
+from ..disconnected.logged import entries_of, request_of
 from ..disconnected.records import LoggedChange, Origin
 from ..disconnected.servers import DisconnectableServers
 from .batch import Settle
 from .group_sender import GroupSender
 from .groups import inode_before
 from .owners import create_inode
-from .places import Places
+from .places import RemoteNamespace
 from .remote import UNREACHABLE, Remote
 
 READ_MAX_BYTES = 16 * MIB
@@ -45,7 +45,7 @@ class GitReferences:
         servers: DisconnectableServers,
         containers: Containers,
         local: Local,
-        places: Places,
+        namespace: RemoteNamespace,
         sender: GroupSender,
         settle: Settle,
     ) -> None:
@@ -54,7 +54,7 @@ class GitReferences:
         self._servers, self._numbers = servers, servers.numbers
         self._containers = containers
         self._log, self._tree = local.log, local.tree
-        self._places = places
+        self._namespace = namespace
         self._sender = sender
         self._remote = Remote(core.meta, servers.numbers)
         self._protected: set[int] = set()
@@ -63,11 +63,11 @@ class GitReferences:
 
     def at_risk(self, change: LoggedChange) -> int:
         """The unprotected Git directory whose references a change affects; 0: none."""
-        for directory, name in places_of(request_of(change)):
+        for directory, name in entries_of(request_of(change)):
             if directory not in self._found:
                 self._found[directory] = git_directory_of(self._tree, directory)
             git, names = self._found[directory] or (0, [])
-            is_new = git not in self._protected and not self._numbers.is_only_here(git)
+            is_new = git not in self._protected and not self._numbers.is_local_only(git)
             if git and is_new and [*names, name][0] in (REFS, PACKED):
                 return git
         return 0
@@ -80,19 +80,22 @@ class GitReferences:
             if error.code in UNREACHABLE:
                 raise
             detail = f"the references of both sides could not be compared ({error}): check them"
-            self._places.report(Why.UPDATE_UPDATE, (git, PACKED), detail)
+            self._namespace.report(ConflictKind.UPDATE_UPDATE, (git, PACKED), detail)
         self._protected.add(git)
 
     async def _protect(self, git: int) -> None:
-        place = git, PACKED
-        old, there = inode_before(self._log, self._tree, place), await self._lookup(git, (PACKED,))
-        they_packed = not self._sender.is_unchanged(old, there)
-        we_packed = bool(self._log.trails.at(place))
+        dentry = git, PACKED
+        old, remote = (
+            inode_before(self._log, self._tree, dentry),
+            await self._lookup(git, (PACKED,)),
+        )
+        they_packed = not self._sender.is_unchanged(old, remote)
+        we_packed = bool(self._log.trails.at(dentry))
         if not (they_packed or we_packed):
             return
-        ours = parse_packed(await self._read_ours(self._tree.find(*place) or 0))
+        ours = parse_packed(await self._read_ours(self._tree.find(*dentry) or 0))
         base = parse_packed(await self._read_base(old)) if we_packed else dict(ours)
-        theirs = parse_packed(await self._read_theirs(there))
+        theirs = parse_packed(await self._read_theirs(remote))
         loose = dict(self._loose(self._tree.find(git, REFS) or 0, (REFS,)))
         changed = {name for name, value in ours.items() if base.get(name) != value}
         changed |= {name for name, inode in loose.items() if self._log.touches(inode)}
@@ -123,7 +126,7 @@ class GitReferences:
             change = self._log.change(number)
             request = request_of(change)
             if isinstance(request, Unlink):
-                self._tree.not_complete(request.parent)
+                self._tree.mark_incomplete(request.parent)
                 self._settle(self._log.done(number, change))
 
     # --- local side
@@ -177,7 +180,7 @@ class GitReferences:
             directory = found
         last = name[-1]
         for attempt in count(1) if is_conflict else ():
-            last = self._places.conflict_name(directory, name[-1], attempt)
+            last = self._namespace.conflict_name(directory, name[-1], attempt)
             inode = self._tree.find(directory, last)
             if inode and await self._read_ours(inode) == value:
                 return  # an interrupted reintegration has created it
@@ -200,28 +203,30 @@ class GitReferences:
             self._containers.leave(container)
         self._servers.corrected([directory])
         if is_conflict:
-            place, theirs = (directory, name[-1]), await self._lookup(git, name)
+            dentry, theirs = (directory, name[-1]), await self._lookup(git, name)
             detail = "another client changed it as well"
-            self._places.report(Why.UPDATE_UPDATE, place, detail, theirs=theirs, logged=last)
+            self._namespace.report(
+                ConflictKind.UPDATE_UPDATE, dentry, detail, theirs=theirs, logged=last
+            )
 
     # --- remote side
 
     async def _lookup(self, git: int, name: Name) -> Attributes | None:
-        found = await self._remote.lookup(self._numbers.there(git), name[0])
+        found = await self._remote.lookup(self._numbers.to_remote(git), name[0])
         for part in name[1:]:
             found = found and await self._remote.lookup(found.inode, part)
         return found
 
-    async def _read_theirs(self, there: Attributes | None) -> bytes:
-        if there is None or there.kind is not Kind.FILE or not there.size:
+    async def _read_theirs(self, remote: Attributes | None) -> bytes:
+        if remote is None or remote.kind is not Kind.FILE or not remote.size:
             return b""
-        file = self._core.files.get(there)
-        return b"".join(await self._core.reader.fetch(file, 0, min(there.size, READ_MAX_BYTES)))
+        file = self._core.files.get(remote)
+        return b"".join(await self._core.reader.fetch(file, 0, min(remote.size, READ_MAX_BYTES)))
 
     async def _create_theirs(self, git: int, name: Name, value: bytes) -> None:
         """Create a loose file for a packed remote reference."""
         like, meta = self._tree.tables.inodes.require(git), self._core.meta
-        directory, owner = self._numbers.there(git), (like.uid, like.gid)
+        directory, owner = self._numbers.to_remote(git), (like.uid, like.gid)
         for part in name[:-1]:
             found = await self._remote.lookup(directory, part)
             if found is None:
@@ -231,7 +236,7 @@ class GitReferences:
             directory = found.inode
         request = CreateUnnamed(directory, like.mode & 0o666, *owner, 0, linkable=True)
         made = (await create_inode(meta, request)).attributes
-        file = self._core.open_files.open_made(made)
+        file = self._core.open_files.open_created(made)
         try:
             await meta.call(Publish(made.inode, 0, len(value), None, 0), [value])
             await meta.call(Link(made.inode, directory, name[-1]))

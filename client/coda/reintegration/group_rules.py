@@ -20,22 +20,22 @@ import trio
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Publish, RemoveXattr, Rename, SetAttributes, SetXattr
-from ..disconnected.conflicts import Kind as Why
+from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import FileSet
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..disconnected.logged import Place, place_freed_by, request_of
+from ..disconnected.logged import EntryKey, entry_freed_by, request_of
 from ..disconnected.records import LoggedChange
 from .attributes import changed_permissions
 from .batch import Item, Unit
 from .git_refs import GitReferences
 from .group_sender import Found, GroupSender, Plan
-from .groups import Group, group_at, is_simple, places_concerned, save_of
+from .groups import Group, entries_affected, group_at, is_simple, save_of
 from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, SPACE_TIMEOUT_S
-from .places import Places
-from .questions import Questions
+from .places import RemoteNamespace
+from .questions import Queries
 from .remote import UNREACHABLE
-from .their_sets import TheirSets
+from .their_sets import RemoteSets
 from .withdrawals import Withdrawals
 
 log = logging.getLogger(__name__)
@@ -47,45 +47,45 @@ class GroupRules:
     def __init__(
         self,
         local: Local,
-        numbers: Numbers,
-        questions: Questions,
-        places: Places,
+        numbers: InodeNumbers,
+        queries: Queries,
+        namespace: RemoteNamespace,
         sender: GroupSender,
         withdrawals: Withdrawals,
         git: GitReferences,
     ) -> None:
         self._git = git
-        self._their_sets = TheirSets(local, numbers, questions)
+        self._remote_sets = RemoteSets(local, numbers, queries)
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
-        self._questions = questions
-        self._places = places
+        self._queries = queries
+        self._namespace = namespace
         self._sender = sender
         self._withdrawals = withdrawals
         self._waits_for_space = SPACE_TIMEOUT_S
-        self._alone: set[int] = set()
+        self._send_singly: set[int] = set()
         """Changes of groups that fall back to the rules for single changes."""
 
     # --- ordinary batches
 
     def set_of(self, change: LoggedChange) -> FileSet | None:
         """The set of which a change is a part."""
-        places = places_concerned(self._tree, change)
-        return next(filter(None, map(self._log.sets.of, places)), None)
+        entries = entries_affected(self._tree, change)
+        return next(filter(None, map(self._log.sets.of, entries)), None)
 
     def is_ordinary(self, number: int, change: LoggedChange) -> bool:
         """Whether a change may be in an ordinary batch, as far as sets are concerned."""
         if self._git.at_risk(change):
             return False
-        return number in self._alone or self.set_of(change) is None
+        return number in self._send_singly or self.set_of(change) is None
 
     def directories(self, run: Sequence[Item]) -> set[int]:
         """The directories in which other clients may have created companions."""
-        return {directory for directory, _ in self._their_sets.places(one.change for one in run)}
+        return {directory for directory, _ in self._remote_sets.entries(one.change for one in run)}
 
     async def ordinary(self, units: list[Unit], now: Mapping[int, Attributes]) -> list[Unit]:
         """The longest prefix of a run that may be an ordinary batch."""
-        await self._their_sets.find(self._their_sets.places(one[0].change for one in units), now)
+        await self._remote_sets.find(self._remote_sets.entries(one[0].change for one in units), now)
         plain = takewhile(lambda unit: self.is_ordinary(unit[0].number, unit[0].change), units)
         return await self._whole_saves(await self._before_risky_rename(list(plain)), now)
 
@@ -96,11 +96,11 @@ class GroupRules:
         written: set[int] = set()
         for at, (item, *_) in enumerate(units):
             request, change = item.request, item.change
-            if isinstance(request, Publish) and not self._numbers.is_only_here(request.inode):
+            if isinstance(request, Publish) and not self._numbers.is_local_only(request.inode):
                 written.add(request.inode)
             elif isinstance(request, Rename) and change.displaced and change.target in written:
-                there = self._numbers.there(request.new_parent)
-                if await self._questions.limited([there]):
+                remote = self._numbers.to_remote(request.new_parent)
+                if await self._queries.limited([remote]):
                     return units[:at]
         return units
 
@@ -110,15 +110,19 @@ class GroupRules:
         saves = [
             (at, item, save)
             for at, unit in enumerate(units)
-            if (item := unit[0]).number not in self._alone
+            if (item := unit[0]).number not in self._send_singly
             and (save := save_of(self._log, self._tree, item.change, item.request))
         ]
-        homes = {self._numbers.there(place[0]) for *_, save in saves for place in save.replaced}
-        limited = await self._questions.limited(homes)
+        remote_directories = {
+            self._numbers.to_remote(dentry[0]) for *_, save in saves for dentry in save.replaced
+        }
+        limited = await self._queries.limited(remote_directories)
         position = {item.number: at for at, unit in enumerate(units) for item in unit}
         end = len(units)
         for at, item, save in reversed(saves):
-            is_limited = any(self._numbers.there(place[0]) in limited for place in save.replaced)
+            is_limited = any(
+                self._numbers.to_remote(dentry[0]) in limited for dentry in save.replaced
+            )
             is_split = any(position.get(number, end) >= end for number in save.changes)
             if is_limited or (is_split and _frees_name(item)) or await self._is_affected(save, now):
                 end = min(end, at)
@@ -128,12 +132,12 @@ class GroupRules:
         """Whether another client has moved or removed a saved file, or changed its permissions."""
         for directory, name in save.replaced:
             old = save.before[directory, name]
-            base, there = self._log.base(old), now.get(old)
-            if base and there and changed_permissions(base.attributes, there):
+            base, remote = self._log.base(old), now.get(old)
+            if base and remote and changed_permissions(base.attributes, remote):
                 return True
-            is_same = base and there and there.change == base.attributes.change
-            if not is_same and not await self._questions.lookup(
-                self._numbers.there(directory), name
+            is_same = base and remote and remote.change == base.attributes.change
+            if not is_same and not await self._queries.lookup(
+                self._numbers.to_remote(directory), name
             ):
                 return True
         return False
@@ -143,15 +147,17 @@ class GroupRules:
     async def send_first(self) -> bool:
         """Handle the group of the first change. Return False if the change must be sent singly."""
         number, change = next(self._log.all())
-        self._places.now_ns = change.time_ns
+        self._namespace.now_ns = change.time_ns
         if git := self._git.at_risk(change):
             await self._git.protect(git)
             return True
-        if number in self._alone:
+        if number in self._send_singly:
             return False
-        if places := self._their_sets.places([change]):
-            here = {self._numbers.there(directory): directory for directory, _ in places}
-            await self._their_sets.find(places, await self._questions.attributes(here))
+        if entries := self._remote_sets.entries([change]):
+            local_numbers = {
+                self._numbers.to_remote(directory): directory for directory, _ in entries
+            }
+            await self._remote_sets.find(entries, await self._queries.attributes(local_numbers))
         files = self.set_of(change)
         if files is not None:
             return await self._attempt(lambda: self._set_group(files), files)
@@ -161,11 +167,11 @@ class GroupRules:
     async def _attempt(self, find: Callable[[], Group | None], files: FileSet | None) -> bool:
         attempts = 0
         while (group := find()) is not None and group.changes:
-            self._log.hand_out(group.changes)
+            self._log.freeze(group.changes)
             try:
                 if attempts < ATTEMPTS_MAX and await self._send(group, files):
                     return True
-                self._alone.update(group.changes if files else _up_to_unclear(group))
+                self._send_singly.update(group.changes if files else _up_to_in_doubt(group))
                 return False
             except TideError as error:
                 if error.code in UNREACHABLE:
@@ -176,7 +182,7 @@ class GroupRules:
                 elif error.code is Code.NO_SPACE and self._waits_for_space:
                     self._waits_for_space, pause_s = self._waits_for_space - 1, 1
                 else:
-                    found = await self._sender.look(list(group.after))
+                    found = await self._sender.look_up(list(group.after))
                     await self._withdrawals.refuse(group, found, error)
                     return True
             finally:
@@ -188,17 +194,17 @@ class GroupRules:
     def _send(self, group: Group, files: FileSet | None) -> Awaitable[bool]:
         return self._send_save(group) if files is None else self._send_set(group, files)
 
-    def _has_homes(self, group: Group) -> bool:
+    def _has_remote_directories(self, group: Group) -> bool:
         """Whether all directories of a group exist on the servers."""
-        return not any(self._numbers.is_only_here(directory) for directory, _ in group.after)
+        return not any(self._numbers.is_local_only(directory) for directory, _ in group.after)
 
     # --- saves
 
     async def _send_save(self, group: Group) -> bool:
-        if not self._has_homes(group):
+        if not self._has_remote_directories(group):
             return False
-        used = [place for place in group.after if group.before[place] or group.after[place]]
-        found = await self._sender.look(used)
+        used = [dentry for dentry in group.after if group.before[dentry] or group.after[dentry]]
+        found = await self._sender.look_up(used)
         changed = [
             one for one in used if not self._sender.is_unchanged(group.before[one], found[one])
         ]
@@ -212,9 +218,9 @@ class GroupRules:
         logged attribute changes would undo that, so they become part of the group."""
         group, permissions = plan.group, {}
         changes: dict[int, LoggedChange] = {}
-        for place in group.replaced:
-            new, base = group.after[place], self._log.base(group.before[place])
-            known, now = self._tree.inode(new), plan.found[place]
+        for dentry in group.replaced:
+            new, base = group.after[dentry], self._log.base(group.before[dentry])
+            known, now = self._tree.inode(new), plan.found[dentry]
             if known and base and now and (theirs := changed_permissions(base.attributes, now)):
                 permissions[new] = {"mode": known.mode, "uid": known.uid, "gid": known.gid} | theirs
                 own = {number: self._log.change(number) for number in self._log.trails.of(new).own}
@@ -223,19 +229,19 @@ class GroupRules:
                     for number, change in own.items()
                     if isinstance(request_of(change), SetAttributes | SetXattr | RemoveXattr)
                 }
-        self._log.hand_out(changes)
+        self._log.freeze(changes)
         group = group._replace(changes=group.changes | changes)
         return plan._replace(group=group, permissions=permissions)
 
-    async def _follow(self, group: Group, found: Found, place: Place) -> bool:
+    async def _follow(self, group: Group, found: Found, dentry: EntryKey) -> bool:
         """If another client has moved the saved file, treat the save as a write in place. A backup
         that the save has left, under the file's name with a suffix, becomes a new file."""
-        old, new = group.before[place], group.after[place]
+        old, new = group.before[dentry], group.after[dentry]
         backups = [one for one, inode in group.after.items() if inode == old]
-        if found[place] is not None or any(not one[1].startswith(place[1]) for one in backups):
+        if found[dentry] is not None or any(not one[1].startswith(dentry[1]) for one in backups):
             return False
-        there, base = self._numbers.there(old), self._log.base(old)
-        now = (await self._questions.attributes({there: old})).get(old)
+        remote, base = self._numbers.to_remote(old), self._log.base(old)
+        now = (await self._queries.attributes({remote: old})).get(old)
         if now is None or base is None or now.links < max(1, base.attributes.links):
             return False  # the name was removed
         plan = self._sender.plan(group, found)
@@ -246,15 +252,18 @@ class GroupRules:
         plan = plan._replace(linked=linked)
         if not self._sender.is_possible(plan):
             return False
-        self._places.report(
-            Why.UPDATE_UPDATE, place, "another client moved and changed it", logged=place[1]
+        self._namespace.report(
+            ConflictKind.UPDATE_UPDATE,
+            dentry,
+            "another client moved and changed it",
+            logged=dentry[1],
         )
         return await self._sender.send(plan, {})
 
     # --- file sets
 
     def _set_group(self, files: FileSet) -> Group | None:
-        group = group_at(self._log, self._tree, files.places)
+        group = group_at(self._log, self._tree, files.entries)
         assert group is not None, "it has no limit"
         inodes = {*group.before.values(), *group.after.values(), *group.created}
         known = [one for one in map(self._tree.inode, inodes) if one is not None]
@@ -262,10 +271,10 @@ class GroupRules:
 
     async def _send_set(self, group: Group, files: FileSet) -> bool:
         async with self._sender.copies(group) as copies:
-            found = await self._sender.look(list(group.after))
+            found = await self._sender.look_up(list(group.after))
             if await self._differs(group, files, found):
                 return await self._fork(group, files, found)
-            if not (is_simple(group, self._tree) and self._has_homes(group)):
+            if not (is_simple(group, self._tree) and self._has_remote_directories(group)):
                 return False
             plan = self._sender.plan(group, found)
             plan = plan._replace(targets={i: now for i, now in plan.targets.items() if i in copies})
@@ -274,13 +283,13 @@ class GroupRules:
     async def _differs(self, group: Group, files: FileSet, found: Found) -> bool:
         """Whether a set has changed remotely. A companion that both sides have removed does not
         count, nor does a file to which both have written the same data."""
-        for place, inode in group.before.items():
-            is_removed = found[place] is None and inode not in group.after.values()
-            if is_removed and place != files.main:
+        for dentry, inode in group.before.items():
+            is_removed = found[dentry] is None and inode not in group.after.values()
+            if is_removed and dentry != files.main:
                 continue
-            now = found[place]
+            now = found[dentry]
             if not self._sender.is_unchanged(inode, now) and not (
-                group.after[place] == inode and await self._sender.is_stored(inode, now)
+                group.after[dentry] == inode and await self._sender.is_stored(inode, now)
             ):
                 return True
         return False
@@ -289,10 +298,10 @@ class GroupRules:
         """Fork an open set at once if it has changed remotely, because the program's next write
         would mix the two versions."""
         group = self._set_group(files)
-        if group is None or not self._has_homes(group):
+        if group is None or not self._has_remote_directories(group):
             return
-        self._places.now_ns = now_ns
-        found = await self._sender.look(list(group.after))
+        self._namespace.now_ns = now_ns
+        found = await self._sender.look_up(list(group.after))
         if await self._differs(group, files, found):
             await self._fork(group, files, found)
 
@@ -302,7 +311,7 @@ class GroupRules:
         if not any(group.before[one] or group.after[one] or found[one] for one in files.companions):
             return False
         name = files.name
-        if any(found[place] for place in files.places):
+        if any(found[dentry] for dentry in files.entries):
             name = await self._free_name(files)
         await self._sender.verify(group)
         newest = self._set_group(files)  # programs may have changed it meanwhile
@@ -313,22 +322,24 @@ class GroupRules:
     async def _free_name(self, files: FileSet) -> bytes:
         """A conflict name that is free with every suffix."""
         for attempt in count(1):
-            name = self._places.conflict_name(*files.main, attempt, max(map(len, files.suffixes)))
-            places = files._replace(name=name).places
-            is_used = any(self._tree.find(*one) or self._log.trails.at(one) for one in places)
-            if not is_used and not any((await self._sender.look(places)).values()):
+            name = self._namespace.conflict_name(
+                *files.main, attempt, max(map(len, files.suffixes))
+            )
+            entries = files._replace(name=name).entries
+            is_used = any(self._tree.find(*one) or self._log.trails.at(one) for one in entries)
+            if not is_used and not any((await self._sender.look_up(entries)).values()):
                 return name
         raise AssertionError("there is always a next name")
 
 
-def _up_to_unclear(group: Group) -> list[int]:
+def _up_to_in_doubt(group: Group) -> list[int]:
     """The changes of a save that are sent singly: up to the last change in doubt. If the servers
     have applied that change, the following changes form a separate save."""
-    unclear = [number for number, change in group.changes.items() if change.is_unclear]
-    return [number for number in group.changes if not unclear or number <= unclear[-1]]
+    in_doubt = [number for number, change in group.changes.items() if change.is_in_doubt]
+    return [number for number in group.changes if not in_doubt or number <= in_doubt[-1]]
 
 
 def _frees_name(item: Item) -> bool:
     """Whether a save begins by freeing the name of the old file. A save that begins with a
     temporary file may be split anywhere."""
-    return place_freed_by(item.request) is not None
+    return entry_freed_by(item.request) is not None

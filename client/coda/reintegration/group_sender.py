@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, was_only_marked
+from ....fs.attributes import Attributes, was_only_invalidated
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import (
     Change,
@@ -31,23 +31,23 @@ from ....fs.messages.meta import (
 from ...vfs.core import Core
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..disconnected.logged import Place, request_of
+from ..disconnected.logged import EntryKey, request_of
 from ..disconnected.records import LOCAL_VERSIONS, SentGroup
 from .attributes import may_still_write
 from .batch import Batches
-from .claims import Claims
+from .claims import WriteLeases
 from .files import copy_xattrs
 from .groups import Group, moves
 from .owners import create_inode
-from .places import Places
+from .places import RemoteNamespace
 from .questions import each
 from .remote import Remote
 from .resuming import ResumingTransfers, Uploader
 from .upload import Uploads
 
-Found = dict[Place, Attributes | None]
+Found = dict[EntryKey, Attributes | None]
 """The remote inode of each directory entry."""
 
 
@@ -70,18 +70,18 @@ class GroupSender:
     def __init__(
         self,
         core: Core,
-        claims: Claims,
+        write_leases: WriteLeases,
         batches: Batches,
-        places: Places,
+        namespace: RemoteNamespace,
         containers: Containers,
         local: Local,
-        numbers: Numbers,
+        numbers: InodeNumbers,
         uploader: Uploader,
     ) -> None:
         self._core = core
-        self._claims = claims
+        self._write_leases = write_leases
         self._batches = batches
-        self._places = places
+        self._namespace = namespace
         self._containers = containers
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
@@ -92,14 +92,14 @@ class GroupSender:
 
     # --- comparing
 
-    async def look(self, places: list[Place]) -> Found:
+    async def look_up(self, entries: list[EntryKey]) -> Found:
         """Look up names on the servers."""
-        found: Found = dict.fromkeys(places)
+        found: Found = dict.fromkeys(entries)
 
-        async def look(place: Place) -> None:
-            found[place] = await self._remote.lookup(self._numbers.there(place[0]), place[1])
+        async def check(dentry: EntryKey) -> None:
+            found[dentry] = await self._remote.lookup(self._numbers.to_remote(dentry[0]), dentry[1])
 
-        await each(look, places)
+        await each(check, entries)
         return found
 
     def base(self, inode: int) -> Attributes | None:
@@ -117,21 +117,21 @@ class GroupSender:
         if not inode or now is None:
             return not inode and now is None
         base = self.base(inode)
-        if base is None or now.inode != self._numbers.there(inode):
+        if base is None or now.inode != self._numbers.to_remote(inode):
             return False
-        return now.data_version == base.data_version or was_only_marked(base, now)
+        return now.data_version == base.data_version or was_only_invalidated(base, now)
 
     async def is_stored(self, inode: int, now: Attributes | None) -> bool:
         """Whether ``now`` is this inode with the locally written data. After a power loss, a mount
         may have no record that it sent the data."""
-        if now is None or now.inode != self._numbers.there(inode):
+        if now is None or now.inode != self._numbers.to_remote(inode):
             return False
         is_written = self._uploads.has(inode) and self._is_written(inode)
         return is_written and await self._uploads.is_equal(inode, now)
 
     def plan(self, group: Group, found: Found) -> Plan:
         """The plan for a group whose names are unchanged on the servers."""
-        old = {inode: found[place] for place, inode in group.before.items() if inode}
+        old = {inode: found[dentry] for dentry, inode in group.before.items() if inode}
         targets = {
             inode: now
             for inode, now in old.items()
@@ -145,8 +145,8 @@ class GroupSender:
     def is_possible(self, plan: Plan) -> bool:
         """Whether a plan can be applied: the contents are cached, write permission has not been
         revoked, and no file that has another local name would lose its last remote name."""
-        for place, inode in plan.group.before.items():
-            known, now = self._tree.inode(inode), plan.found.get(place)
+        for dentry, inode in plan.group.before.items():
+            known, now = self._tree.inode(inode), plan.found.get(dentry)
             is_removed = (
                 now is not None and now.links == 1 and inode not in plan.group.after.values()
             )
@@ -182,7 +182,7 @@ class GroupSender:
         found = [one for one in map(self._containers.newest, inodes) if one is not None]
         async with self._uploader.frozen_together(found) as views:
             for container in found:
-                async with container.still:
+                async with container.write_lock:
                     is_sound = container.changed or container.verified
                     if not (is_sound or await self._containers.verify(container)):
                         raise TideError(Code.CORRUPT, "the cached data")
@@ -193,35 +193,42 @@ class GroupSender:
         it. ``copies``: contents to send instead of the newest. LAYOUT_CHANGED: the plan is
         stale."""
         group = plan.group
-        homes = {one: await self._places.home(one) for one in {place[0] for place in group.after}}
-        place_of = {inode: place for place, inode in group.after.items() if inode}
+        remote_directories = {
+            one: await self._namespace.writable_directory(one)
+            for one in {dentry[0] for dentry in group.after}
+        }
+        entry_of = {inode: dentry for dentry, inode in group.after.items() if inode}
         async with AsyncExitStack() as stack:
             staged: dict[int, Attributes] = {}
             for inode in (*plan.linked, *plan.targets):
                 now = plan.targets.get(inode)
-                request = self._unnamed(plan, inode, homes[place_of[inode][0]], now)
+                request = self._unnamed(plan, inode, remote_directories[entry_of[inode][0]], now)
                 staging = self._staged(inode, request, copies.get(inode))
                 staged[inode] = await stack.enter_async_context(staging)
                 if now is None:
                     await copy_xattrs(self._core.meta, self._tree, inode, staged[inode].inode)
-            requests, effect = self._batch(plan, homes, staged)
+            requests, effect = self._batch(plan, remote_directories, staged)
             used = [*plan.found.values(), *plan.targets.values(), *staged.values()]
-            async with self._claims.on({*homes.values(), *(one.inode for one in used if one)}):
-                if _versions(await self.look(list(plan.found))) != _versions(plan.found):
+            async with self._write_leases.on(
+                {*remote_directories.values(), *(one.inode for one in used if one)}
+            ):
+                if _versions(await self.look_up(list(plan.found))) != _versions(plan.found):
                     raise TideError(Code.LAYOUT_CHANGED, "a file of the group changed remotely")
                 return await self._batches.send_group(group.changes, requests, effect)
 
-    def _unnamed(self, plan: Plan, inode: int, home: int, now: Attributes | None) -> CreateUnnamed:
+    def _unnamed(
+        self, plan: Plan, inode: int, remote_directory: int, now: Attributes | None
+    ) -> CreateUnnamed:
         """The request for a staging file. Its data is charged to the owner of the destination
         file."""
         known = self._tree.inode(inode)
         if known is None:
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed")
         if now is not None:
-            return CreateUnnamed(home, 0o600, now.uid, now.gid, 0, linkable=False)
+            return CreateUnnamed(remote_directory, 0o600, now.uid, now.gid, 0, linkable=False)
         made = (request_of(one) for one in plan.group.changes.values() if one.made == inode)
         owner: Any = next((one for one in made if isinstance(one, Create)), known)
-        return CreateUnnamed(home, known.mode, owner.uid, owner.gid, 0, linkable=True)
+        return CreateUnnamed(remote_directory, known.mode, owner.uid, owner.gid, 0, linkable=True)
 
     @asynccontextmanager
     async def _staged(
@@ -233,7 +240,7 @@ class GroupSender:
                 yield staged
             return
         made = (await create_inode(self._core.meta, request)).attributes
-        file = self._core.open_files.open_made(made)
+        file = self._core.open_files.open_created(made)
         try:
             if copy is None:
                 reply = await self._core.meta.call(Publish(made.inode, 0, 0, known.mtime_ns, 0))
@@ -245,39 +252,45 @@ class GroupSender:
             self._core.open_files.released(file)
 
     def _batch(
-        self, plan: Plan, homes: Mapping[int, int], staged: Mapping[int, Attributes]
+        self, plan: Plan, remote_directories: Mapping[int, int], staged: Mapping[int, Attributes]
     ) -> tuple[list[Change[Any]], SentGroup]:
         """The requests, in an order in which each new name is free, and their effect."""
         group, found = plan.group, plan.found
         requests: list[Change[Any]] = []
         names: Counter[int] = Counter()
         kept = set(group.after.values()) - plan.linked
-        for place, inode in group.before.items():
-            if found.get(place) is not None and inode not in kept:
-                requests.append(Unlink(homes[place[0]], place[1]))
-                names[place[0]] += 1
+        for dentry, inode in group.before.items():
+            if found.get(dentry) is not None and inode not in kept:
+                requests.append(Unlink(remote_directories[dentry[0]], dentry[1]))
+                names[dentry[0]] += 1
         for old, new in moves(group) or ():
             if found.get(old) is not None:
-                move = homes[old[0]], old[1], homes[new[0]], new[1], RenameFlags.NOREPLACE
+                move = (
+                    remote_directories[old[0]],
+                    old[1],
+                    remote_directories[new[0]],
+                    new[1],
+                    RenameFlags.NOREPLACE,
+                )
                 requests.append(Rename(*move))
                 names.update((old[0], new[0]))
         files = []
-        for place, inode in group.after.items():
-            there = self._numbers.there(inode)
+        for dentry, inode in group.after.items():
+            remote = self._numbers.to_remote(inode)
             if inode in plan.linked:
-                there = staged[inode].inode
+                remote = staged[inode].inode
                 atime_ns = self._tree.tables.inodes.require(inode).atime_ns
                 requests.append(
-                    SetAttributes(there, atime_ns=atime_ns, **plan.permissions.get(inode, {}))
+                    SetAttributes(remote, atime_ns=atime_ns, **plan.permissions.get(inode, {}))
                 )
-                requests.append(Link(there, homes[place[0]], place[1]))
-                names[place[0]] += 1
+                requests.append(Link(remote, remote_directories[dentry[0]], dentry[1]))
+                names[dentry[0]] += 1
             elif inode in plan.targets:
-                there = plan.targets[inode].inode
+                remote = plan.targets[inode].inode
                 requests += self._in_place(inode, plan.targets[inode], staged[inode])
-            elif not inode or group.before[place] == inode:
+            elif not inode or group.before[dentry] == inode:
                 continue
-            files.append((inode, there, *place))
+            files.append((inode, remote, *dentry))
         return requests, SentGroup(files, list(names.items()))
 
     def _in_place(self, inode: int, now: Attributes, staged: Attributes) -> list[Change[Any]]:
@@ -285,7 +298,7 @@ class GroupSender:
         requests: list[Change[Any]] = [
             Publish(now.inode, staged.inode, staged.size, staged.mtime_ns, now.data_version)
         ]
-        known, base = self._tree.inode(inode), self.base(self._numbers.here(now.inode))
+        known, base = self._tree.inode(inode), self.base(self._numbers.to_local(now.inode))
         if known is not None and base is not None and now.mode == base.mode != known.mode:
             requests.append(SetAttributes(now.inode, mode=known.mode))
         return requests

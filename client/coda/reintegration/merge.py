@@ -44,16 +44,16 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ...servers.interface import MetaServers
-from ..disconnected.conflicts import Kind as Why
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.logged import request_of
 from ..disconnected.records import LoggedChange
 from .attributes import merged
-from .claims import Claims
+from .claims import WriteLeases
 from .files import CHANGED_TOO, REMOVED, TAKEN, Files
 from .owners import create_inode
-from .places import Made, Places, is_directory
+from .places import Created, RemoteNamespace, is_directory
 from .refusals import Refusals
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
@@ -83,10 +83,10 @@ class Merger:
     def __init__(
         self,
         meta: MetaServers,
-        claims: Claims,
+        write_leases: WriteLeases,
         uploads: Uploads,
         local: Local,
-        numbers: Numbers,
+        numbers: InodeNumbers,
         host: str,
         forget: Callable[[list[int]], None],
     ) -> None:
@@ -96,14 +96,18 @@ class Merger:
         self._tree = tree = local.tree
         self._log = log = local.log
         self._numbers = numbers
-        self._claims = claims
+        self._write_leases = write_leases
         self._remote = Remote(meta, numbers)
-        self._places = Places(
+        self._namespace = RemoteNamespace(
             meta, self._remote, tree, log, numbers, local.conflicts, host, local.journal.commit
         )
-        self.places = self._places
-        self._files = Files(meta, self._remote, uploads, self._places, tree, log, numbers, forget)
-        self._refusals = Refusals(self._remote, claims, uploads, self._places, local, numbers)
+        self.namespace = self._namespace
+        self._files = Files(
+            meta, self._remote, uploads, self._namespace, tree, log, numbers, forget
+        )
+        self._refusals = Refusals(
+            self._remote, write_leases, uploads, self._namespace, local, numbers
+        )
         self._waits_for_space = SPACE_TIMEOUT_S
         self._left: set[int] = set()
         """Files that were moved locally, but stay in place on the servers."""
@@ -121,11 +125,11 @@ class Merger:
             Publish: self._files.publish,
         }
 
-    async def carry_out(self, change: LoggedChange) -> bool:
+    async def apply(self, change: LoggedChange) -> bool:
         """Apply a change, or record a conflict. Return False if the servers refused it. After a
         TideError the change must be retried."""
         request = request_of(change)
-        self._places.now_ns = change.time_ns
+        self._namespace.now_ns = change.time_ns
         if await self._refusals.follows_refusal(request, change):
             return False
         attempt = 0
@@ -155,8 +159,8 @@ class Merger:
             await self._files.create(request, change)
             return
 
-        async def is_same(there: Attributes) -> bool:
-            return (there.kind, there.device) == (request.kind, request.device)
+        async def is_same(remote: Attributes) -> bool:
+            return (remote.kind, remote.device) == (request.kind, request.device)
 
         await self._make(replace(request, exclusive=True, open=False), change, is_same)
 
@@ -164,10 +168,10 @@ class Merger:
         await self._make(request, change, is_directory)
 
     async def _make_symlink(self, request: MakeSymlink, change: LoggedChange) -> None:
-        async def is_same(there: Attributes) -> bool:
-            if there.kind is not Kind.SYMLINK:
+        async def is_same(remote: Attributes) -> bool:
+            if remote.kind is not Kind.SYMLINK:
                 return False
-            return (await self._meta.call(ReadLink(there.inode))).target == request.target
+            return (await self._meta.call(ReadLink(remote.inode))).target == request.target
 
         await self._make(request, change, is_same)
 
@@ -179,23 +183,27 @@ class Merger:
     ) -> None:
         """Create an inode that has no data. ``is_same``: whether an existing inode is
         equivalent."""
-        home = await self._places.home(request.parent)
+        remote_directory = await self._namespace.writable_directory(request.parent)
 
         async def make(name: bytes) -> Attributes:
-            reply = await create_inode(self._meta, replace(request, parent=home, name=name))
-            self._places.learn_directory(request.parent, reply.parent)
+            reply = await create_inode(
+                self._meta, replace(request, parent=remote_directory, name=name)
+            )
+            self._namespace.learn_directory(request.parent, reply.parent)
             attributes: Attributes = reply.attributes
             return attributes
 
-        made = await self._places.made(request.parent, home, request.name, make, is_same)
-        self._report_taken(request.parent, request.name, made)
-        self._numbers.add(change.made, made.attributes.inode)
-        place = request.parent, request.name
-        self._places.learn(change.made, made.attributes, place, bytes_too=True)
+        created = await self._namespace.create_or_reuse(
+            request.parent, remote_directory, request.name, make, is_same
+        )
+        self._report_taken(request.parent, request.name, created)
+        self._numbers.add(change.made, created.attributes.inode)
+        dentry = request.parent, request.name
+        self._namespace.learn(change.made, created.attributes, dentry, data_too=True)
 
-    def _report_taken(self, parent: int, name: bytes, made: Made) -> None:
-        if made.name != name:
-            self._places.report(Why.NAME_NAME, (parent, name), TAKEN, ours=made)
+    def _report_taken(self, parent: int, name: bytes, created: Created) -> None:
+        if created.name != name:
+            self._namespace.report(ConflictKind.NAME_NAME, (parent, name), TAKEN, ours=created)
 
     async def _link(self, request: Link, change: LoggedChange) -> None:
         inode = await self._remote.attributes(request.inode)
@@ -203,20 +211,22 @@ class Merger:
             await self._revive(request.inode, request.parent, request.name)
             return
         # An unchanged ctime shows that the servers incremented the version themselves.
-        self._places.before(request.inode, inode)
-        home = await self._places.home(request.parent)
+        self._namespace.before(request.inode, inode)
+        remote_directory = await self._namespace.writable_directory(request.parent)
 
         async def make(name: bytes) -> Attributes:
-            reply = await self._meta.call(Link(inode.inode, home, name))
-            self._places.learn_directory(request.parent, reply.parent)
+            reply = await self._meta.call(Link(inode.inode, remote_directory, name))
+            self._namespace.learn_directory(request.parent, reply.parent)
             return reply.attributes
 
-        async def is_same(there: Attributes) -> bool:
-            return there.inode == inode.inode
+        async def is_same(remote: Attributes) -> bool:
+            return remote.inode == inode.inode
 
-        made = await self._places.made(request.parent, home, request.name, make, is_same)
-        self._report_taken(request.parent, request.name, made)
-        self._places.learn(request.inode, made.attributes)
+        created = await self._namespace.create_or_reuse(
+            request.parent, remote_directory, request.name, make, is_same
+        )
+        self._report_taken(request.parent, request.name, created)
+        self._namespace.learn(request.inode, created.attributes)
 
     async def _revive(self, inode: int, parent: int, name: bytes) -> None:
         """Handle an inode that got a new name locally and was removed remotely."""
@@ -226,39 +236,39 @@ class Merger:
         if known.kind is Kind.FILE and self._uploads.has(inode):
             await self._files.revive(inode, parent, name)
         elif known.kind is Kind.DIRECTORY:
-            await self._places.make_again(inode, parent, name)
-        elif self._numbers.is_only_here(inode):
-            detail = f"this name is for {self._places.path_of(inode)}, which the servers refused"
-            self._places.report(Why.REFUSED, (parent, name), detail)
+            await self._namespace.recreate(inode, parent, name)
+        elif self._numbers.is_local_only(inode):
+            detail = f"this name is for {self._namespace.path_of(inode)}, which the servers refused"
+            self._namespace.report(ConflictKind.REFUSED, (parent, name), detail)
         else:
             detail = "another client removed it, and it is not cached"
-            self._places.report(Why.UPDATE_REMOVE, (parent, name), detail)
+            self._namespace.report(ConflictKind.UPDATE_REMOVE, (parent, name), detail)
 
     # --- removed names
 
     async def _unlink(self, request: Unlink, change: LoggedChange) -> None:
-        place = request.parent, request.name
+        dentry = request.parent, request.name
         directory = await self._remote.attributes(request.parent)
         if directory is None:
             return  # another client has removed the whole directory
-        name = self._log.name_there(*place)
-        there = await self._remote.lookup(directory.inode, name)
-        if there is None or there.inode != self._numbers.there(change.target):
-            await self._note_elsewhere(request, change, there)
+        name = self._log.remote_name(*dentry)
+        remote = await self._remote.lookup(directory.inode, name)
+        if remote is None or remote.inode != self._numbers.to_remote(change.target):
+            await self._handle_moved_remotely(request, change, remote)
             return
-        self._places.check_writable(request.parent, directory)
-        async with self._claims.on((directory.inode, there.inode)):
-            await self._check_leads(directory.inode, name, there)
-            there = await self._remote.attributes(change.target)
-            if there is not None and self._is_loss(change.target, there):
-                others = "changed it" if self._is_changed(change.target, there) else ANOTHER_NAME
+        self._namespace.check_writable(request.parent, directory)
+        async with self._write_leases.on((directory.inode, remote.inode)):
+            await self._check_entry(directory.inode, name, remote)
+            remote = await self._remote.attributes(change.target)
+            if remote is not None and self._is_loss(change.target, remote):
+                others = "changed it" if self._is_changed(change.target, remote) else ANOTHER_NAME
                 detail = f"it was removed locally, and another client {others}: it is kept"
-                await self._note_stays(place, detail, change.target, there)
+                await self._retain_remote(dentry, detail, change.target, remote)
                 return
-            reply = await self._claims.send(Unlink(directory.inode, name))
-        self._places.moved(*place, None)
-        self._places.learn_directory(request.parent, reply.parent)
-        self._places.learn(change.target, reply.attributes)
+            reply = await self._write_leases.send(Unlink(directory.inode, name))
+        self._namespace.moved(*dentry, None)
+        self._namespace.learn_directory(request.parent, reply.parent)
+        self._namespace.learn(change.target, reply.attributes)
 
     def _is_loss(self, inode: int, now: Attributes) -> bool:
         """Whether removing one more name would lose data: remote writes, or a whole file whose
@@ -270,113 +280,115 @@ class Merger:
         return is_changed or (known is not None and known.links > 0)
 
     def _is_changed(self, inode: int, now: Attributes) -> bool:
-        return self._places.before(inode, now).data_version != now.data_version
+        return self._namespace.before(inode, now).data_version != now.data_version
 
-    async def _check_leads(self, directory: int, name: bytes, expected: Attributes) -> None:
+    async def _check_entry(self, directory: int, name: bytes, expected: Attributes) -> None:
         """Raise NO_ENTRY if a name no longer refers to the expected inode."""
-        there = await self._remote.lookup(directory, name)
-        if there is None or there.inode != expected.inode:
+        remote = await self._remote.lookup(directory, name)
+        if remote is None or remote.inode != expected.inode:
             raise TideError(Code.NO_ENTRY, f"{name!r} in directory {directory}")
 
-    async def _note_elsewhere(
-        self, request: Unlink | RemoveDirectory, change: LoggedChange, there: Attributes | None
+    async def _handle_moved_remotely(
+        self, request: Unlink | RemoveDirectory, change: LoggedChange, remote: Attributes | None
     ) -> None:
         """Handle a local removal whose inode was moved or removed remotely."""
-        if there is not None:
-            if self._tree.find(request.parent, request.name) == self._numbers.here(there.inode):
+        if remote is not None:
+            if self._tree.find(request.parent, request.name) == self._numbers.to_local(
+                remote.inode
+            ):
                 return  # a later change, which is already applied, has put it there
             detail = "it was removed locally, and another client replaced it: the new one is kept"
-            await self._note_stays((request.parent, request.name), detail, change.target, there)
+            await self._retain_remote((request.parent, request.name), detail, change.target, remote)
             return
         now = await self._remote.attributes(change.target)
         if now is None or change.target in self._left:
-            await self._places.were_done(request.parent)
+            await self._namespace.note_already_applied(request.parent)
             if now is None:
-                await self._places.lost_name(change.target)
+                await self._namespace.lost_name(change.target)
             return
-        if now.links >= self._places.before(change.target, now).links:
-            place = request.parent, request.name
+        if now.links >= self._namespace.before(change.target, now).links:
+            dentry = request.parent, request.name
             detail = "it was removed locally, and another client moved it: it is kept"
-            self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=now)
+            self._namespace.report(ConflictKind.REMOVE_UPDATE, dentry, detail, theirs=now)
 
-    async def _note_stays(
-        self, place: tuple[int, bytes], detail: str, removed: int, there: Attributes
+    async def _retain_remote(
+        self, dentry: tuple[int, bytes], detail: str, removed: int, remote: Attributes
     ) -> None:
         """Leave a remote entry in place although it was ``removed`` locally. If a later change
         gives the name to another file, as in a save, that file conflicts with the remote one."""
         # The local directory lacks the name, and later changes must not rely on that.
-        self._tree.not_complete(place[0])
-        if self._is_used_later(place):
-            await self._files.contest(place, removed)
+        self._tree.mark_incomplete(dentry[0])
+        if self._is_used_later(dentry):
+            await self._files.contest(dentry, removed)
         else:
-            self._places.report(Why.REMOVE_UPDATE, place, detail, theirs=there)
+            self._namespace.report(ConflictKind.REMOVE_UPDATE, dentry, detail, theirs=remote)
 
-    def _is_used_later(self, place: tuple[int, bytes]) -> bool:
+    def _is_used_later(self, dentry: tuple[int, bytes]) -> bool:
         """Whether a change in the log creates this name."""
-        changes = map(self._log.change, self._log.trails.at(place))
-        return any(place == _new_place(request_of(change)) for change in changes)
+        changes = map(self._log.change, self._log.trails.at(dentry))
+        return any(dentry == _new_entry(request_of(change)) for change in changes)
 
-    def _is_reordered(self, place: tuple[int, bytes], inode: int) -> bool:
+    def _is_reordered(self, dentry: tuple[int, bytes], inode: int) -> bool:
         """Whether a file stays linked while its old name goes to another existing remote file. That
         is not a save."""
-        known, other = self._tree.inode(inode), self._tree.find(*place) or 0
-        is_old = self._numbers.there(other) == other and not self._numbers.is_only_here(other)
+        known, other = self._tree.inode(inode), self._tree.find(*dentry) or 0
+        is_old = self._numbers.to_remote(other) == other and not self._numbers.is_local_only(other)
         return bool(other) and is_old and known is not None and known.links > 0
 
     async def _remove_directory(self, request: RemoveDirectory, change: LoggedChange) -> None:
-        place = request.parent, request.name
+        dentry = request.parent, request.name
         directory = await self._remote.attributes(request.parent)
         if directory is None:
             return
-        name = self._log.name_there(*place)
-        there = await self._remote.lookup(directory.inode, name)
-        if there is None or there.inode != self._numbers.there(change.target):
-            await self._note_elsewhere(request, change, there)
+        name = self._log.remote_name(*dentry)
+        remote = await self._remote.lookup(directory.inode, name)
+        if remote is None or remote.inode != self._numbers.to_remote(change.target):
+            await self._handle_moved_remotely(request, change, remote)
             return
-        self._places.check_writable(request.parent, directory)
-        async with self._claims.on((directory.inode, there.inode)):
-            await self._check_leads(directory.inode, name, there)
+        self._namespace.check_writable(request.parent, directory)
+        async with self._write_leases.on((directory.inode, remote.inode)):
+            await self._check_entry(directory.inode, name, remote)
             try:
-                reply = await self._claims.send(RemoveDirectory(directory.inode, name))
+                reply = await self._write_leases.send(RemoveDirectory(directory.inode, name))
             except TideError as error:
                 if error.code is not Code.NOT_EMPTY:
                     raise
                 detail = "it was removed locally, but has remote entries or snapshots: it is kept"
-                await self._note_stays(place, detail, change.target, there)
+                await self._retain_remote(dentry, detail, change.target, remote)
                 return
-        self._places.moved(*place, None)
-        self._places.learn_directory(request.parent, reply.parent)
-        self._places.learn(change.target, reply.attributes)
+        self._namespace.moved(*dentry, None)
+        self._namespace.learn_directory(request.parent, reply.parent)
+        self._namespace.learn(change.target, reply.attributes)
 
     # --- moved names
 
     async def _rename(self, request: Rename, change: LoggedChange) -> None:
         old = request.parent, request.name
         source = await self._remote.attributes(request.parent)
-        name = self._log.name_there(*old)
+        name = self._log.remote_name(*old)
         moved = None if source is None else await self._remote.lookup(source.inode, name)
-        if source is None or moved is None or moved.inode != self._numbers.there(change.target):
+        if source is None or moved is None or moved.inode != self._numbers.to_remote(change.target):
             await self._note_not_moved(request, change)
             return
         is_changed = moved.kind is Kind.FILE and self._is_changed(change.target, moved)
         if is_changed and await self._leave_in_place(request, change, moved):
             return
-        self._places.check_writable(request.parent, source)
-        home = await self._places.home(request.new_parent)
+        self._namespace.check_writable(request.parent, source)
+        remote_directory = await self._namespace.writable_directory(request.new_parent)
         if request.flags & RenameFlags.EXCHANGE:
-            await self._exchange(request, change, source.inode, home)
+            await self._exchange(request, change, source.inode, remote_directory)
             return
         try:
-            await self._move(request, change, source.inode, home, moved)
+            await self._move(request, change, source.inode, remote_directory, moved)
         except TideError as error:
             if error.code is not Code.INVALID:
                 raise
-            new = self._places.path(request.new_parent, request.new_name)
+            new = self._namespace.path(request.new_parent, request.new_name)
             detail = (
                 f"it was moved to {new} locally, but another client moved that directory into it:"
                 " it is not moved"
             )
-            self._places.report(Why.MOVED, old, detail)
+            self._namespace.report(ConflictKind.MOVED, old, detail)
 
     async def _leave_in_place(
         self, request: Rename, change: LoggedChange, moved: Attributes
@@ -392,7 +404,7 @@ class Merger:
             if has_name or change.displaced:
                 return False
             detail = "it was removed locally, and another client changed it: it is kept"
-            await self._note_stays(old, detail, inode, moved)
+            await self._retain_remote(old, detail, inode, moved)
             self._left.add(inode)
             return True
         await self._files.contest(old, inode)
@@ -401,117 +413,132 @@ class Merger:
         return True
 
     async def _move(
-        self, request: Rename, change: LoggedChange, source: int, home: int, moved: Attributes
+        self,
+        request: Rename,
+        change: LoggedChange,
+        source: int,
+        remote_directory: int,
+        moved: Attributes,
     ) -> None:
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
-        name = self._log.name_there(*old)
-        send = partial(self._send_rename, request, change, source, home, moved)
-        displaced = await self._remote.lookup(home, self._log.name_there(*new))
+        name = self._log.remote_name(*old)
+        send = partial(self._send_rename, request, change, source, remote_directory, moved)
+        displaced = await self._remote.lookup(remote_directory, self._log.remote_name(*new))
         if displaced is not None and displaced.inode == moved.inode:
             return  # two names of one file: both stay (rename(2))
         if displaced is not None and self._may_replace(change, displaced):
-            await send(self._log.name_there(*new), displaced)
+            await send(self._log.remote_name(*new), displaced)
             return
 
         appended: Attributes | None = None
 
-        async def is_same(there: Attributes) -> bool:
+        async def is_same(remote: Attributes) -> bool:
             nonlocal appended
-            if there.kind is not Kind.FILE or moved.kind is not Kind.FILE:
+            if remote.kind is not Kind.FILE or moved.kind is not Kind.FILE:
                 return False
             if moved.size and not self._uploads.has(change.target):
                 return False  # its data is not cached, so it cannot be compared
             if self._is_changed(change.target, moved):
                 return False  # it has remote writes that exist nowhere else
-            if await self._uploads.is_equal(change.target, there):
+            if await self._uploads.is_equal(change.target, remote):
                 return True
-            appended = await self._files.append(change.target, there, change.displaced)
+            appended = await self._files.append(change.target, remote, change.displaced)
             return appended is not None
 
         is_contested = displaced is not None and change.displaced
         base = await self._files.ancestor(change.displaced) if is_contested else ""
-        made = await self._places.made(new[0], home, new[1], send, is_same)
-        if not made.is_new:  # nothing remains to be moved
-            async with self._claims.on((source, moved.inode)):
-                await self._check_leads(source, name, moved)
-                reply = await self._claims.send(Unlink(source, name))
-            self._places.learn_directory(request.parent, reply.parent)
-            self._numbers.add(change.target, made.attributes.inode)
-            self._places.learn(change.target, appended or made.attributes, new, bytes_too=True)
-        elif made.name == new[1]:
+        created = await self._namespace.create_or_reuse(
+            new[0], remote_directory, new[1], send, is_same
+        )
+        if not created.is_new:  # nothing remains to be moved
+            async with self._write_leases.on((source, moved.inode)):
+                await self._check_entry(source, name, moved)
+                reply = await self._write_leases.send(Unlink(source, name))
+            self._namespace.learn_directory(request.parent, reply.parent)
+            self._numbers.add(change.target, created.attributes.inode)
+            self._namespace.learn(change.target, appended or created.attributes, new, data_too=True)
+        elif created.name == new[1]:
             if change.displaced and await self._remote.attributes(change.displaced) is None:
-                self._places.report(Why.UPDATE_REMOVE, new, REMOVED, ours=made)
+                self._namespace.report(ConflictKind.UPDATE_REMOVE, new, REMOVED, ours=created)
         elif change.displaced:
-            self._places.report(Why.UPDATE_UPDATE, new, CHANGED_TOO, ours=made, base=base)
+            self._namespace.report(
+                ConflictKind.UPDATE_UPDATE, new, CHANGED_TOO, ours=created, base=base
+            )
         else:
-            self._places.report(Why.NAME_NAME, new, TAKEN, ours=made)
+            self._namespace.report(ConflictKind.NAME_NAME, new, TAKEN, ours=created)
 
     async def _send_rename(
         self,
         request: Rename,
         change: LoggedChange,
         source: int,
-        home: int,
+        remote_directory: int,
         moved: Attributes,
         name: bytes,
         displaced: Attributes | None = None,
     ) -> Attributes:
         """Rename an inode to a free name, or over ``displaced``."""
         old = request.parent, request.name
-        old_name = self._log.name_there(*old)
+        old_name = self._log.remote_name(*old)
         flags = request.flags & RenameFlags.WHITEOUT
-        inodes = {source, home, moved.inode}
+        inodes = {source, remote_directory, moved.inode}
         if displaced is None:
             flags |= RenameFlags.NOREPLACE
         else:
             inodes.add(displaced.inode)
-        async with self._claims.on(inodes):
-            await self._check_leads(source, old_name, moved)
+        async with self._write_leases.on(inodes):
+            await self._check_entry(source, old_name, moved)
             if displaced is not None:
-                await self._check_leads(home, name, displaced)
-                now = await self._remote.lookup(home, name)
+                await self._check_entry(remote_directory, name, displaced)
+                now = await self._remote.lookup(remote_directory, name)
                 if now is None or not self._may_replace(change, now):
-                    raise TideError(Code.LAYOUT_CHANGED, f"{name!r} in directory {home}")
-            reply = await self._claims.send(Rename(source, old_name, home, name, flags))
-        self._places.moved(*old, (request.new_parent, name))
-        own = 1 + (source == home)
-        self._places.learn_directory(request.parent, reply.parent, own)
-        if source != home:
-            self._places.learn_directory(request.new_parent, reply.new_parent)
-        place = request.new_parent, request.new_name
-        self._places.learn(change.target, reply.attributes, place)
+                    raise TideError(
+                        Code.LAYOUT_CHANGED, f"{name!r} in directory {remote_directory}"
+                    )
+            reply = await self._write_leases.send(
+                Rename(source, old_name, remote_directory, name, flags)
+            )
+        self._namespace.moved(*old, (request.new_parent, name))
+        own = 1 + (source == remote_directory)
+        self._namespace.learn_directory(request.parent, reply.parent, own)
+        if source != remote_directory:
+            self._namespace.learn_directory(request.new_parent, reply.new_parent)
+        dentry = request.new_parent, request.new_name
+        self._namespace.learn(change.target, reply.attributes, dentry)
         if reply.displaced is not None:
-            self._places.learn(change.displaced, reply.displaced)
+            self._namespace.learn(change.displaced, reply.displaced)
         return reply.attributes
 
-    def _may_replace(self, change: LoggedChange, there: Attributes) -> bool:
+    def _may_replace(self, change: LoggedChange, remote: Attributes) -> bool:
         """Whether the destination is the inode that the local rename replaced, and is unchanged."""
-        if not change.displaced or there.inode != self._numbers.there(change.displaced):
+        if not change.displaced or remote.inode != self._numbers.to_remote(change.displaced):
             return False
-        return not self._is_loss(change.displaced, there)
+        return not self._is_loss(change.displaced, remote)
 
     async def _exchange(
-        self, request: Rename, change: LoggedChange, source: int, home: int
+        self, request: Rename, change: LoggedChange, source: int, remote_directory: int
     ) -> None:
         """Exchange two entries, if both still refer to the same inodes as they did locally."""
         old, new = (request.parent, request.name), (request.new_parent, request.new_name)
-        names = self._log.name_there(*old), self._log.name_there(*new)
-        other = self._numbers.there(change.displaced)
-        there = await self._remote.lookup(home, names[1])
-        if there is None or there.inode != other:
+        names = self._log.remote_name(*old), self._log.remote_name(*new)
+        other = self._numbers.to_remote(change.displaced)
+        remote = await self._remote.lookup(remote_directory, names[1])
+        if remote is None or remote.inode != other:
             await self._note_not_moved(request, change)
             return
-        async with self._claims.on({source, home, self._numbers.there(change.target), other}):
-            await self._check_leads(home, names[1], there)
+        async with self._write_leases.on(
+            {source, remote_directory, self._numbers.to_remote(change.target), other}
+        ):
+            await self._check_entry(remote_directory, names[1], remote)
             moved = await self._remote.lookup(source, names[0])
-            if moved is None or moved.inode != self._numbers.there(change.target):
+            if moved is None or moved.inode != self._numbers.to_remote(change.target):
                 raise TideError(Code.NO_ENTRY, f"{names[0]!r} in directory {source}")
-            reply = await self._claims.send(
-                Rename(source, names[0], home, names[1], RenameFlags.EXCHANGE)
+            reply = await self._write_leases.send(
+                Rename(source, names[0], remote_directory, names[1], RenameFlags.EXCHANGE)
             )
-        self._places.learn(change.target, reply.attributes, new)
+        self._namespace.learn(change.target, reply.attributes, new)
         if reply.displaced is not None:
-            self._places.learn(change.displaced, reply.displaced, old)
+            self._namespace.learn(change.displaced, reply.displaced, old)
 
     async def _note_not_moved(self, request: Rename, change: LoggedChange) -> None:
         """Handle a local rename whose inode does not have its old name on the servers."""
@@ -526,23 +553,21 @@ class Merger:
             else:
                 await self._revive(change.target, *new)
             return
-        home = await self._remote.attributes(request.new_parent)
-        if home is not None:
-            there = await self._remote.lookup(home.inode, self._log.name_there(*new))
-            if there is not None and there.inode == now.inode:
-                self._places.learn(change.target, now, new)
+        remote_directory = await self._remote.attributes(request.new_parent)
+        if remote_directory is not None:
+            remote = await self._remote.lookup(remote_directory.inode, self._log.remote_name(*new))
+            if remote is not None and remote.inode == now.inode:
+                self._namespace.learn(change.target, now, new)
                 if request.parent == request.new_parent:
-                    await self._places.were_done(request.parent, 2)
+                    await self._namespace.note_already_applied(request.parent, 2)
                 else:
-                    await self._places.were_done(request.parent)
-                    await self._places.were_done(request.new_parent)
+                    await self._namespace.note_already_applied(request.parent)
+                    await self._namespace.note_already_applied(request.new_parent)
                 if change.displaced:
-                    await self._places.lost_name(change.displaced)
+                    await self._namespace.lost_name(change.displaced)
                 return  # it is already at the destination
-        detail = (
-            f"it was moved to {self._places.path(*new)} locally, and another client moved it, too"
-        )
-        self._places.report(Why.MOVED, old, detail, theirs=now)
+        detail = f"it was moved to {self._namespace.path(*new)} locally, and another client moved it, too"
+        self._namespace.report(ConflictKind.MOVED, old, detail, theirs=now)
 
     # --- attributes
 
@@ -551,20 +576,22 @@ class Merger:
         if now is None:
             self._note_no_attributes(request.inode)
             return
-        async with self._claims.on((now.inode,)):
+        async with self._write_leases.on((now.inode,)):
             now = await self._remote.attributes(request.inode)
             if now is None:
                 raise TideError(Code.STALE_HANDLE, f"inode {request.inode}")
-            before = self._places.before(request.inode, now)
+            before = self._namespace.before(request.inode, now)
             wanted, conflicts = merged(request, before, now, change.time_ns)
             if wanted is not None:
-                reply = await self._claims.send(replace(wanted, inode=now.inode))
+                reply = await self._write_leases.send(replace(wanted, inode=now.inode))
                 now = reply.attributes
-        self._places.learn(request.inode, now)
+        self._namespace.learn(request.inode, now)
         if conflicts:
-            place = self._places.place_of(request.inode)
-            self._places.report(
-                Why.UPDATE_UPDATE, place, "; ".join(conflicts) + ": the remote values are kept"
+            dentry = self._namespace.entry_of(request.inode)
+            self._namespace.report(
+                ConflictKind.UPDATE_UPDATE,
+                dentry,
+                "; ".join(conflicts) + ": the remote values are kept",
             )
 
     def _note_no_attributes(self, inode: int) -> None:
@@ -573,41 +600,41 @@ class Merger:
         if known is None or not known.links or inode in self._left:
             return
         detail = "only its attributes were changed locally; another client removed or replaced it"
-        self._places.report(Why.UPDATE_REMOVE, self._places.place_of(inode), detail)
+        self._namespace.report(ConflictKind.UPDATE_REMOVE, self._namespace.entry_of(inode), detail)
 
     async def _set_xattr(self, request: SetXattr | RemoveXattr, change: LoggedChange) -> None:
         now = await self._remote.attributes(request.inode)
         if now is None:
             self._note_no_attributes(request.inode)
             return
-        self._places.before(request.inode, now)  # see _link
+        self._namespace.before(request.inode, now)  # see _link
         base = self._log.base(request.inode)
         known = {} if base is None else dict(base.xattrs)
         ours = request.value if isinstance(request, SetXattr) else None
-        async with self._claims.on((now.inode,)):
+        async with self._write_leases.on((now.inode,)):
             theirs = await self._remote.xattr(now.inode, request.name)
             if theirs != ours:
                 is_same = base is None or base.attributes.change == now.change
                 if not is_same and theirs != known.get(request.name):
                     detail = f"another client changed the attribute {request.name.decode()} as well"
-                    place = self._places.place_of(request.inode)
-                    self._places.report(
-                        Why.UPDATE_UPDATE, place, f"{detail}: the remote value is kept"
+                    dentry = self._namespace.entry_of(request.inode)
+                    self._namespace.report(
+                        ConflictKind.UPDATE_UPDATE, dentry, f"{detail}: the remote value is kept"
                     )
                     return
-                there: Change[Any] = replace(request, inode=now.inode)
-                if isinstance(there, SetXattr):
-                    there = replace(there, flags=0)
-                reply = await self._claims.send(there)
+                remote: Change[Any] = replace(request, inode=now.inode)
+                if isinstance(remote, SetXattr):
+                    remote = replace(remote, flags=0)
+                reply = await self._write_leases.send(remote)
                 now = reply.attributes
         if ours is None:
             known.pop(request.name, None)
         else:
             known[request.name] = ours
-        self._places.learn(request.inode, now, xattrs=known)
+        self._namespace.learn(request.inode, now, xattrs=known)
 
 
-def _new_place(request: Change[Any]) -> tuple[int, bytes] | None:
+def _new_entry(request: Change[Any]) -> tuple[int, bytes] | None:
     """The directory entry that a change creates."""
     if isinstance(request, Rename):
         return request.new_parent, request.new_name

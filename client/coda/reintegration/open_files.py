@@ -13,7 +13,7 @@ from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from .group_rules import GroupRules
 from .group_sender import GroupSender
-from .questions import Questions
+from .questions import Queries
 
 
 class OpenFileReview:
@@ -37,29 +37,29 @@ class OpenFileReview:
             self._state, self._reviewed = self._servers.changed, set()
         pending: dict[int, FileSet | None] = {}
         for inode in set(self._servers.open_inodes()) - self._reviewed:
-            known, place = self._tree.inode(inode), self._tree.place(inode)
-            if known is None or not known.links or place is None:
+            known, dentry = self._tree.inode(inode), self._tree.entry(inode)
+            if known is None or not known.links or dentry is None:
                 continue
-            files = self._log.sets.of(place)
-            if files is not None and place != files.main:
+            files = self._log.sets.of(dentry)
+            if files is not None and dentry != files.main:
                 pending[inode] = files
             elif self._containers.changed(inode):
                 pending[inode] = None
         return pending
 
-    async def run(self, questions: Questions, sender: GroupSender, rules: GroupRules) -> None:
+    async def run(self, queries: Queries, sender: GroupSender, rules: GroupRules) -> None:
         """Review the pending files. This may add changes to the log."""
         pending, reviewed = self.pending(), self._reviewed
         for files in sorted({one for one in pending.values() if one is not None}):
             await rules.check_open(files, self._servers.clock.wall_ns())
         numbers, log_writes = self._servers.numbers, self._servers.log_writes
         written = [one for one in pending if self._containers.changed(one)]
-        now = await questions.attributes({numbers.there(inode): inode for inode in written})
+        now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
         for inode in written:
-            there = now.get(inode)
-            is_gone = there is None or not there.links
+            remote = now.get(inode)
+            is_gone = remote is None or not remote.links
             # Writes under a lock would be dropped if another client holds the lock by now.
-            is_safe = sender.is_unchanged(inode, there) and not self._servers.is_locked(inode)
+            is_safe = sender.is_unchanged(inode, remote) and not self._servers.is_locked(inode)
             if log_writes is not None and (is_gone or not is_safe):
                 await log_writes(inode, appends=is_gone)
         reviewed.update(pending)

@@ -9,31 +9,31 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, Kind, was_only_marked
+from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
 from ...servers.interface import MetaServers
-from ..disconnected.change_log import ChangeLog
-from ..disconnected.conflicts import Action, Conflict, Conflicts, Place, Redo
-from ..disconnected.conflicts import Kind as Why
+from ..disconnected.change_log import OfflineLog
+from ..disconnected.conflicts import Action, Conflict, Conflicts, Redo, RemoteEntry
+from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import git_directory_of
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.records import NewFile
 from ..disconnected.tree import DEPTH_MAX, Tree
-from .attributes import may_still_write, with_old_bytes
+from .attributes import may_still_write, with_base_data
 from .conflict_names import conflict_name
 from .owners import create_inode
 from .remote import Remote
 
 NOWHERE = 0
 """Stands for an unknown directory."""
-MADE_AGAIN = "another client removed this directory; it was recreated for the local changes in it"
+RECREATED = "another client removed this directory; it was recreated for the local changes in it"
 _FINAL = frozenset({Code.OVER_QUOTA, Code.ACCESS_DENIED, Code.NOT_PERMITTED})
 """The refusals after which a change is not retried."""
 
 
-class Made(NamedTuple):
+class Created(NamedTuple):
     """The remote inode for a local entry, under its own ``name`` or a conflict name. ``is_new``: it
     was just created. ``theirs``: the inode under the original name, if a conflict name was
     needed."""
@@ -48,7 +48,7 @@ IsSame = Callable[[Attributes], Awaitable[bool]]
 """Whether an existing remote inode is equivalent to the one to be created."""
 
 
-class Places:
+class RemoteNamespace:
     """Finds and creates remote entries, and writes the conflict list. ``now_ns``: the time of the
     change that is being applied."""
 
@@ -57,8 +57,8 @@ class Places:
         meta: MetaServers,
         remote: Remote,
         tree: Tree,
-        log: ChangeLog,
-        numbers: Numbers,
+        log: OfflineLog,
+        numbers: InodeNumbers,
         conflicts: Conflicts,
         host: str,
         commit: Callable[[], None],
@@ -79,39 +79,40 @@ class Places:
 
     def report(
         self,
-        why: Why,
-        place: tuple[int, bytes],
+        kind: ConflictKind,
+        dentry: tuple[int, bytes],
         detail: str,
         *,
         theirs: Attributes | None = None,
-        ours: Made | None = None,
+        ours: Created | None = None,
         logged: bytes = b"",
         kept: str = "",
         base: str = "",
         companions: Iterable[bytes] = (),
         redo: Redo | None = None,
     ) -> None:
-        """Record a conflict. ``place``: the local number of the directory, and the name.
+        """Record a conflict. ``entry``: the local number of the directory, and the name.
 
         ``theirs``: the remote version; by default ``ours.theirs``. ``ours``: the local version as
         stored on the servers, in the same directory. Both have remote inode numbers. ``logged``:
         instead of ``ours``, the name that a logged change will give the local version. ``kept``:
-        that version in the cache directory; see ``report_kept``. For the rest see ``Conflict``. The
-        versions of ``logged`` and ``companions`` are recorded when the log is empty.
+        that version in the cache directory; see ``report_quarantined``. For the rest see
+        ``Conflict``. The versions of ``logged`` and ``companions`` are recorded when the log is
+        empty.
         """
         name, suffixes = logged if ours is None else ours.name, list(companions)
-        copy = (place[0], name) if name else None
+        copy = (dentry[0], name) if name else None
         theirs = theirs or (ours.theirs if ours else None)
-        has_own_work = why != Why.REFUSED and self._is_own_work(theirs, place)
+        has_own_work = kind != ConflictKind.REFUSED and self._is_own_work(theirs, dentry)
         if has_own_work:
             detail += "; the remote file was written on this machine under another name"
         conflict = Conflict(
-            *(why, self.path(*place), kept if copy is None else self.path(*copy), detail),
+            *(kind, self.path(*dentry), kept if copy is None else self.path(*copy), detail),
             time_ns=self.now_ns,
             base=base,
-            place=self.there(place),
+            entry=self.to_remote(dentry),
             their_version=theirs,
-            our_place=None if copy is None else self.there(copy),
+            our_entry=None if copy is None else self.to_remote(copy),
             our_version=None if ours is None else ours.attributes,
             companions=suffixes,
             redo=redo,
@@ -120,27 +121,27 @@ class Places:
         )
         self._conflicts.add(conflict)
 
-    def _is_own_work(self, theirs: Attributes | None, place: tuple[int, bytes]) -> bool:
+    def _is_own_work(self, theirs: Attributes | None, dentry: tuple[int, bytes]) -> bool:
         """Whether another client has moved to this entry a file that this mount wrote elsewhere."""
         if theirs is None or theirs.kind is not Kind.FILE:
             return False
-        inode = self._numbers.here(theirs.inode)
-        is_elsewhere = place not in (self.place(inode), *self._tree.names_of(inode))
-        return is_elsewhere and self._tree.was_written_here(inode, theirs.data_version)
+        inode = self._numbers.to_local(theirs.inode)
+        is_elsewhere = dentry not in (self.entry(inode), *self._tree.names_of(inode))
+        return is_elsewhere and self._tree.was_written_locally(inode, theirs.data_version)
 
-    def report_kept(
+    def report_quarantined(
         self,
-        place: tuple[int, bytes],
+        dentry: tuple[int, bytes],
         detail: str,
         inode: int,
         kept: str,
         replaces: Attributes | None,
     ) -> None:
         """Record a refused save. The data of ``inode`` is quarantined in ``kept``
-        (``Uploads.keep``), and belongs at ``place``. ``replaces``: the remote version that it
+        (``Uploads.quarantine``), and belongs at ``entry``. ``replaces``: the remote version that it
         replaces (see ``based_on``); None: the file is new."""
         redo = self.redo(Action.WRITE, inode) if kept else None
-        self.report(Why.REFUSED, place, detail, theirs=replaces, kept=kept, redo=redo)
+        self.report(ConflictKind.REFUSED, dentry, detail, theirs=replaces, kept=kept, redo=redo)
 
     def redo(self, action: Action, inode: int) -> Redo | None:
         """How to recreate a local inode; None if it has since been removed."""
@@ -152,17 +153,19 @@ class Places:
     def based_on(self, inode: int) -> Attributes | None:
         """The remote version on which the local changes are based, with the remote inode number."""
         base = self._log.base(inode)
-        return None if base is None else replace(base.attributes, inode=self._numbers.there(inode))
+        return (
+            None if base is None else replace(base.attributes, inode=self._numbers.to_remote(inode))
+        )
 
-    def there(self, place: tuple[int, bytes]) -> Place:
+    def to_remote(self, dentry: tuple[int, bytes]) -> RemoteEntry:
         """Convert a local entry to the form that a conflict records."""
-        directory, name = place
+        directory, name = dentry
         for _ in range(DEPTH_MAX):
-            if not self._numbers.is_only_here(directory):
+            if not self._numbers.is_local_only(directory):
                 break
-            directory, above = self.place(directory)
+            directory, above = self.entry(directory)
             name = above + b"/" + name
-        return Place(self._numbers.there(directory), name)
+        return RemoteEntry(self._numbers.to_remote(directory), name)
 
     def is_kept(self, inode: int) -> bool:
         """Whether a conflict holds the local version of a file."""
@@ -175,34 +178,34 @@ class Places:
 
     def path_of(self, inode: int) -> str:
         """The path of an inode after the changes applied so far."""
-        return self.path(*self.place_of(inode))
+        return self.path(*self.entry_of(inode))
 
-    def place_of(self, inode: int) -> tuple[int, bytes]:
-        """Like ``place``, but the top directory is its own parent, with an empty name."""
-        return (inode, b"") if inode == self._tree.top else self.place(inode)
+    def entry_of(self, inode: int) -> tuple[int, bytes]:
+        """Like ``entry``, but the top directory is its own parent, with an empty name."""
+        return (inode, b"") if inode == self._tree.top else self.entry(inode)
 
     # --- tracking the remote state
 
-    def place(self, inode: int) -> tuple[int, bytes]:
+    def entry(self, inode: int) -> tuple[int, bytes]:
         """The directory and name of an inode after the changes applied so far."""
         base = self._log.base(inode)
         if base is not None and base.parent:
             return base.parent, base.name
-        found = self._refused.get(inode) or self._tree.place(inode)
+        found = self._refused.get(inode) or self._tree.entry(inode)
         return found or (NOWHERE, f"inode {inode}".encode())
 
-    def refused(self, inode: int, place: tuple[int, bytes]) -> None:
+    def refused(self, inode: int, dentry: tuple[int, bytes]) -> None:
         """Remember the local entry of an inode whose creation was refused."""
-        self._refused[inode] = place
+        self._refused[inode] = dentry
 
-    def accepted(self, place: tuple[int, bytes]) -> None:
+    def accepted(self, dentry: tuple[int, bytes]) -> None:
         """Record that a file whose creation was refused now exists on the servers."""
-        self._conflicts.accepted(self.path(*place), self.there(place))
+        self._conflicts.accepted(self.path(*dentry), self.to_remote(dentry))
 
     def before(self, inode: int, now: Attributes) -> Attributes:
         """The attributes of an inode before any remote change; ``now`` if they are unknown."""
         base = self._log.base(inode)
-        if base is not None and was_only_marked(base.attributes, now):
+        if base is not None and was_only_invalidated(base.attributes, now):
             self._log.rebase(replace(now, inode=inode))
             return now
         if base is not None:
@@ -214,31 +217,31 @@ class Places:
         self,
         inode: int,
         attributes: Attributes,
-        place: tuple[int, bytes] | None = None,
+        dentry: tuple[int, bytes] | None = None,
         *,
-        bytes_too: bool = False,
+        data_too: bool = False,
         xattrs: dict[bytes, bytes] | None = None,
     ) -> None:
-        """Record the remote attributes of an inode after a local change was applied. ``bytes_too``:
+        """Record the remote attributes of an inode after a local change was applied. ``data_too``:
         the remote data equals the local data."""
-        if place is not None and (name := self._log.name_there(*place)) != place[1]:
-            self._conflicts.replaced(self.there((place[0], name)), attributes)
+        if dentry is not None and (name := self._log.remote_name(*dentry)) != dentry[1]:
+            self._conflicts.replaced(self.to_remote((dentry[0], name)), attributes)
         attributes = replace(attributes, inode=inode)
         base = self._log.base(inode)
-        if base is not None and not bytes_too:
-            attributes = with_old_bytes(attributes, base.attributes)
+        if base is not None and not data_too:
+            attributes = with_base_data(attributes, base.attributes)
         if self._log.touches(inode):
-            self._log.rebase(attributes, place, xattrs)
+            self._log.rebase(attributes, dentry, xattrs)
         else:
             self._tree.adopt(attributes)
 
     def may_be_sent(self, inode: int, at: int, count: int) -> None:
-        """Record that appended data is about to be sent: see ``ChangeLog``."""
+        """Record that appended data is about to be sent: see ``OfflineLog``."""
         self._log.may_be_sent(inode, at, count)
         self._commit()
 
     def sends_as(self, file: NewFile) -> None:
-        """Record that a new file is about to get its name: see ``ChangeLog``."""
+        """Record that a new file is about to get its name: see ``OfflineLog``."""
         self._log.sends_as(file)
         self._commit()
 
@@ -246,7 +249,7 @@ class Places:
         """Record the remote attributes of a directory after this mount changed ``own`` entries. If
         other clients changed entries too, mark it as incomplete."""
         if not self._log.rebase_directory(directory, now, own):
-            self._tree.not_complete(directory)
+            self._tree.mark_incomplete(directory)
 
     async def lost_name(self, inode: int) -> None:
         """Update an inode whose name is already removed, as the local change intends. No reply
@@ -258,7 +261,7 @@ class Places:
         elif known is not None and not known.links:
             self.learn(inode, known.attributes())
 
-    async def were_done(self, directory: int, changes: int = 1) -> None:
+    async def note_already_applied(self, directory: int, changes: int = 1) -> None:
         """Account for entry changes that are already in effect: this mount's own, whose reply was
         lost, or identical changes by other clients."""
         now = await self._remote.attributes(directory)
@@ -267,7 +270,7 @@ class Places:
 
     # --- directories
 
-    async def home(self, directory: int) -> int:
+    async def writable_directory(self, directory: int) -> int:
         """The remote number of a directory in which an entry will be changed. The directory is
         recreated if it was removed remotely. ACCESS_DENIED: write permission was revoked."""
         if directory == NOWHERE:
@@ -278,7 +281,7 @@ class Places:
             return now.inode
         if directory == ROOT:
             raise TideError(Code.STALE_HANDLE, "the root directory")
-        return await self.make_again(directory, *self.place(directory))
+        return await self.recreate(directory, *self.entry(directory))
 
     def check_writable(self, directory: int, now: Attributes) -> None:
         """Raise ACCESS_DENIED if another client has revoked write permission on the directory."""
@@ -288,69 +291,80 @@ class Places:
                 f"another client revoked the permission to change {self.path_of(directory)}",
             )
 
-    async def make_again(self, directory: int, parent: int, name: bytes) -> int:
+    async def recreate(self, directory: int, parent: int, name: bytes) -> int:
         """Recreate a remotely removed directory under this name. Return its remote number."""
-        home = await self.home(parent)
-        place = parent, name
-        there = await self._remote.lookup(home, self._log.name_there(parent, name))
+        remote_directory = await self.writable_directory(parent)
+        dentry = parent, name
+        remote = await self._remote.lookup(remote_directory, self._log.remote_name(parent, name))
         # A directory that the servers never had is already listed as refused.
-        was_removed = there is None and not self._numbers.is_only_here(directory)
+        was_removed = remote is None and not self._numbers.is_local_only(directory)
         number = 0
         if was_removed:
-            path, at = self.path(*place), self.there(place)
-            early = Conflict(Why.UPDATE_REMOVE, path, path, MADE_AGAIN, self.now_ns)
-            number = self._conflicts.add(replace(early, place=at, our_place=at))
+            path, at = self.path(*dentry), self.to_remote(dentry)
+            early = Conflict(ConflictKind.UPDATE_REMOVE, path, path, RECREATED, self.now_ns)
+            number = self._conflicts.add(replace(early, entry=at, our_entry=at))
             self._commit()  # once it exists, the removal can no longer be detected
-        if there is None or there.kind is not Kind.DIRECTORY:
+        if remote is None or remote.kind is not Kind.DIRECTORY:
             known = self._tree.inode(directory)
             mode, uid, gid = (0o700, 0, 0) if known is None else (known.mode, known.uid, known.gid)
 
             async def make(free: bytes) -> Attributes:
-                reply = await create_inode(self._meta, MakeDirectory(home, free, mode, uid, gid))
+                reply = await create_inode(
+                    self._meta, MakeDirectory(remote_directory, free, mode, uid, gid)
+                )
                 return reply.attributes
 
             try:
-                made = await self.made(parent, home, name, make, is_directory)
+                created = await self.create_or_reuse(
+                    parent, remote_directory, name, make, is_directory
+                )
             except TideError as error:
                 if error.code in _FINAL and self._conflicts.resolved(number):
                     detail = f"another client removed it, and it cannot be recreated: {error}"
-                    self.report(Why.REFUSED, place, detail, redo=self.redo(Action.MKDIR, directory))
+                    self.report(
+                        ConflictKind.REFUSED,
+                        dentry,
+                        detail,
+                        redo=self.redo(Action.MKDIR, directory),
+                    )
                 raise
-            there = made.attributes
-            if was_removed or made.name != name:
-                self.report(Why.UPDATE_REMOVE, place, MADE_AGAIN, ours=made)
-        self._numbers.add(directory, there.inode)
-        self._tree.not_complete(directory)
-        self.learn(directory, there, (parent, name), bytes_too=True)
-        return there.inode
+            remote = created.attributes
+            if was_removed or created.name != name:
+                self.report(ConflictKind.UPDATE_REMOVE, dentry, RECREATED, ours=created)
+        self._numbers.add(directory, remote.inode)
+        self._tree.mark_incomplete(directory)
+        self.learn(directory, remote, (parent, name), data_too=True)
+        return remote.inode
 
     # --- names
 
-    async def made(
+    async def create_or_reuse(
         self,
         parent: int,
-        home: int,
+        remote_directory: int,
         name: bytes,
         make: Callable[[bytes], Awaitable[Attributes]],
         is_same: IsSame,
-    ) -> Made:
+    ) -> Created:
         """Create an inode under a local name, or under a conflict name if that is taken. An
         existing inode for which ``is_same`` holds is reused."""
         theirs = None
         for attempt in count():
             free = self.conflict_name(parent, name, attempt) if attempt else name
-            there = await self._remote.lookup(home, free)
-            copy = self._numbers.here(there.inode) if there is not None and attempt else 0
+            remote = await self._remote.lookup(remote_directory, free)
+            copy = self._numbers.to_local(remote.inode) if remote is not None and attempt else 0
             if copy and self._log.may_have_taken(copy, parent, free):
                 continue  # the copy of an earlier conflict, which the log removes or moves
-            if there is not None and not await is_same(there):
-                theirs = theirs or there
+            if remote is not None and not await is_same(remote):
+                theirs = theirs or remote
                 continue
-            made = Made(there or await make(free), free, is_new=there is None, theirs=theirs)
+            created = Created(
+                remote or await make(free), free, is_new=remote is None, theirs=theirs
+            )
             self._log.renamed(parent, name, free)
-            if not made.is_new:
-                await self.were_done(parent)
-            return made
+            if not created.is_new:
+                await self.note_already_applied(parent)
+            return created
         raise AssertionError("there is always a next name")
 
     def conflict_name(self, parent: int, name: bytes, attempt: int, reserved: int = 0) -> bytes:
@@ -363,13 +377,13 @@ class Places:
 
     def moved(self, parent: int, name: bytes, to: tuple[int, bytes] | None) -> None:
         """Record that a local entry has moved to the remote entry ``to``; None: it was removed."""
-        there = self._log.name_there(parent, name)
-        if there != name:
-            new = (None, "") if to is None else (self.there(to), self.path(*to))
-            self._conflicts.moved(self.there((parent, there)), *new)
+        remote = self._log.remote_name(parent, name)
+        if remote != name:
+            new = (None, "") if to is None else (self.to_remote(to), self.path(*to))
+            self._conflicts.moved(self.to_remote((parent, remote)), *new)
             self._log.renamed(parent, name, name)
 
 
-async def is_directory(there: Attributes) -> bool:
+async def is_directory(remote: Attributes) -> bool:
     """Whether an inode is a directory: two directories under one name are merged."""
-    return there.kind is Kind.DIRECTORY
+    return remote.kind is Kind.DIRECTORY

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from ....fs.attributes import Kind, was_only_marked
+from ....fs.attributes import Kind, was_only_invalidated
 from ....fs.messages.meta import (
     Change,
     Create,
@@ -18,12 +18,12 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....fs.process.quantities import format_size
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.logged import directories_of, inodes_of, request_of, subject_of
 from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
-from .questions import Questions, each
+from .questions import Queries, each
 
 LATER_MAX = 16
 """The number of later changes of an inode that are searched for a rename."""
@@ -42,11 +42,11 @@ class Planned(NamedTuple):
 class Planner:
     """Compares changes with the remote state."""
 
-    def __init__(self, local: Local, numbers: Numbers, questions: Questions) -> None:
+    def __init__(self, local: Local, numbers: InodeNumbers, queries: Queries) -> None:
         self._log = local.log
         self._tree = local.tree
         self._numbers = numbers
-        self._questions = questions
+        self._queries = queries
 
     async def plan(self, changes: Sequence[LoggedChange]) -> list[Planned]:
         """Describe the changes, each with its expected conflict."""
@@ -78,16 +78,16 @@ class Planner:
         bases = {
             inode: base.attributes
             for inode in inodes
-            if (base := self._log.base(inode)) and not self._numbers.is_only_here(inode)
+            if (base := self._log.base(inode)) and not self._numbers.is_local_only(inode)
         }
-        now = await self._questions.attributes({self._numbers.there(one): one for one in bases})
+        now = await self._queries.attributes({self._numbers.to_remote(one): one for one in bases})
         removed = {inode for inode in bases if inode not in now or not now[inode].links}
         written = {
             inode
             for inode in bases.keys() - removed
             if now[inode].kind is Kind.FILE
             and now[inode].data_version != bases[inode].data_version
-            and not was_only_marked(bases[inode], now[inode])
+            and not was_only_invalidated(bases[inode], now[inode])
         }
         found = {}
         for at, (change, request) in enumerate(zip(changes, requests, strict=True)):
@@ -120,20 +120,20 @@ class Planner:
         found: dict[int, str] = {}
 
         async def has(directory: int, name: bytes, inode: int) -> bool:
-            there = self._numbers.there
-            return await self._questions.lookup(there(directory), name) == there(inode)
+            to_remote = self._numbers.to_remote
+            return await self._queries.lookup(to_remote(directory), name) == to_remote(inode)
 
-        async def look(at: int) -> None:
+        async def check(at: int) -> None:
             request, inode = requests[at], changes[at].target
             base = self._log.base(inode)
             if not isinstance(request, Rename) or base is None:
                 return
             old, new = (request.parent, request.name), (request.new_parent, request.new_name)
-            is_first = old == (base.parent, base.name) and not self._numbers.is_only_here(inode)
+            is_first = old == (base.parent, base.name) and not self._numbers.is_local_only(inode)
             if is_first and not await has(*old, inode) and not await has(*new, inode):
                 found[at] = "another client moved it, too"
 
-        await each(look, range(len(changes)))
+        await each(check, range(len(changes)))
         return found
 
     async def _taken(
@@ -142,19 +142,21 @@ class Planner:
         """The changes that need a name which another client has taken."""
         found: dict[int, str] = {}
 
-        async def look(at: int) -> None:
+        async def check(at: int) -> None:
             request, change = requests[at], changes[at]
             if isinstance(request, Rename):
                 parent, name = request.new_parent, request.new_name
             else:
                 parent, name = getattr(request, "parent", 0), getattr(request, "name", b"")
-            inode = await self._questions.lookup(self._numbers.there(parent), name)
-            is_known = self._log.touches(self._numbers.here(inode))  # an earlier change moves it
-            if inode and not is_known and self._numbers.here(inode) != change.displaced:
+            inode = await self._queries.lookup(self._numbers.to_remote(parent), name)
+            is_known = self._log.touches(
+                self._numbers.to_local(inode)
+            )  # an earlier change moves it
+            if inode and not is_known and self._numbers.to_local(inode) != change.displaced:
                 found[at] = "another client has taken this name"
 
         naming = (Create, MakeSymlink, Link, Rename)
-        await each(look, [at for at, one in enumerate(requests) if isinstance(one, naming)])
+        await each(check, [at for at, one in enumerate(requests) if isinstance(one, naming)])
         return found
 
 

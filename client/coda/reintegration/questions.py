@@ -7,7 +7,7 @@ import trio
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.limits import CONFIRMED_MAX, READDIR_ENTRIES_MAX
+from ....fs.limits import LEASE_BATCH_MAX, READDIR_ENTRIES_MAX
 from ....fs.messages.leases import Confirm
 from ....fs.messages.meta import GetAttributes, GetSpace, Lookup, ReadDirectory
 from ...servers.interface import MetaServers
@@ -16,23 +16,23 @@ MISSED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
 """The errors for inodes and names that do not exist."""
 
 
-class Questions:
+class Queries:
     """The queries of one client."""
 
     def __init__(self, meta: MetaServers) -> None:
         self._meta = meta
         self._limited: dict[int, bool] = {}
 
-    async def attributes(self, here: Mapping[int, int]) -> dict[int, Attributes]:
-        """The attributes of the inodes that exist. ``here`` maps remote numbers to the local
+    async def attributes(self, local_numbers: Mapping[int, int]) -> dict[int, Attributes]:
+        """The attributes of the inodes that exist. ``to_local`` maps remote numbers to the local
         numbers that are the keys of the result."""
         found: dict[int, Attributes] = {}
-        wanted = sorted(here)
-        for start in range(0, len(wanted), CONFIRMED_MAX):
-            reply = await self._meta.call(Confirm(wanted[start : start + CONFIRMED_MAX]))
+        wanted = sorted(local_numbers)
+        for start in range(0, len(wanted), LEASE_BATCH_MAX):
+            reply = await self._meta.call(Confirm(wanted[start : start + LEASE_BATCH_MAX]))
             found.update((one.inode, one) for one in reply.attributes)
 
-        async def ask(inode: int) -> None:
+        async def query(inode: int) -> None:
             """Query an inode that is deleted, or on which another client holds a write lease."""
             try:
                 found[inode] = (await self._meta.call(GetAttributes(inode))).attributes
@@ -40,8 +40,8 @@ class Questions:
                 if error.code is not Code.STALE_HANDLE:
                     raise
 
-        await each(ask, [inode for inode in wanted if inode not in found])
-        return {here[inode]: attributes for inode, attributes in found.items()}
+        await each(query, [inode for inode in wanted if inode not in found])
+        return {local_numbers[inode]: attributes for inode, attributes in found.items()}
 
     async def lookup(self, directory: int, name: bytes) -> int:
         """The inode of a name; 0: there is none."""
@@ -72,7 +72,7 @@ class Questions:
         """The directories that are in a volume with a quota."""
         wanted = set(directories)
 
-        async def ask(inode: int) -> None:
+        async def query(inode: int) -> None:
             try:
                 self._limited[inode] = (await self._meta.call(GetSpace(inode))).by_quota
             except TideError as error:
@@ -80,7 +80,7 @@ class Questions:
                     raise
                 self._limited[inode] = False
 
-        await each(ask, [inode for inode in wanted if inode not in self._limited])
+        await each(query, [inode for inode in wanted if inode not in self._limited])
         return {inode for inode in wanted if self._limited[inode]}
 
 

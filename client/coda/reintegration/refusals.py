@@ -24,17 +24,17 @@ from ....fs.messages.meta import (
 )
 from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
-from ..disconnected.conflicts import Kind as Why
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..disconnected.logged import Place, directories_of, place_freed_by, request_of, subject_of
+from ..disconnected.logged import EntryKey, directories_of, entry_freed_by, request_of, subject_of
 from ..disconnected.records import LoggedChange
-from .claims import Claims
-from .places import Places
+from .claims import WriteLeases
+from .places import RemoteNamespace
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
 
-_SAID = {
+_MESSAGES = {
     Create: "it could not be created",
     MakeDirectory: "the directory could not be created",
     MakeSymlink: "the link could not be created",
@@ -58,16 +58,16 @@ class Refusals:
     def __init__(
         self,
         remote: Remote,
-        claims: Claims,
+        write_leases: WriteLeases,
         uploads: Uploads,
-        places: Places,
+        namespace: RemoteNamespace,
         local: Local,
-        numbers: Numbers,
+        numbers: InodeNumbers,
     ) -> None:
         self._remote = remote
-        self._claims = claims
+        self._write_leases = write_leases
         self._uploads = uploads
-        self._places = places
+        self._namespace = namespace
         self._log, self._tree = local.log, local.tree
         self._numbers = numbers
         self._errors: dict[int, TideError] = {}
@@ -77,7 +77,7 @@ class Refusals:
         """Whether a change affects an inode whose creation was refused. Such a change is not sent:
         the inode's conflict entry covers it, or it gets its own."""
         inode = subject_of(change, request)
-        if change.made or not self._numbers.is_only_here(inode):
+        if change.made or not self._numbers.is_local_only(inode):
             return False
         error, known = self._errors.get(inode), self._tree.inode(inode)
         if known is None or (error is None and self._uploads.has(inode)):
@@ -85,15 +85,15 @@ class Refusals:
         if isinstance(request, Publish):
             if error is None or not self._uploads.has(inode) or self._keeps_name(inode):
                 return False
-            await self._keep(inode, error)
+            await self._quarantine(inode, error)
         elif isinstance(request, SetXattr | RemoveXattr):
-            detail = f"{_SAID[SetXattr]}: the servers have refused to create it"
-            self._places.report(Why.REFUSED, self._final_place(inode), detail)
+            detail = f"{_MESSAGES[SetXattr]}: the servers have refused to create it"
+            self._namespace.report(ConflictKind.REFUSED, self._final_entry(inode), detail)
         elif isinstance(request, Link | Rename) and known.kind is not Kind.DIRECTORY:
             if isinstance(request, Rename) and request.flags & RenameFlags.EXCHANGE:
                 return False
             for directory in directories_of(request):
-                self._tree.not_complete(directory)
+                self._tree.mark_incomplete(directory)
         elif not isinstance(request, SetAttributes):
             return False
         return True
@@ -109,70 +109,76 @@ class Refusals:
         if isinstance(request, Publish):
             if await self._remove_placeholder(request.inode):
                 self._report_other_names(request.inode, error)
-            await self._keep(request.inode, error)
+            await self._quarantine(request.inode, error)
             return
-        places, detail = self._places, f"{_SAID[type(request)]}: {error}"
+        namespace, detail = self._namespace, f"{_MESSAGES[type(request)]}: {error}"
         if isinstance(request, SetAttributes | SetXattr | RemoveXattr):
-            places.report(Why.REFUSED, places.place_of(request.inode), detail)
+            namespace.report(ConflictKind.REFUSED, namespace.entry_of(request.inode), detail)
             return
         named: Any = request
-        place, theirs = (named.parent, named.name), places.based_on(change.target)
+        dentry, theirs = (named.parent, named.name), namespace.based_on(change.target)
         if change.made:
-            places.refused(change.made, place)
+            namespace.refused(change.made, dentry)
             self._errors[change.made] = error
         if isinstance(request, Create | MakeSymlink):
-            place = self._final_place(change.made)
-            theirs = self._replaced(change.made, place)
+            dentry = self._final_entry(change.made)
+            theirs = self._replaced(change.made, dentry)
             self._report_other_names(change.made, error)
-        places.report(
-            Why.REFUSED, place, detail, theirs=theirs, redo=_redo(places, request, change)
+        namespace.report(
+            ConflictKind.REFUSED,
+            dentry,
+            detail,
+            theirs=theirs,
+            redo=_redo(namespace, request, change),
         )
 
-    async def _keep(self, inode: int, error: TideError) -> None:
-        places, known = self._places, self._tree.inode(inode)
-        if self._numbers.is_only_here(inode):
-            place = self._final_place(inode)
-            replaces = self._replaced(inode, place)
+    async def _quarantine(self, inode: int, error: TideError) -> None:
+        namespace, known = self._namespace, self._tree.inode(inode)
+        if self._numbers.is_local_only(inode):
+            dentry = self._final_entry(inode)
+            replaces = self._replaced(inode, dentry)
         else:
-            place, replaces = places.place(inode), places.based_on(inode)
+            dentry, replaces = namespace.entry(inode), namespace.based_on(inode)
         size = "" if known is None else f" ({format_size(known.size)})"
         detail = f"the written data{size} could not be stored: {error}"
         if error.code is Code.OVER_QUOTA and known is not None and known.size > INLINE_MAX_BYTES:
             detail += " (including any part of the file that was sent)"
-        places.report_kept(place, detail, inode, await self._uploads.keep(inode), replaces)
+        namespace.report_quarantined(
+            dentry, detail, inode, await self._uploads.quarantine(inode), replaces
+        )
 
-    def _final_place(self, inode: int) -> Place:
-        return next(iter(self._tree.names_of(inode)), None) or self._places.place(inode)
+    def _final_entry(self, inode: int) -> EntryKey:
+        return next(iter(self._tree.names_of(inode)), None) or self._namespace.entry(inode)
 
-    def _replaced(self, inode: int, place: Place) -> Attributes | None:
-        """The remote version that a logged rename of an inode to ``place`` replaces."""
+    def _replaced(self, inode: int, dentry: EntryKey) -> Attributes | None:
+        """The remote version that a logged rename of an inode to ``entry`` replaces."""
         for change in map(self._log.change, self._log.trails.of(inode).own):
             request = request_of(change)
-            if isinstance(request, Rename) and (request.new_parent, request.new_name) == place:
-                return self._places.based_on(change.displaced)
+            if isinstance(request, Rename) and (request.new_parent, request.new_name) == dentry:
+                return self._namespace.based_on(change.displaced)
         return None
 
     def _report_other_names(self, inode: int, error: TideError) -> None:
-        first, *others = self._tree.names_of(inode) or [self._places.place(inode)]
-        for place in others:
-            detail = f"it could not be created as another name of {self._places.path(*first)}"
-            self._places.report(Why.REFUSED, place, f"{detail}: {error}")
+        first, *others = self._tree.names_of(inode) or [self._namespace.entry(inode)]
+        for dentry in others:
+            detail = f"it could not be created as another name of {self._namespace.path(*first)}"
+            self._namespace.report(ConflictKind.REFUSED, dentry, f"{detail}: {error}")
 
     async def _remove_placeholder(self, inode: int) -> bool:
         """Remove the empty file that a batch created for refused data, unless another client has
         written, moved or linked it. Return whether it was removed. An empty file that is about to
         replace another also counts: it was created before the mount went offline."""
         base = self._log.base(inode)
-        is_temporary = self._replaced(inode, self._final_place(inode)) is not None
+        is_temporary = self._replaced(inode, self._final_entry(inode)) is not None
         if base is None or not (base.is_placeholder or (is_temporary and not base.attributes.size)):
             return False
         own = (request_of(self._log.change(at)) for at in self._log.trails.of(inode).own)
-        places = {
+        entries = {
             (base.parent, base.name),
             *self._tree.names_of(inode),
-            *filter(None, map(place_freed_by, own)),
+            *filter(None, map(entry_freed_by, own)),
         }
-        known = [one for one in sorted(places) if not self._numbers.is_only_here(one[0])]
+        known = [one for one in sorted(entries) if not self._numbers.is_local_only(one[0])]
         try:
             if not await self._unlink_all(inode, base.attributes, known):
                 return False
@@ -181,13 +187,15 @@ class Refusals:
                 raise
             return False  # the conflict entry of the refused data names the empty file
         self._numbers.add(inode, inode)
-        self._numbers.not_there(inode)
+        self._numbers.mark_local_only(inode)
         return True
 
-    async def _unlink_all(self, inode: int, empty: Attributes, places: list[Place]) -> bool:
-        there = self._numbers.there
-        names = [(there(one[0]), self._log.name_there(*one)) for one in places]
-        async with self._claims.on({there(inode), *(directory for directory, _ in names)}):
+    async def _unlink_all(self, inode: int, empty: Attributes, entries: list[EntryKey]) -> bool:
+        to_remote = self._numbers.to_remote
+        names = [(to_remote(one[0]), self._log.remote_name(*one)) for one in entries]
+        async with self._write_leases.on(
+            {to_remote(inode), *(directory for directory, _ in names)}
+        ):
             now = await self._remote.attributes(inode)
             if now is None or now.size or now.data_version != empty.data_version:
                 return False
@@ -196,24 +204,24 @@ class Refusals:
             if len(own) != now.links:
                 return False
             for name in own:
-                await self._claims.send(Unlink(*name))
-        for directory, _ in places:
-            self._tree.not_complete(directory)
+                await self._write_leases.send(Unlink(*name))
+        for directory, _ in entries:
+            self._tree.mark_incomplete(directory)
         return True
 
 
-def _redo(places: Places, request: Change[Any], change: LoggedChange) -> Redo | None:
+def _redo(namespace: RemoteNamespace, request: Change[Any], change: LoggedChange) -> Redo | None:
     match request:
         case Create(kind=Kind.FILE):
-            return places.redo(Action.WRITE, change.made)
+            return namespace.redo(Action.WRITE, change.made)
         case MakeDirectory():
-            return places.redo(Action.MKDIR, change.made)
+            return namespace.redo(Action.MKDIR, change.made)
         case MakeSymlink():
-            redo = places.redo(Action.SYMLINK, change.made)
+            redo = namespace.redo(Action.SYMLINK, change.made)
             return None if redo is None else replace(redo, link=request.target)
         case Unlink() | RemoveDirectory():
             return Redo(Action.REMOVE)
         case Rename() if not request.flags & RenameFlags.EXCHANGE:
-            to = places.there((request.new_parent, request.new_name))
-            return Redo(Action.MOVE, to=to, replaces=places.based_on(change.displaced))
+            to = namespace.to_remote((request.new_parent, request.new_name))
+            return Redo(Action.MOVE, to=to, replaces=namespace.based_on(change.displaced))
     return None

@@ -8,8 +8,8 @@ caches its data under that version.
 On a weak connection, changes are sent only after they have aged. Most files are soon changed again
 or deleted, so less has to be sent.
 
-Reintegration uses a separate client with its own session (``OpenCourier``). The mount continues to
-work from its cache meanwhile.
+Reintegration uses a separate client with its own session (``OpenReintegrationSession``). The mount
+continues to work from its cache meanwhile.
 """
 
 from __future__ import annotations
@@ -43,24 +43,24 @@ from ..disconnected.logged import inodes_of, request_of
 from ..disconnected.records import Base, LoggedChange
 from ..disconnected.servers import DisconnectableServers
 from ..resolution.digests import complete_records
-from .attributes import with_old_bytes
+from .attributes import with_base_data
 from .batch import Batches
-from .claims import Claims
+from .claims import WriteLeases
 from .git_refs import GitReferences
 from .group_rules import GroupRules
 from .group_sender import GroupSender
 from .merge import Merger
 from .open_files import OpenFileReview
 from .plan import Planned, Planner
-from .questions import Questions
+from .questions import Queries
 from .resuming import Uploader
-from .unclear import was_carried_out
+from .unclear import was_applied
 from .upload import Uploads
 from .withdrawals import Withdrawals
 
 log = logging.getLogger(__name__)
 
-OpenCourier = Callable[[], AbstractAsyncContextManager[Core]]
+OpenReintegrationSession = Callable[[], AbstractAsyncContextManager[Core]]
 """Opens a client that talks directly to the servers."""
 
 PLAN_TIMEOUT_MS = 10_000
@@ -76,7 +76,7 @@ class Reintegration:
         containers: Containers,
         metadata: Metadata,
         host: str,
-        open_courier: OpenCourier,
+        open_session: OpenReintegrationSession,
     ) -> None:
         """``metadata``: the mount's cache, which is invalidated when versions change."""
         self._local = local
@@ -84,7 +84,7 @@ class Reintegration:
         self._containers = containers
         self._metadata = metadata
         self._host = host
-        self._open_courier = open_courier
+        self._open_session = open_session
         self._uploader = Uploader(local, servers, containers)
         self._sent = 0
         self._has_warned = False
@@ -103,8 +103,8 @@ class Reintegration:
         """Predict the outcome of ``count`` changes, skipping the first ``after``. DISCONNECTED if
         no server is reachable to check for conflicts."""
         with trio.move_on_after(PLAN_TIMEOUT_MS / 1000):
-            async with self._open_courier() as core:
-                planner = Planner(self._local, self._servers.numbers, Questions(core.meta))
+            async with self._open_session() as core:
+                planner = Planner(self._local, self._servers.numbers, Queries(core.meta))
                 return await planner.plan(self._local.log.behind(after, count))
         raise TideError(Code.DISCONNECTED, "a plan needs the servers, to check for conflicts")
 
@@ -123,43 +123,43 @@ class Reintegration:
                 continue
             try:
                 await self._servers.settled()  # changes in doubt come first
-                async with self._open_courier() as core:
-                    claims = Claims(core.meta)
-                    await self._end_earlier(core, claims)
+                async with self._open_session() as core:
+                    write_leases = WriteLeases(core.meta)
+                    await self._end_earlier(core, write_leases)
                     while self._may_send():
-                        await self._send_all(core, claims)
+                        await self._send_all(core, write_leases)
                         if self._servers.state is State.REINTEGRATING:
                             await self._servers.agree_on_locks()
                         self._servers.decide()
-                self._local.log.sends_in(0)
+                self._local.log.set_sender(0)
             except Exception as error:  # even a bug must not end the mount
-                self._say_why(first_error(error))
+                self._report_failure(first_error(error))
                 await trio.sleep(WRITE_BACK_MS / 1000)
                 self._servers.decide()
 
-    async def _end_earlier(self, core: Core, claims: Claims) -> None:
+    async def _end_earlier(self, core: Core, write_leases: WriteLeases) -> None:
         """Close the session of a process that died while sending, because the servers could still
         apply its last request if that waits for other clients. Recover its batch first: the outcome
         can be queried only while the session exists."""
         earlier = self._local.log.sender
-        if earlier not in (0, core.meta.session, self._servers.session_there):
-            await self._batches(core, claims).recover()
+        if earlier not in (0, core.meta.session, self._servers.remote_session):
+            await self._batches(core, write_leases).recover()
             await core.meta.call(CloseSession(earlier))
-        await self._sends_in(core.meta.session)
+        await self._record_sender(core.meta.session)
 
-    def _batches(self, core: Core, claims: Claims) -> Batches:
+    def _batches(self, core: Core, write_leases: WriteLeases) -> Batches:
         numbers = self._servers.numbers
         return Batches(
-            core, claims, self._containers, self._local, numbers, self._settle, self._uploader
+            core, write_leases, self._containers, self._local, numbers, self._settle, self._uploader
         )
 
-    async def _sends_in(self, session: int) -> None:
+    async def _record_sender(self, session: int) -> None:
         """Durably record the session before anything is sent in it."""
         if session != self._local.log.sender:
-            self._local.log.sends_in(session)
+            self._local.log.set_sender(session)
             await self._local.journal.sync()
 
-    def _say_why(self, error: BaseException) -> None:
+    def _report_failure(self, error: BaseException) -> None:
         """Report why changes could not be sent. They stay in the log."""
         text, count = "%d changes cannot be sent yet: %s", len(self._local.log)
         self.failure = str(error) if isinstance(error, TideError) else f"internal error: {error!r}"
@@ -190,29 +190,31 @@ class Reintegration:
         age_ns = self._servers.clock.wall_ns() - (change.since_ns or change.time_ns)
         return not 0 <= age_ns < AGEING_MS * NS_PER_MS
 
-    async def _send_all(self, core: Core, claims: Claims) -> None:
+    async def _send_all(self, core: Core, write_leases: WriteLeases) -> None:
         """Send all changes that are due."""
         local, numbers = self._local, self._servers.numbers
-        batches = self._batches(core, claims)
+        batches = self._batches(core, write_leases)
         uploads = Uploads(core, self._containers, local.log, self._uploader)
         merger = Merger(
-            core.meta, claims, uploads, local, numbers, self._host, self._metadata.forget
+            core.meta, write_leases, uploads, local, numbers, self._host, self._metadata.forget
         )
-        questions, places, containers = Questions(core.meta), merger.places, self._containers
+        queries, namespace, containers = Queries(core.meta), merger.namespace, self._containers
         sender = GroupSender(
-            core, claims, batches, places, containers, local, numbers, self._uploader
+            core, write_leases, batches, namespace, containers, local, numbers, self._uploader
         )
-        withdrawals = Withdrawals(local, self._servers, containers, uploads, places, self._settle)
-        git = GitReferences(core, self._servers, containers, local, places, sender, self._settle)
-        rules = GroupRules(local, numbers, questions, places, sender, withdrawals, git)
+        withdrawals = Withdrawals(
+            local, self._servers, containers, uploads, namespace, self._settle
+        )
+        git = GitReferences(core, self._servers, containers, local, namespace, sender, self._settle)
+        rules = GroupRules(local, numbers, queries, namespace, sender, withdrawals, git)
         batches.limits = rules
         self._sent = 0
         log.info("%d changes are sent", len(local.log))
         while self._may_send():
-            await self._sends_in(core.meta.session)
+            await self._record_sender(core.meta.session)
             await self._uploader.partial.discard_obsolete(core.meta)
             if not local.log:
-                await self._review.run(questions, sender, rules)
+                await self._review.run(queries, sender, rules)
                 if not local.log:
                     break
             waiting = len(local.log)
@@ -238,7 +240,7 @@ class Reintegration:
         changes = self._local.log
         number, change = next(changes.all())
         numbers = self._servers.numbers
-        if not change.is_unclear or not await was_carried_out(core.meta, changes, numbers, change):
+        if not change.is_in_doubt or not await was_applied(core.meta, changes, numbers, change):
             return False
         self._metadata.forget(list(inodes_of(change, request_of(change))))
         self._settle(changes.done(number, change))
@@ -249,12 +251,12 @@ class Reintegration:
         """Send one change by the conflict rules."""
         changes = self._local.log
         number, change = next(changes.all())
-        changes.hand_out([number])
+        changes.freeze([number])
         request = request_of(change)
         try:
             if isinstance(request, Publish):
-                await self._hide(core, request.inode, number)
-            is_done = await merger.carry_out(change)
+                await self._restrict_mode(core, request.inode, number)
+            is_done = await merger.apply(change)
         finally:
             changes.sent()
         # Its data may be merged with remote data long before all its changes are sent.
@@ -278,19 +280,19 @@ class Reintegration:
                 settled |= changes.spare(at)
         return settled
 
-    async def _hide(self, core: Core, inode: int, number: int) -> None:
+    async def _restrict_mode(self, core: Core, inode: int, number: int) -> None:
         """Restrict a file's mode before its newest data is sent, if its newest permissions come
         later in the log. Until then, only access that both the old and new permissions grant is
         allowed."""
         changes, known = self._local.log, self._local.tree.inode(inode)
         own = [request_of(changes.change(at)) for at in changes.trails.of(inode).own if at > number]
         modes = [one for one in own if isinstance(one, SetAttributes) and one.mode is not None]
-        others = [one for one in own if _lets_in_others(one)]
+        others = [one for one in own if _may_grant_access(one)]
         if known is None or not (modes or others):
             return
-        there = self._servers.numbers.there(inode)
+        remote = self._servers.numbers.to_remote(inode)
         base = changes.base(inode)
-        now = (await Questions(core.meta).attributes({there: inode})).get(inode)
+        now = (await Queries(core.meta).attributes({remote: inode})).get(inode)
         if base is None or now is None or now.data_version != base.attributes.data_version:
             return  # the local version will be a separate file
         mode = 0 if others else now.mode & known.mode
@@ -301,8 +303,8 @@ class Reintegration:
         # If the reply is lost, this must not be mistaken for a remote change.
         changes.rebase(replace(base.attributes, mode=mode))
         await self._local.journal.sync()
-        hidden = (await core.meta.call(SetAttributes(there, mode=mode))).attributes
-        changes.rebase(replace(with_old_bytes(hidden, base.attributes), inode=inode))
+        hidden = (await core.meta.call(SetAttributes(remote, mode=mode))).attributes
+        changes.rebase(replace(with_base_data(hidden, base.attributes), inode=inode))
 
     def _settle(self, inodes: Mapping[int, Base | None]) -> None:
         """Adopt the remote versions of inodes whose changes have all been applied."""
@@ -310,7 +312,7 @@ class Reintegration:
         for inode, attributes in known.items():
             self._local.tree.adopt(replace(attributes, inode=inode))
             self._local.conflicts.sent(
-                replace(attributes, inode=self._servers.numbers.there(inode))
+                replace(attributes, inode=self._servers.numbers.to_remote(inode))
             )
             container = self._containers.newest(inode)
             if container is not None and not container.changed:
@@ -322,7 +324,7 @@ class Reintegration:
         self._metadata.forget(list(inodes))
 
 
-def _lets_in_others(request: Change[Any]) -> bool:
+def _may_grant_access(request: Change[Any]) -> bool:
     """Whether a request may grant access by other means than the mode."""
     if isinstance(request, SetAttributes):
         return request.uid is not None or request.gid is not None

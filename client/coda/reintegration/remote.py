@@ -6,7 +6,7 @@ from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import GetAttributes, GetXattr, Lookup
 from ...servers.interface import MetaServers
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.inode_numbers import InodeNumbers
 
 GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 
@@ -22,14 +22,14 @@ UNREACHABLE = frozenset(
 class Remote:
     """Queries the servers without caching. All attributes have remote inode numbers."""
 
-    def __init__(self, meta: MetaServers, numbers: Numbers) -> None:
+    def __init__(self, meta: MetaServers, numbers: InodeNumbers) -> None:
         self._meta = meta
         self._numbers = numbers
 
     async def attributes(self, inode: int) -> Attributes | None:
         """The remote attributes of a local inode; None if it is unlinked on the servers."""
         try:
-            reply = await self._meta.call(GetAttributes(self._numbers.there(inode)))
+            reply = await self._meta.call(GetAttributes(self._numbers.to_remote(inode)))
         except TideError as error:
             if error.code in GONE:
                 return None

@@ -26,14 +26,14 @@ from ..disconnected.servers import DisconnectableServers
 from .bases import LoggedBases
 from .partial_uploads import PartialUploads, Progress
 from .remote import UNREACHABLE
-from .stride import NS_PER_MS, Stride
+from .stride import NS_PER_MS, StepSize
 
 log = logging.getLogger(__name__)
 
 STEP_MS = 3_000
 STEP_FIRST_BYTES = 256 * KIB
 STEP_MAX_BYTES = 256 * MIB
-KEPT_AFTER_MS = 500
+RESUMABLE_AFTER_MS = 500
 """A shorter upload is cheaper to repeat than to make resumable."""
 
 
@@ -55,8 +55,8 @@ class Uploader:
     async def frozen(self, container: Container) -> AsyncIterator[Frozen]:
         """A frozen view of a file's newest container; STALE_HANDLE if it is no longer the
         newest."""
-        while container.still.locked():
-            async with container.still:
+        while container.write_lock.locked():
+            async with container.write_lock:
                 pass
         if self.containers.newest(container.inode) is not container:
             raise TideError(Code.STALE_HANDLE, f"inode {container.inode} was just replaced locally")
@@ -68,7 +68,7 @@ class Uploader:
         """Frozen views of one instant; LAYOUT_CHANGED if a task holds one of the containers. After
         a spoiled view the next is a full local copy, so that even a constantly rewritten file is
         sent."""
-        if any(one.still.locked() for one in originals):
+        if any(one.write_lock.locked() for one in originals):
             raise TideError(Code.LAYOUT_CHANGED, "a file is busy")
         with ExitStack() as stack:
             views = [stack.enter_context(frozen(self.containers, one)) for one in originals]
@@ -86,8 +86,8 @@ async def _save_all(views: list[Frozen]) -> None:
     copy-on-write."""
     with ExitStack() as held, suppress(TideError):
         for view in views:
-            view.original.still.acquire_nowait()
-            held.callback(view.original.still.release)
+            view.original.write_lock.acquire_nowait()
+            held.callback(view.original.write_lock.release)
         for view in views:
             await view.save_all()
 
@@ -104,7 +104,7 @@ class ResumingTransfers(Transfers):
         self._partial = uploader.partial
         self._meta = core.meta
         self._clock = core.clock
-        self._stride = Stride(core.clock, STEP_FIRST_BYTES, STEP_MAX_BYTES, STEP_MS)
+        self._step_size = StepSize(core.clock, STEP_FIRST_BYTES, STEP_MAX_BYTES, STEP_MS)
         self._staging: dict[int, File | None] = {}
         """By inode, its staging file; None: it is being written. Two changes must not share one,
         because the first Publish empties it."""
@@ -172,7 +172,7 @@ class ResumingTransfers(Transfers):
             if error.code in UNREACHABLE:
                 raise
             return None
-        source = self._open_files.open_made(reply.attributes)
+        source = self._open_files.open_created(reply.attributes)
         if reply.attributes.size >= max(1, progress.source_size):  # else it was published
             return source
         await self.drop(source)
@@ -181,19 +181,19 @@ class ResumingTransfers(Transfers):
     async def _write_in_steps(
         self, view: Frozen, source: File, progress: Progress, remaining: list[Range]
     ) -> None:
-        began_ns, place = self._clock.monotonic_ns(), self._uploader.tree.place(view.inode)
+        began_ns, dentry = self._clock.monotonic_ns(), self._uploader.tree.entry(view.inode)
         remaining.reverse()
         while True:
-            step = _take(remaining, self._stride.bytes)
+            step = _take(remaining, self._step_size.bytes)
             await self._write_step(view, source, progress, step)
             is_kept = self._partial.has(view.inode)
-            if is_kept or self._clock.monotonic_ns() - began_ns >= KEPT_AFTER_MS * NS_PER_MS:
+            if is_kept or self._clock.monotonic_ns() - began_ns >= RESUMABLE_AFTER_MS * NS_PER_MS:
                 self._partial.note(view, progress)
                 with suppress(TideError):  # release 0.2 keeps the file as long as the session
                     await self._meta.call(KeepUpload(source.inode))
             if not remaining:
                 return
-            self._check_wanted(view.inode, place)
+            self._check_wanted(view.inode, dentry)
 
     async def _write_step(
         self, view: Frozen, source: File, progress: Progress, step: list[Range]
@@ -201,7 +201,7 @@ class ResumingTransfers(Transfers):
         new = [gap for start, end in step for gap in progress.doubtful.gaps(start, end)]
         for start, end in new:
             progress.doubtful.add(start, end)
-        with self._stride.step(sum(end - start for start, end in step)):
+        with self._step_size.step(sum(end - start for start, end in step)):
             await self.write(view, source, step, overwrites=progress.stale)
             await self._writer.flush(source, sync=True)
         for start, end in new:
@@ -211,12 +211,12 @@ class ResumingTransfers(Transfers):
             progress.stale.remove(start, end)
         progress.source_size = source.server_size
 
-    def _check_wanted(self, inode: int, place: tuple[int, bytes] | None) -> None:
+    def _check_wanted(self, inode: int, dentry: tuple[int, bytes] | None) -> None:
         """STALE_HANDLE if the file was removed. If another file has taken its name, the upload
         continues: otherwise a file that is saved often would never arrive."""
         if self._uploader.containers.newest(inode) is not None:
             return
-        if place is None or not self._uploader.tree.find(*place):
+        if dentry is None or not self._uploader.tree.find(*dentry):
             raise TideError(Code.STALE_HANDLE, f"inode {inode} was just removed locally")
 
 

@@ -9,7 +9,7 @@ GROWTH_MAX = 16
 NS_PER_MS = 1_000_000
 
 
-class Stride:
+class StepSize:
     """A step size that starts small and adapts to the duration of the steps."""
 
     def __init__(self, clock: Clock, first_bytes: int, max_bytes: int, target_ms: int) -> None:

@@ -16,16 +16,16 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Change, Create, GetAttributes, Lookup, Publish
 from ...servers.interface import MetaServers
-from ..disconnected.change_log import ChangeLog
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.change_log import OfflineLog
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import request_of
 from ..disconnected.records import LoggedChange
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 
 
-async def was_carried_out(
-    meta: MetaServers, log: ChangeLog, numbers: Numbers, change: LoggedChange
+async def was_applied(
+    meta: MetaServers, log: OfflineLog, numbers: InodeNumbers, change: LoggedChange
 ) -> bool:
     """Whether the servers have fully applied a change; if so, update its base in the log. All other
     changes are safe to repeat."""
@@ -34,10 +34,10 @@ async def was_carried_out(
         return False  # `files.py` finds it under any name
     if isinstance(request, Create) and request.kind is Kind.FILE:
         inode = change.made
-        asked: Any = Lookup(numbers.there(request.parent), request.name)
+        asked: Any = Lookup(numbers.to_remote(request.parent), request.name)
     elif isinstance(request, Publish):
         inode = request.inode
-        asked = GetAttributes(numbers.there(inode))
+        asked = GetAttributes(numbers.to_remote(inode))
     else:
         return False
     try:
@@ -47,24 +47,24 @@ async def was_carried_out(
             _note_sent(log, request)  # another client may have replaced the file since
             return False
         raise
-    there: Attributes = reply.attributes
+    remote: Attributes = reply.attributes
     if isinstance(request, Publish):
         # Two machines do not write at the same nanosecond.
-        is_same = (there.size, there.mtime_ns) == (request.size, request.mtime_ns)
+        is_same = (remote.size, remote.mtime_ns) == (request.size, request.mtime_ns)
     else:
-        is_same = (there.kind, there.size, there.uid) == (Kind.FILE, 0, request.uid)
+        is_same = (remote.kind, remote.size, remote.uid) == (Kind.FILE, 0, request.uid)
     if not is_same:
         _note_sent(log, request)
     else:
         if change.made:
-            numbers.add(inode, there.inode)
-        log.rebase(replace(there, inode=inode))
+            numbers.add(inode, remote.inode)
+        log.rebase(replace(remote, inode=inode))
         if isinstance(request, Create):
             log.rebase_directory(request.parent, reply.parent)
     return is_same
 
 
-def _note_sent(log: ChangeLog, request: Change[Any]) -> None:
+def _note_sent(log: OfflineLog, request: Change[Any]) -> None:
     """Record that the remote file may start with the locally appended data, unless a later send is
     already recorded."""
     if not isinstance(request, Publish):

@@ -16,7 +16,7 @@ from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, checksum_of_all, copy_into, exactly, pieces
 from ...wholefile.store import Containers
-from ..disconnected.change_log import ChangeLog
+from ..disconnected.change_log import OfflineLog
 from .owners import create_inode
 from .resuming import ResumingTransfers, Uploader
 
@@ -47,7 +47,7 @@ class Uploads:
     """Sends the containers of local inodes through a separate client, ``core``."""
 
     def __init__(
-        self, core: Core, containers: Containers, log: ChangeLog, uploader: Uploader
+        self, core: Core, containers: Containers, log: OfflineLog, uploader: Uploader
     ) -> None:
         self._core = core
         self._containers = containers
@@ -118,13 +118,13 @@ class Uploads:
     ) -> AsyncIterator[Attributes]:
         """Upload to a new, linkable unnamed file, so that no client sees partial contents."""
         reply = await create_inode(self._core.meta, request)
-        file = self._core.open_files.open_made(reply.attributes)
+        file = self._core.open_files.open_created(reply.attributes)
         try:
             yield await self.publish(inode, reply.attributes, mtime_ns)
         finally:
             self._core.open_files.released(file)
 
-    async def keep(self, inode: int) -> str:
+    async def quarantine(self, inode: int) -> str:
         """Quarantine the data of a file for the user, and return its path in the cache directory.
         The file then shows the remote contents."""
         container = self._containers.newest(inode)
@@ -133,11 +133,11 @@ class Uploads:
         if container.openings:  # open handles continue to use it
             container = await self._copy(container)
         await container.sync()
-        return self._containers.give_away(container)
+        return self._containers.detach_and_quarantine(container)
 
     async def _copy(self, container: Container) -> Container:
         copy = self._containers.make(container.inode, 0)
-        async with container.still:
+        async with container.write_lock:
             await copy_into(container, copy)
         if not container.changed:
             self._containers.settle(container, 0, None)
@@ -145,25 +145,25 @@ class Uploads:
 
     # --- comparing
 
-    async def is_equal(self, inode: int, there: Attributes) -> bool:
+    async def is_equal(self, inode: int, remote: Attributes) -> bool:
         """Whether a remote file has the same contents as the local version."""
         container = self._containers.newest(inode)
         size = 0 if container is None else container.size
-        if there.kind is not Kind.FILE or there.size != size:
+        if remote.kind is not Kind.FILE or remote.size != size:
             return False
         if container is None or not size:
             return True
-        file = self._core.files.get(there)
+        file = self._core.files.get(remote)
         try:
             async with self._transfers.frozen(container) as view:
                 if view.size != size:
                     return False
                 for start, end in pieces(await self._either_stored(file, view)):
                     ours = await exactly(view, start, end)
-                    if bytes(ours) != await self._theirs(file, there, start, end):
+                    if bytes(ours) != await self._theirs(file, remote, start, end):
                         return False
-                if file.version != there.data_version:
-                    raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
+                if file.version != remote.data_version:
+                    raise TideError(Code.LAYOUT_CHANGED, f"inode {remote.inode}")
                 if not view.changed:
                     self.was_sent(inode, view.version)
         except TideError as error:
@@ -178,11 +178,11 @@ class Uploads:
         theirs = [] if container.is_whole else await self._transfers.stored(file, container.size)
         return list(aligned(ours + theirs, container.size))
 
-    async def _theirs(self, file: File, there: Attributes, start: int, end: int) -> bytes:
+    async def _theirs(self, file: File, remote: Attributes, start: int, end: int) -> bytes:
         """Read a range of a remote file; LAYOUT_CHANGED if it changes meanwhile."""
         found = b"".join(await self._core.reader.fetch(file, start, end))
-        if file.version != there.data_version:
-            raise TideError(Code.LAYOUT_CHANGED, f"inode {there.inode}")
+        if file.version != remote.data_version:
+            raise TideError(Code.LAYOUT_CHANGED, f"inode {remote.inode}")
         return found
 
     # --- merging
@@ -190,7 +190,7 @@ class Uploads:
     async def append(
         self,
         inode: int,
-        there: Attributes,
+        remote: Attributes,
         appended: Appended,
         mtime_ns: int,
         version: int,
@@ -205,14 +205,14 @@ class Uploads:
         """
         container = self._containers.newest(inode)
         before_bytes, sent_at, sent_bytes = appended
-        if container is None or not _may_be_appended(container, there, appended):
+        if container is None or not _may_be_appended(container, remote, appended):
             return None
         read_version = container.version
-        file = self._core.files.get(there)
+        file = self._core.files.get(remote)
         try:
-            async with container.still:
+            async with container.write_lock:
                 ours = bytes(await exactly(container, 0, container.size))
-            theirs = await self._theirs(file, there, 0, there.size)
+            theirs = await self._theirs(file, remote, 0, remote.size)
         except TideError as error:
             if error.code in _UNREADABLE:
                 return None
@@ -220,7 +220,7 @@ class Uploads:
         tail = ours[before_bytes:]
         if ours[:before_bytes] != theirs[:before_bytes] or b"\0" in tail + theirs[before_bytes:]:
             return None
-        if theirs.endswith(tail) and there.mtime_ns == mtime_ns:
+        if theirs.endswith(tail) and remote.mtime_ns == mtime_ns:
             sent_at, sent_bytes = len(theirs) - len(tail), len(tail)  # the reply was lost
         is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
         if is_sent:  # it arrived, and other clients have appended more since
@@ -229,11 +229,11 @@ class Uploads:
             return None
         content = theirs + tail
         merged = self._new(inode, content, version)
-        merged.mtime_ns = mtime_ns if tail else there.mtime_ns
+        merged.mtime_ns = mtime_ns if tail else remote.mtime_ns
         try:
             if tail and not is_sent:
                 sending(len(theirs), len(tail))
-            published = await self._publish(merged, there) if tail else there
+            published = await self._publish(merged, remote) if tail else remote
             is_same = self._containers.newest(inode) is container and not container.changed
             is_newest = is_same and container.version == read_version
             if is_newest:
@@ -253,12 +253,12 @@ class Uploads:
         return container
 
 
-def _may_be_appended(container: Container, there: Attributes, appended: Appended) -> bool:
+def _may_be_appended(container: Container, remote: Attributes, appended: Appended) -> bool:
     """Whether both sides may have appended. An empty base does not qualify, unless this mount has
     sent something. Nor does a locally open file, whose writer would overwrite the result."""
     return (
         bool(appended.before_bytes or appended.sent_bytes)
-        and appended.before_bytes < min(container.size, there.size)
-        and container.size + there.size <= MERGED_MAX_BYTES
+        and appended.before_bytes < min(container.size, remote.size)
+        and container.size + remote.size <= MERGED_MAX_BYTES
         and not (container.changed or container.openings)
     )

@@ -16,8 +16,8 @@ from ....fs.errors import Code, TideError
 from ....fs.limits import READDIR_ENTRIES_MAX
 from ....fs.messages.meta import DirectoryEntry, Lookup, ReadDirectory
 from ...servers.interface import MetaServers
-from ..disconnected.conflicts import Conflict, Place
-from ..disconnected.inode_numbers import Numbers
+from ..disconnected.conflicts import Conflict, RemoteEntry
+from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..reintegration.remote import GONE, UNREACHABLE
 
@@ -48,10 +48,10 @@ async def entries(meta: MetaServers, directory: int) -> list[DirectoryEntry]:
 class Digests:
     """Computes digests, which are never 0."""
 
-    def __init__(self, meta: MetaServers, there: Callable[[int], int]) -> None:
-        """``there`` returns the remote number of an inode in a reply of ``meta``."""
+    def __init__(self, meta: MetaServers, to_remote: Callable[[int], int]) -> None:
+        """``to_remote`` returns the remote number of an inode in a reply of ``meta``."""
         self._meta = meta
-        self._there = there
+        self._to_remote = to_remote
 
     async def of_set(self, directory: int, name: bytes, suffixes: Iterable[bytes]) -> int:
         """The digest of the companions of a file."""
@@ -67,24 +67,24 @@ class Digests:
         while left:
             directory = left.pop()
             for entry in await entries(self._meta, directory):
-                total += self._of(self._there(directory), entry.name, entry.attributes)
+                total += self._of(self._to_remote(directory), entry.name, entry.attributes)
                 if entry.attributes.kind is Kind.DIRECTORY:
                     left.append(entry.attributes.inode)
         return 1 + total % _END
 
     def _of(self, directory: int, name: bytes, found: Attributes) -> int:
         version = found.data_version if found.kind is Kind.FILE else 0
-        return checksum(pack((directory, name, self._there(found.inode), version)))
+        return checksum(pack((directory, name, self._to_remote(found.inode), version)))
 
 
 def has_tree(conflict: Conflict) -> bool:
     """Whether the local version is a directory, which choosing the remote version deletes
     recursively."""
     ours = conflict.our_version
-    return ours is not None and ours.kind is Kind.DIRECTORY and conflict.our_place != conflict.place
+    return ours is not None and ours.kind is Kind.DIRECTORY and conflict.our_entry != conflict.entry
 
 
-async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) -> None:
+async def complete_records(meta: MetaServers, local: Local, numbers: InodeNumbers) -> None:
     """Finalise the versions of the conflicts that no logged change affects any more. ``meta``: the
     real servers."""
     for number in local.conflicts.pending():
@@ -101,7 +101,7 @@ async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) ->
             except TideError as error:  # without the versions, ``resolve`` needs --force
                 if error.code in UNREACHABLE:
                     raise
-        elif local.log.touches(numbers.here(ours.inode)):
+        elif local.log.touches(numbers.to_local(ours.inode)):
             continue
         if local.conflicts.get(number) is not None:
             local.conflicts.put(number, replace(conflict, is_pending=False))
@@ -109,7 +109,7 @@ async def complete_records(meta: MetaServers, local: Local, numbers: Numbers) ->
 
 async def _with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
     digests = Digests(meta, lambda inode: inode)
-    name, copy = await _direct(meta, conflict.place), await _direct(meta, conflict.our_place)
+    name, copy = await _direct(meta, conflict.entry), await _direct(meta, conflict.our_entry)
     if copy is not None and conflict.our_version is None:
         conflict = replace(conflict, our_version=await lookup(meta, *copy))
     if conflict.companions:
@@ -123,11 +123,11 @@ async def _with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
     return conflict
 
 
-async def _direct(meta: MetaServers, place: Place | None) -> tuple[int, bytes] | None:
+async def _direct(meta: MetaServers, dentry: RemoteEntry | None) -> tuple[int, bytes] | None:
     """Resolve a conflict's entry to its parent directory and last path component."""
-    if place is None:
+    if dentry is None:
         return None
-    directory, (*parents, name) = place.directory, place.name.split(b"/")
+    directory, (*parents, name) = dentry.directory, dentry.name.split(b"/")
     for parent in parents:
         found = await lookup(meta, directory, parent)
         if found is None:

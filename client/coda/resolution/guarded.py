@@ -28,9 +28,9 @@ from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
-from ..reintegration.claims import Claims
+from ..reintegration.claims import WriteLeases
 from ..reintegration.owners import create_inode
-from ..reintegration.reintegration import OpenCourier
+from ..reintegration.reintegration import OpenReintegrationSession
 from .digests import lookup
 from .inspection import shown
 
@@ -44,7 +44,7 @@ class Guarded:
         servers: DisconnectableServers,
         containers: Containers,
         disk: Disk,
-        open_courier: OpenCourier,
+        open_session: OpenReintegrationSession,
     ) -> None:
         assert isinstance(vfs.contents, WholeFiles), "mode coda keeps whole files"
         self._core = vfs.core
@@ -52,7 +52,7 @@ class Guarded:
         self._servers = servers
         self._containers = containers
         self._disk = disk
-        self._open_courier = open_courier
+        self._open_session = open_session
 
     # --- names
 
@@ -67,49 +67,51 @@ class Guarded:
         first = {(one.directory, one.name): one for one in reversed(names)}
         inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
         with self._servers.needs_servers("the rest of the changes"):
-            async with self._open_courier() as core:
-                claims = Claims(core.meta)
-                async with claims.on({self._servers.numbers.there(inode) for inode in inodes}):
+            async with self._open_session() as core:
+                write_leases = WriteLeases(core.meta)
+                async with write_leases.on(
+                    {self._servers.numbers.to_remote(inode) for inode in inodes}
+                ):
                     for name in first.values():
                         await self._check(core.meta, name)
                     for change in changes:
-                        await claims.send(self._request(change))
+                        await write_leases.send(self._request(change))
         return True
 
     async def _check(self, meta: MetaServers, expected: Located) -> None:
-        there = self._servers.numbers.there
-        now = await lookup(meta, there(expected.directory), expected.name)
-        if (0 if now is None else now.inode) != there(expected.inode):
+        to_remote = self._servers.numbers.to_remote
+        now = await lookup(meta, to_remote(expected.directory), expected.name)
+        if (0 if now is None else now.inode) != to_remote(expected.inode):
             raise _changed(expected)
         if now is not None and now.kind is Kind.FILE and now.data_version != expected.data_version:
             raise _changed(expected)
 
     def _request(self, change: NameChange) -> Change[Any]:
-        there, source, target = self._servers.numbers.there, change.source, change.target
-        place = there(source.directory), source.name
+        to_remote, source, target = self._servers.numbers.to_remote, change.source, change.target
+        dentry = to_remote(source.directory), source.name
         if target is None:
-            return RemoveDirectory(*place) if source.kind == Kind.DIRECTORY else Unlink(*place)
+            return RemoveDirectory(*dentry) if source.kind == Kind.DIRECTORY else Unlink(*dentry)
         flags = RenameFlags.NONE if target.inode else RenameFlags.NOREPLACE
-        return Rename(*place, there(target.directory), target.name, flags)
+        return Rename(*dentry, to_remote(target.directory), target.name, flags)
 
     async def create(self, name: Located, redo: Redo) -> bool:
         """See ``CreateRefused``. One request sets owner and mode, so the owner's quota applies, and
         a refusal leaves nothing behind."""
         if self._servers.emulates:
             return False
-        place, owner = (
-            (self._servers.numbers.there(name.directory), name.name),
+        dentry, owner = (
+            (self._servers.numbers.to_remote(name.directory), name.name),
             (redo.uid, redo.gid),
         )
         request: Change[Any]
         if redo.action == Action.MKDIR:
-            request = MakeDirectory(*place, redo.mode, *owner)
+            request = MakeDirectory(*dentry, redo.mode, *owner)
         elif redo.action == Action.SYMLINK:
-            request = MakeSymlink(*place, redo.link, *owner)
+            request = MakeSymlink(*dentry, redo.link, *owner)
         else:
-            request = Create(*place, Kind.FILE, redo.mode, *owner, 0, True, False)
+            request = Create(*dentry, Kind.FILE, redo.mode, *owner, 0, True, False)
         with self._servers.needs_servers(shown(name.path)):
-            async with self._open_courier() as core:
+            async with self._open_session() as core:
                 made = (await create_inode(core.meta, request)).attributes
                 if redo.mtime_ns is not None:
                     await core.meta.call(SetAttributes(made.inode, mtime_ns=redo.mtime_ns))

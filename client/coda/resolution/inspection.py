@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from ....fs.attributes import Attributes, Kind, was_only_marked
+from ....fs.attributes import Attributes, Kind, was_only_invalidated
 from ....fs.errors import Code, TideError
 from ....fs.messages.mount import Companion, ConflictEntry, ConflictState, Located, RefusedChange
 from ..disconnected.conflicts import Action, Conflict
@@ -37,27 +37,27 @@ class Inspector:
         self._numbers = servers.numbers
         self._locator = locator
         self._in_mount = in_mount
-        self._digests = Digests(servers, servers.numbers.there)
+        self._digests = Digests(servers, servers.numbers.to_remote)
 
     async def versions(self, conflict: Conflict) -> Versions:
         """Locate both versions."""
         locator = self._locator
-        if conflict.place is None:
+        if conflict.entry is None:
             name = await locator.by_display_path(self._in_mount(conflict.path))
             if not conflict.ours or conflict.kept:
                 return Versions(name, None)
             return Versions(name, await locator.by_display_path(self._in_mount(conflict.ours)))
-        if conflict.our_place == conflict.place:
-            name = await locator.find(conflict.place, conflict.our_version)
+        if conflict.our_entry == conflict.entry:
+            name = await locator.find(conflict.entry, conflict.our_version)
             return Versions(name, name)
-        name = await locator.find(conflict.place, conflict.their_version)
-        if conflict.our_place is None:
+        name = await locator.find(conflict.entry, conflict.their_version)
+        if conflict.our_entry is None:
             return Versions(name, None)
         if self._is(name, conflict.our_version):  # its companions may not have followed it yet
-            return Versions(name, await locator.find(conflict.our_place, None))
-        copy = await locator.find(conflict.our_place, conflict.our_version)
+            return Versions(name, await locator.find(conflict.our_entry, None))
+        copy = await locator.find(conflict.our_entry, conflict.our_version)
         if copy == name:  # the remote version was moved over the local one
-            name = await locator.find(conflict.place, None)
+            name = await locator.find(conflict.entry, None)
         return Versions(name, copy)
 
     async def state(
@@ -73,8 +73,8 @@ class Inspector:
             raise TideError(Code.NOT_CACHED, "the directory as reintegration has left it")
         is_removed = False
         if is_vacant and ours is not None and not self._servers.emulates:
-            is_removed = not await self._locator.exists(self._numbers.here(ours.inode))
-        if conflict.place is None:
+            is_removed = not await self._locator.exists(self._numbers.to_local(ours.inode))
+        if conflict.entry is None:
             changes = _changes_by_times(conflict, versions)
         elif has_ours or (copy is not None and copy == name):
             changes = self._changes(OURS, name, ours)
@@ -106,7 +106,7 @@ class Inspector:
             cache,
             has_ours,
             is_removed,
-            is_unversioned=conflict.place is None,
+            is_unversioned=conflict.entry is None,
             has_own_work=conflict.has_own_work and self._is(name, conflict.their_version),
         )
 
@@ -164,7 +164,7 @@ class Inspector:
         now = found.attributes
         if now is None or version is None:
             return False
-        return self._numbers.there(now.inode) == version.inode
+        return self._numbers.to_remote(now.inode) == version.inode
 
     def _changes(self, side: str, found: Found, version: Attributes | None) -> list[str]:
         now = found.attributes
@@ -172,7 +172,7 @@ class Inspector:
             return [] if version is None else [f"{side} has been removed or moved away"]
         if version is None or not self._is(found, version):
             return [f"another file has taken the name of {side}, {shown(found.path)}"]
-        is_same = now.data_version == version.data_version or was_only_marked(version, now)
+        is_same = now.data_version == version.data_version or was_only_invalidated(version, now)
         if is_same or now.kind is not Kind.FILE:
             return []
         return [f"{side}, {shown(found.path)}, has changed since the conflict"]

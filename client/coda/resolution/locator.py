@@ -14,7 +14,7 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import TideError
 from ....fs.messages.meta import GetAttributes
 from ....fs.messages.mount import Located
-from ..disconnected.conflicts import Place
+from ..disconnected.conflicts import RemoteEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import DEPTH_MAX, Tree
 from ..reintegration.remote import GONE
@@ -51,14 +51,16 @@ class Locator:
         self._paths: dict[int, bytes | None] = {root: b""}
         self._names: dict[int, dict[int, bytes]] = {}
 
-    async def find(self, place: Place, version: Attributes | None) -> Found:
+    async def find(self, dentry: RemoteEntry, version: Attributes | None) -> Found:
         """Look up a recorded entry. If it does not exist, search for the recorded inode's new
         name."""
-        found = await self.below(self._numbers.here(place.directory), place.name)
+        found = await self.below(self._numbers.to_local(dentry.directory), dentry.name)
         if found.attributes is not None or version is None:
             return found
         with suppress(TideError):
-            return await self._search(self._numbers.here(version.inode), found.directory) or found
+            return (
+                await self._search(self._numbers.to_local(version.inode), found.directory) or found
+            )
         return found
 
     async def below(self, directory: int, relative: bytes) -> Found:
@@ -101,7 +103,7 @@ class Locator:
         if not await self.exists(inode):
             return None
         parent = await lookup(self._servers, inode, b"..")
-        known = self._tree.place(inode)
+        known = self._tree.entry(inode)
         for one in (parent and parent.inode, known and known[0], directory):
             if one and (name := await self._name_in(one, inode)):
                 found = await self.below(one, name)
@@ -126,7 +128,7 @@ class Locator:
         return path
 
     async def _name_in(self, directory: int, inode: int) -> bytes | None:
-        known = self._tree.place(inode)
+        known = self._tree.entry(inode)
         if known is not None and known[0] == directory:
             found = await lookup(self._servers, *known)
             if found is not None and found.inode == inode:

@@ -99,7 +99,7 @@ class Listing:
             used = end
             if fields[0]:
                 inodes.append(inode)
-                if known.entry_trust_ms:
+                if known.entry_ttl_ms:
                     names.append(name)
         self._used = used
 

@@ -51,11 +51,11 @@ change files too. READDIRPLUS_AUTO is omitted: most programs that list a directo
 attributes, which cost nothing extra."""
 
 
-class DisagreementError(Exception):
+class NegotiationError(Exception):
     """The kernel lacks a feature that the driver needs. The message gives cause and remedy."""
 
 
-class Agreement(NamedTuple):
+class Negotiated(NamedTuple):
     """The result of the negotiation. ``minor`` is the kernel's protocol version, for messages."""
 
     minor: int
@@ -63,28 +63,28 @@ class Agreement(NamedTuple):
     max_readahead_bytes: int
 
 
-def agree(
+def negotiate(
     major: int,
     minor: int,
     max_readahead_bytes: int,
     flags: int,
     flags2: int,
     *,
-    lends: bool = False,
-) -> Agreement:
-    """Negotiate from the fields of fuse_init_in. ``lends`` offers FUSE passthrough. Raises
-    DisagreementError."""
+    passthrough: bool = False,
+) -> Negotiated:
+    """Negotiate from the fields of fuse_init_in. ``passthrough`` offers FUSE passthrough. Raises
+    NegotiationError."""
     if major != MAJOR or minor < MINOR_MIN:
-        raise DisagreementError(
+        raise NegotiationError(
             _too_old(f"it speaks FUSE {major}.{minor}, and 7.{MINOR_MIN} is needed")
         )
     offered = flags | flags2 << 32 if flags & InitFlag.INIT_EXT else flags
     missing = NEEDED & ~offered
     if missing:
         names = ", ".join(flag.name or "" for flag in InitFlag if flag & missing)
-        raise DisagreementError(_too_old(f"its FUSE lacks {names}"))
-    wanted = WANTED | InitFlag.PASSTHROUGH if lends else WANTED
-    return Agreement(minor, wanted & InitFlag(offered & _KNOWN), max_readahead_bytes)
+        raise NegotiationError(_too_old(f"its FUSE lacks {names}"))
+    wanted = WANTED | InitFlag.PASSTHROUGH if passthrough else WANTED
+    return Negotiated(minor, wanted & InitFlag(offered & _KNOWN), max_readahead_bytes)
 
 
 _KNOWN = int(InitFlag(~0)) & ((1 << 63) - 1)
@@ -97,17 +97,17 @@ def _too_old(reason: str) -> str:
     )
 
 
-def init_reply(unique: int, agreement: Agreement, page_bytes: int = PAGESIZE) -> bytes:
+def init_reply(unique: int, negotiated: Negotiated, page_bytes: int = PAGESIZE) -> bytes:
     """Encode struct fuse_init_out. Only max_pages limits a READ. It counts kernel pages, which are
     16 or 64 KiB on some systems (fs/fuse/file.c, fuse_direct_io)."""
-    flags = int(agreement.flags)
+    flags = int(negotiated.flags)
     return s.INIT_REPLY.pack(
         s.INIT_REPLY.size,
         0,
         unique,
         MAJOR,
-        min(MINOR, agreement.minor),
-        agreement.max_readahead_bytes,
+        min(MINOR, negotiated.minor),
+        negotiated.max_readahead_bytes,
         flags & 0xFFFF_FFFF,
         BACKGROUND_MAX,
         CONGESTED_FROM,
@@ -116,5 +116,5 @@ def init_reply(unique: int, agreement: Agreement, page_bytes: int = PAGESIZE) ->
         WRITE_MAX_BYTES // page_bytes,
         0,
         flags >> 32,
-        1 if InitFlag.PASSTHROUGH in agreement.flags else 0,  # max_stack_depth
+        1 if InitFlag.PASSTHROUGH in negotiated.flags else 0,  # max_stack_depth
     )

@@ -14,13 +14,13 @@ _INODE_AT = s.OUT_HEADER.size
 """The offset of the inode or directory in a notification."""
 
 
-def forget_attributes(inode: int) -> bytes:
+def invalidate_attributes(inode: int) -> bytes:
     """Invalidate the attributes and ACLs of an inode, but not its pages (struct
     fuse_notify_inval_inode_out with a negative offset)."""
     return _inval_inode(inode, -1, 0)
 
 
-def forget_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
+def invalidate_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
     """Invalidate the attributes of an inode and its pages from ``offset`` on; with ``length``, only
     the pages of that range."""
     return _inval_inode(inode, offset, length)
@@ -31,13 +31,13 @@ def _inval_inode(inode: int, offset: int, length: int) -> bytes:
     return s.INVAL_INODE.pack(size, Notification.INVAL_INODE, _NO_REQUEST, inode, offset, length)
 
 
-def forget_name(parent: int, name: bytes) -> bytes:
+def invalidate_name(parent: int, name: bytes) -> bytes:
     """Invalidate a name (struct fuse_notify_inval_entry_out). This unmounts everything that is
     mounted on or below it."""
     return _inval_entry(parent, name, 0)
 
 
-def doubt_name(parent: int, name: bytes) -> bytes:
+def expire_name(parent: int, name: bytes) -> bytes:
     """Expire a name: the kernel looks it up before its next use, and keeps the inode if
     unchanged."""
     return _inval_entry(parent, name, EXPIRE_ONLY)
@@ -49,17 +49,17 @@ def _inval_entry(parent: int, name: bytes, flags: int) -> bytes:
     return head + name + b"\0"
 
 
-def for_root(notice: bytes, root: int) -> bytes:
+def for_root(notification: bytes, root: int) -> bytes:
     """Rewrite a notification for a mount whose root, node 1 to the kernel, is the inode
     ``root``."""
-    return about(notice, ROOT_NODE) if inode_of(notice) == root else notice
+    return about(notification, ROOT_NODE) if inode_of(notification) == root else notification
 
 
-def inode_of(notice: bytes) -> int:
+def inode_of(notification: bytes) -> int:
     """The inode or directory of a notification or an entry reply."""
-    return int(_INODE.unpack_from(notice, _INODE_AT)[0])
+    return int(_INODE.unpack_from(notification, _INODE_AT)[0])
 
 
-def about(notice: bytes, inode: int) -> bytes:
+def about(notification: bytes, inode: int) -> bytes:
     """Rewrite a message to refer to another inode."""
-    return notice[:_INODE_AT] + _INODE.pack(inode) + notice[_INODE_AT + _INODE.size :]
+    return notification[:_INODE_AT] + _INODE.pack(inode) + notification[_INODE_AT + _INODE.size :]

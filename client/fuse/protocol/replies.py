@@ -113,21 +113,21 @@ def entry(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
 
 def attr(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     """GETATTR, SETATTR: struct fuse_attr_out."""
-    attributes, trust_ms, _, _ = known
+    attributes, ttl_ms, _, _ = known
     return _attr(
         ATTR_BYTES,
         0,
         unique,
-        trust_ms // MS_PER_S,
-        trust_ms % MS_PER_S * NS_PER_MS,
+        ttl_ms // MS_PER_S,
+        ttl_ms % MS_PER_S * NS_PER_MS,
         *attr_fields(attributes, numbering),
     )
 
 
 def opened(unique: int, answer: Opened) -> bytes:
     """OPEN: struct fuse_open_out."""
-    flags = _open_flags(answer) | (_PASSTHROUGH if answer.lent else 0)
-    return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, answer.handle, flags, answer.lent)
+    flags = _open_flags(answer) | (_PASSTHROUGH if answer.backing_id else 0)
+    return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, answer.handle, flags, answer.backing_id)
 
 
 def directory_opened(unique: int, answer: OpenedDirectory) -> bytes:

@@ -14,10 +14,10 @@ from typing import Protocol
 from ....fs import fingerprints
 from ....fs.attributes import Kind
 from ....fs.errors import TideError
-from ....fs.limits import KEPT_FILE_MAX_BYTES
+from ....fs.limits import BUFFERED_FILE_MAX_BYTES
 from ...vfs.metadata import Metadata
 from ..container import Container
-from ..store import Containers, is_only_here
+from ..store import Containers, is_local_only
 from .by_size import is_large, is_similar
 from .local import LocalFile
 
@@ -44,15 +44,15 @@ def lookalike(container: Container, candidates: list[Container]) -> Container | 
     others = [
         one
         for one in candidates
-        if one.inode != container.inode and not one.changed and not is_only_here(one)
+        if one.inode != container.inode and not one.changed and not is_local_only(one)
     ]
     if not others:
         return None
-    with suppress(TideError), LocalFile(container) as ours:
-        sample = ours.sample_nowait()
+    with suppress(TideError), LocalFile(container) as local:
+        sample = local.sample_nowait()
         for other in others[:CACHED_MAX]:
-            with LocalFile(other) as theirs:
-                if theirs.resembles_nowait(sample):
+            with LocalFile(other) as candidate:
+                if candidate.resembles_nowait(sample):
                     return other
     return None
 
@@ -78,7 +78,7 @@ class MountBases:
         similar = self._lookalike(container)
         if similar is not None:
             found.append(similar.inode)
-        if is_new and container.size > KEPT_FILE_MAX_BYTES:  # each costs two round trips
+        if is_new and container.size > BUFFERED_FILE_MAX_BYTES:  # each costs two round trips
             found += self._siblings(container)
         return list(dict.fromkeys(found))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ....fs.fingerprints import Segment, cut
+from ....fs.fingerprints import Segment, split_segments
 from ...cache.intervals import IntervalSet
 from ..container import Container
 from .probes import PROBE_BYTES, Sample, positions
@@ -32,7 +32,7 @@ class LocalFile:
         """The segments of all data, in order."""
         found: list[Segment] = []
         for start, end in self._data:
-            found += await cut(self.read, start, end, seed)
+            found += await split_segments(self.read, start, end, seed)
         return found
 
     async def resembles(self, sample: Sample) -> bool:

@@ -19,7 +19,7 @@ from ....fs.limits import (
     LAYOUT_CHUNKS_MAX,
 )
 from ....fs.messages.meta import GetExtents
-from ....fs.messages.places import ChunkPlace
+from ....fs.messages.places import ChunkLocation
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
 from .probes import PROBE_BYTES, PROBES_MAX, Sample, positions
@@ -50,11 +50,15 @@ async def together(jobs: Iterable[Job], at_once: int = CONTAINER_PIECES_IN_FLIGH
 class RemoteFile:
     """A remote file, created by ``find_remote``. ``chunks``: by index; empty for inline data."""
 
-    def __init__(self, backend: Backend, size: int, version: int, chunks: list[ChunkPlace]) -> None:
+    def __init__(
+        self, backend: Backend, size: int, version: int, chunks: list[ChunkLocation]
+    ) -> None:
         self._servers = backend.chunks
         self.size = size
         self.version = version
-        self.chunks = {place.index: place for place in chunks if place.index * CHUNK_BYTES < size}
+        self.chunks = {
+            location.index: location for location in chunks if location.index * CHUNK_BYTES < size
+        }
 
     def _range(self, index: int) -> Range:
         return index * CHUNK_BYTES, min(self.size, (index + 1) * CHUNK_BYTES)
@@ -68,12 +72,12 @@ class RemoteFile:
         """The ranges that are not holes, by blocks."""
         found = IntervalSet()
 
-        async def ask(place: ChunkPlace) -> None:
-            first, last = self._range(place.index)
-            for start, end in await self._servers.stored_ranges(place):
+        async def query(location: ChunkLocation) -> None:
+            first, last = self._range(location.index)
+            for start, end in await self._servers.stored_ranges(location):
                 found.add(first + max(0, start), min(last, first + end))
 
-        await together(partial(ask, place) for place in self.chunks.values())
+        await together(partial(query, location) for location in self.chunks.values())
         return found
 
     async def sample(self, ranges: list[Range]) -> Sample:
@@ -93,22 +97,22 @@ class RemoteFile:
         """The segments of all chunks, in order. None of them crosses the end of a chunk."""
         found: dict[int, list[Segment]] = {}
 
-        async def ask(place: ChunkPlace) -> None:
-            found[place.index] = await self._segments_of(place, seed)
+        async def query(location: ChunkLocation) -> None:
+            found[location.index] = await self._segments_of(location, seed)
 
-        await together(partial(ask, place) for place in self.chunks.values())
+        await together(partial(query, location) for location in self.chunks.values())
         return [segment for index in sorted(found) for segment in found[index]]
 
-    async def _segments_of(self, place: ChunkPlace, seed: int) -> list[Segment]:
-        first, last = self._range(place.index)
+    async def _segments_of(self, location: ChunkLocation, seed: int) -> list[Segment]:
+        first, last = self._range(location.index)
         found: list[Segment] = []
         start = first
         while True:
             end = min(last, start + FINGERPRINTED_MAX_BYTES)
-            packed = await self._servers.fingerprints(place, start - first, end - start, seed)
+            packed = await self._servers.fingerprints(location, start - first, end - start, seed)
             more = unpack_segments(packed, start)
             if more and more[-1].end > end:
-                raise TideError(Code.MALFORMED, f"too many segments of chunk {place.handle:x}")
+                raise TideError(Code.MALFORMED, f"too many segments of chunk {location.handle:x}")
             found += more
             if end == last or not more or more[-1].end < end:
                 return found

@@ -16,7 +16,7 @@ from ....fs.errors import TideError
 from ....fs.fingerprints import SEED_END, Segment, new_digest
 from ....fs.limits import ASSEMBLED_PARTS_MAX, ASSEMBLED_SOURCES_MAX, CHUNK_BYTES, CLONE_CHUNKS_MAX
 from ....fs.messages.chunk import ChunkPart
-from ....fs.messages.places import ChunkPlace
+from ....fs.messages.places import ChunkLocation
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.clone import Cloner
 from ...file_io.file import File
@@ -80,14 +80,14 @@ class DeltaSender:
         if not candidates:
             return None
         seed = self._backend.clock.wall_ns() % SEED_END
-        with LocalFile(container) as ours:
-            basis = await self._choose(ours, candidates)
+        with LocalFile(container) as local:
+            basis = await self._choose(local, candidates)
             if basis is None:
                 return None
-            found, zeros = await compare(ours, basis, seed)
+            found, zeros = await compare(local, basis, seed)
         return _Plan(basis, seed, await _by_chunk(found), zeros)
 
-    async def _choose(self, ours: LocalFile, candidates: Iterable[int]) -> RemoteFile | None:
+    async def _choose(self, local: LocalFile, candidates: Iterable[int]) -> RemoteFile | None:
         """The first candidate that resembles the file; otherwise one without usable probes."""
         undecided = None
         for inode in candidates:
@@ -100,7 +100,7 @@ class DeltaSender:
             except TideError as error:
                 log.debug("inode %d is no basis: %s", inode, error)
                 continue
-            if await ours.resembles(sample):
+            if await local.resembles(sample):
                 return basis
             if not sample and undecided is None:
                 undecided = basis
@@ -121,8 +121,10 @@ class DeltaSender:
                 saved = sum(remaining.remove(one.start, one.end) for one in plan.chunks[index])
                 self._backend.meta.counters.delta_saved_bytes["upload"] += saved
 
-    async def _assemble(self, plan: _Plan, container: Container, place: ChunkPlace, _: int) -> None:
-        matches = plan.chunks[place.index]
+    async def _assemble(
+        self, plan: _Plan, container: Container, location: ChunkLocation, _: int
+    ) -> None:
+        matches = plan.chunks[location.index]
         digest = new_digest(plan.seed)
         for start, end in pieces([(match.start, match.end) for match in matches]):
             digest.update(await exactly(container, start, end))
@@ -136,8 +138,8 @@ class DeltaSender:
             )
             for start, end, source in matches
         ]
-        places = [plan.basis.chunks[index] for index in sources]
-        await self._backend.chunks.assemble(place, places, parts, plan.seed, digest.digest())
+        locations = [plan.basis.chunks[index] for index in sources]
+        await self._backend.chunks.assemble(location, locations, parts, plan.seed, digest.digest())
 
 
 async def _by_chunk(segments: list[tuple[Segment, int]]) -> dict[int, list[Match]]:

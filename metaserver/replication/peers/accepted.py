@@ -55,7 +55,7 @@ class AcceptedMembers:
         server = self.check(peer)
         process = self._processes.get(server)
         if process is None or process.run != run:
-            self._check_alone(process, peer)
+            self._check_unique(process, peer)
             for before in process.open_peers() if process else ():
                 before.close("the other side was restarted")
             self._processes = {
@@ -119,7 +119,7 @@ class AcceptedMembers:
                 " it; to use its machine again, format a new data directory, which gets a new id",
             )
 
-    def _check_alone(self, other: _MemberProcess | None, peer: Peer) -> None:
+    def _check_unique(self, other: _MemberProcess | None, peer: Peer) -> None:
         """Ensure that only one process uses an id.
 
         A machine that lost power closes no connection, so an open connection proves nothing. Raises

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from ....fs.messages.places import ServerPlace
+from ....fs.messages.places import ServerAddress
 from ....fs.messages.raft import Configuration
-from ....fs.messages.remembered import Remembered
+from ....fs.messages.remembered import KnownMembers
 
 _UNIX = "unix:"
 
@@ -17,14 +17,14 @@ class MemberAddresses:
     configuration.
     """
 
-    def __init__(self, server: int, host: str, configured: Sequence[ServerPlace]) -> None:
+    def __init__(self, server: int, host: str, configured: Sequence[ServerAddress]) -> None:
         self._server = server
         self._host = host
-        self._configured = {place.server: place for place in configured}
-        self._logged: dict[int, ServerPlace] = {}
+        self._configured = {member.server: member for member in configured}
+        self._logged: dict[int, ServerAddress] = {}
         self._removed: frozenset[int] = frozenset()
         self._learned: Configuration | None = None
-        self.remembered = Remembered()
+        self.remembered = KnownMembers()
         """The addresses stored on this machine, which are current even after all members have
         moved."""
 
@@ -33,7 +33,7 @@ class MemberAddresses:
         if configuration is self._learned or configuration == self._learned:
             return False
         self._learned = configuration
-        self._logged = {place.server: place for place in configuration.places}
+        self._logged = {member.server: member for member in configuration.places}
         self._removed = frozenset(configuration.removed)
         return True
 
@@ -50,16 +50,16 @@ class MemberAddresses:
         """All addresses that can be used on this machine, the best one first."""
         places = [known[server] for known in (self._configured, self._logged) if server in known]
         places += [
-            ServerPlace(server, place.host, self.remembered.addresses_of(place))
-            for place in self.remembered.places
-            if place.server == server
+            ServerAddress(server, member.host, self.remembered.addresses_of(member))
+            for member in self.remembered.places
+            if member.server == server
         ]
         return tuple(
             dict.fromkeys(
                 address
-                for place in places
-                for address in place.addresses
-                if place.host == self._host or not address.startswith(_UNIX)
+                for member in places
+                for address in member.addresses
+                if member.host == self._host or not address.startswith(_UNIX)
             )
         )
 

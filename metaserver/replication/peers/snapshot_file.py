@@ -86,7 +86,7 @@ class IncomingSnapshot(msgspec.Struct, eq=False):
             await self._state_file.sync()
             await self._list_file.sync()
 
-    async def is_whole(self) -> bool:
+    async def verify(self) -> bool:
         """Read the data, and return whether its length and checksum match the offer."""
         digest = xxhash.xxh3_64()
         offset = 0

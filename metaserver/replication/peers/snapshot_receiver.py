@@ -65,7 +65,7 @@ class SnapshotReceiver:
         assert isinstance(incoming.request, SnapshotPiece)
         return self._take(incoming.request, incoming)
 
-    async def tidy(self) -> None:
+    async def discard_obsolete(self) -> None:
         """Remove a partly received snapshot if it is obsolete. Call this once, at startup."""
         found = await unfinished(self._disk)
         if found is None or found.offer.index <= self._driver.core.commit_index:
@@ -193,7 +193,7 @@ class SnapshotReceiver:
     async def _finish(self, snapshot: IncomingSnapshot, incoming: Incoming) -> None:
         """Verify a complete snapshot, turn it into a checkpoint, install it, and reply."""
         offer = snapshot.offer
-        if not await snapshot.is_whole():
+        if not await snapshot.verify():
             log.warning(
                 "the snapshot of %d that %s has sent does not match its checksum: it is discarded,"
                 " and the transfer restarts",

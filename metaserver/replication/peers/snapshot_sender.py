@@ -20,13 +20,13 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ServerId, server_name
 from ....fs.limits import (
     MIB,
-    SNAPSHOT_LOOK_MS,
+    SNAPSHOT_CHECK_MS,
     SNAPSHOT_PIECE_BYTES,
     SNAPSHOT_PIECE_MS,
     SNAPSHOT_PIECES_IN_FLIGHT,
     SNAPSHOT_RETRY_MAX_MS,
 )
-from ....fs.log import Once
+from ....fs.log import WarningLimiter
 from ....fs.messages.raft import OfferSnapshot, SnapshotPiece, SnapshotWanted
 from ....fs.ports import Ports
 from ....fs.ports.disk import File
@@ -48,7 +48,7 @@ class Connector(Protocol):
     async def reach(self, server: int) -> Peer: ...
 
 
-class _Copy(msgspec.Struct, eq=False):
+class _OpenCheckpoint(msgspec.Struct, eq=False):
     """A verified checkpoint whose file is open."""
 
     manifest: Manifest
@@ -81,7 +81,7 @@ class SnapshotSender:
         0."""
         self._verified: dict[str, bool] = {}
         """The result of verifying each checkpoint, by directory."""
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
         self.sent_count = 0
         """The number of completed transfers since the process started."""
 
@@ -97,7 +97,7 @@ class SnapshotSender:
                     if server not in self._sending:
                         self._sending[server] = 0
                         transfers.start_soon(self._supply, server)
-                await trio.sleep(SNAPSHOT_LOOK_MS / 1000)
+                await trio.sleep(SNAPSHOT_CHECK_MS / 1000)
 
     def _in_need(self) -> list[int]:
         return [server for server, known in self._progress().items() if known.needs_snapshot]
@@ -106,17 +106,17 @@ class SnapshotSender:
         """Retry the transfer for as long as the member needs a snapshot."""
         name = server_name(ServerId(server))
         backoff = Backoff(
-            self._ports.randomness, first_ms=SNAPSHOT_LOOK_MS, max_ms=SNAPSHOT_RETRY_MAX_MS
+            self._ports.randomness, first_ms=SNAPSHOT_CHECK_MS, max_ms=SNAPSHOT_RETRY_MAX_MS
         )
-        copy: _Copy | None = None
+        source: _OpenCheckpoint | None = None
         try:
             while server in self._in_need():
                 delay_ms = 0
                 try:
-                    copy = await self._usable(copy)
-                    await self._transfer(server, copy)
+                    source = await self._usable(source)
+                    await self._transfer(server, source)
                     backoff.reset()
-                    self._once.well(name, "metaserver %s accepts the snapshot now", name)
+                    self._once.recovered(name, "metaserver %s accepts the snapshot now", name)
                 except TideError as error:
                     delay_ms = error.delay_ms
                     if error.code not in _EXPECTED:
@@ -124,23 +124,25 @@ class SnapshotSender:
                 await trio.sleep(backoff.next_ms(delay_ms) / 1000)
         finally:
             del self._sending[server]
-            if copy is not None:
-                copy.file.close()
+            if source is not None:
+                source.file.close()
 
     # --- choosing a checkpoint ---------------------------------------------------------------
 
-    async def _usable(self, copy: _Copy | None) -> _Copy:
-        """Return ``copy`` while the log reaches back to it, so that the transfer can resume;
+    async def _usable(self, source: _OpenCheckpoint | None) -> _OpenCheckpoint:
+        """Return ``source`` while the log reaches back to it, so that the transfer can resume;
         otherwise the newest good checkpoint. Raises CORRUPT if there is none."""
-        if copy is not None:
-            if copy.manifest.index + 1 >= self._first_index():
-                return copy
-            copy.file.close()
+        if source is not None:
+            if source.manifest.index + 1 >= self._first_index():
+                return source
+            source.file.close()
         for checkpoint in await self._checkpoints.found():
             if checkpoint.manifest.index + 1 < self._first_index():
                 break
             if not checkpoint.manifest.received and await self._is_good(checkpoint):
-                return _Copy(checkpoint.manifest, self._ports.disk.open(checkpoint.state_path))
+                return _OpenCheckpoint(
+                    checkpoint.manifest, self._ports.disk.open(checkpoint.state_path)
+                )
         raise TideError(
             Code.CORRUPT,
             f"the log begins at {self._first_index()} and no good checkpoint of this member reaches"
@@ -162,18 +164,18 @@ class SnapshotSender:
 
     # --- the transfer ------------------------------------------------------------------------
 
-    async def _transfer(self, server: int, copy: _Copy) -> None:
+    async def _transfer(self, server: int, source: _OpenCheckpoint) -> None:
         """Send the missing data on a separate connection, so that it delays no heartbeat."""
         peer = await self._transport.reach(server)
-        self._sending[server] = copy.manifest.index
+        self._sending[server] = source.manifest.index
         try:
-            await self._send_rest(peer, copy)
+            await self._send_rest(peer, source)
         finally:
             self._sending[server] = 0  # do not retain the log for a member that may stay down
             peer.close("the snapshot transfer is over")
 
-    async def _send_rest(self, peer: Peer, copy: _Copy) -> None:
-        manifest = copy.manifest
+    async def _send_rest(self, peer: Peer, source: _OpenCheckpoint) -> None:
+        manifest = source.manifest
         offer = OfferSnapshot(
             index=manifest.index,
             term=manifest.term,
@@ -182,7 +184,7 @@ class SnapshotSender:
         )
         offset = (await peer.call(offer, timeout_ms=SNAPSHOT_PIECE_MS)).offset
         if offset < manifest.length:
-            copy.begun = True
+            source.begun = True
             log.info(
                 "sending the snapshot of %d to %s: %d of %d MiB remain",
                 manifest.index,
@@ -191,14 +193,14 @@ class SnapshotSender:
                 manifest.length // MIB,
             )
         while offset < manifest.length:
-            offset = await self._send_some(peer, copy, offset)
-        self.sent_count += copy.begun
-        copy.begun = False
+            offset = await self._send_some(peer, source, offset)
+        self.sent_count += source.begun
+        source.begun = False
 
-    async def _send_some(self, peer: Peer, copy: _Copy, start: int) -> int:
+    async def _send_some(self, peer: Peer, source: _OpenCheckpoint, start: int) -> int:
         """Send a few pieces from ``start``, and return the offset at which to continue. Raises
         BAD_CHECKSUM if the receiver made no progress."""
-        stop = min(start + SNAPSHOT_PIECES_IN_FLIGHT * SNAPSHOT_PIECE_BYTES, copy.manifest.length)
+        stop = min(start + SNAPSHOT_PIECES_IN_FLIGHT * SNAPSHOT_PIECE_BYTES, source.manifest.length)
         offsets = range(start, stop, SNAPSHOT_PIECE_BYTES)
         outcomes: dict[int, SnapshotWanted | TideError] = {}
         answered = trio.Event()
@@ -209,9 +211,9 @@ class SnapshotSender:
                 answered.set()
 
         for offset in offsets:
-            piece = await copy.file.read(offset, min(SNAPSHOT_PIECE_BYTES, stop - offset))
+            piece = await source.file.read(offset, min(SNAPSHOT_PIECE_BYTES, stop - offset))
             request = SnapshotPiece(
-                index=copy.manifest.index, offset=offset, checksum=checksum(piece)
+                index=source.manifest.index, offset=offset, checksum=checksum(piece)
             )
             peer.post(
                 request,

@@ -19,10 +19,10 @@ from ....fs.limits import (
     LINK_BACKOFF_FIRST_MS,
     LINK_BACKOFF_MAX_MS,
     LINK_CHECK_MS,
-    LINK_SILENT_MAX_MS,
+    LINK_TIMEOUT_MS,
     MEMBER_CONNECT_TIMEOUT_MS,
 )
-from ....fs.log import Once
+from ....fs.log import WarningLimiter
 from ....fs.messages.base import Done
 from ....fs.messages.hello import METASERVER
 from ....fs.messages.raft import (
@@ -76,7 +76,7 @@ class Transport:
         self._accepted = AcceptedMembers(identity, addresses, ports.clock)
         self.duplicates = self._accepted.duplicates
         self._links: dict[int, _Link] = {}
-        self._once = Once(log)
+        self._once = WarningLimiter(log)
         self._deliver = deliver
         self.on_fenced: Callable[[str], None] = lambda cause: None
         """Called when a peer reports that a recovery has replaced this member's group."""
@@ -98,12 +98,12 @@ class Transport:
         by_receiver: dict[int, list[Envelope]] = {}
         for envelope in envelopes:
             by_receiver.setdefault(envelope.receiver, []).append(envelope)
-        for receiver, mine in by_receiver.items():
+        for receiver, batch in by_receiver.items():
             peer = self.peer(receiver)
             if peer is not None:
-                self._tell_all(peer, mine)
+                self._send_all(peer, batch)
 
-    def _tell_all(self, peer: Peer, envelopes: Sequence[Envelope]) -> None:
+    def _send_all(self, peer: Peer, envelopes: Sequence[Envelope]) -> None:
         left = len(envelopes)
         for envelope in envelopes:
             left -= 1
@@ -113,7 +113,7 @@ class Transport:
                 message, bodies = append_on_wire(message, envelope.records)
                 payload = (bodies,)
             try:
-                peer.tell(message, payload, more=left > 0)
+                peer.notify(message, payload, more=left > 0)
             except TideError as error:
                 self._once.warn(f"{peer.name} {error.code.name}", "%s: %s", peer.name, error)
 
@@ -139,7 +139,7 @@ class Transport:
         else:
             incoming.reply(Done())
 
-    def tell_version(self, incoming: Incoming) -> None:
+    def answer_version(self, incoming: Incoming) -> None:
         """Answer a ``GetClusterVersion``."""
         incoming.reply(ClusterVersion(NEWEST))
 
@@ -164,7 +164,7 @@ class Transport:
         """Handle a message on an outgoing connection, from a member without a connection of its
         own."""
         if isinstance(incoming.request, GetClusterVersion):
-            return self.tell_version(incoming)
+            return self.answer_version(incoming)
         if not incoming.is_notice:
             raise TideError(Code.UNKNOWN_METHOD, type(incoming.request).__name__)
         return self._deliver(self._envelope(self._accepted.check(incoming.peer), incoming))
@@ -179,9 +179,9 @@ class Transport:
         for server in wanted:
             if server not in self._links:
                 link = self._links[server] = _Link(server, trio.CancelScope())
-                self._nursery.start_soon(self._keep, link)
+                self._nursery.start_soon(self._maintain, link)
 
-    async def _keep(self, link: _Link) -> None:
+    async def _maintain(self, link: _Link) -> None:
         backoff = Backoff(
             self._ports.randomness, first_ms=LINK_BACKOFF_FIRST_MS, max_ms=LINK_BACKOFF_MAX_MS
         )
@@ -202,12 +202,12 @@ class Transport:
         peer = await self.reach(link.server, self._received_on_link)
         try:
             while True:
-                await peer.call(Greet(run=self._run), timeout_ms=LINK_SILENT_MAX_MS)
+                await peer.call(Greet(run=self._run), timeout_ms=LINK_TIMEOUT_MS)
                 if link.peer is None:
                     link.peer = peer
                     backoff.reset()
                     name = server_name(ServerId(link.server))
-                    self._once.well(name, "connected to metaserver %s again", name)
+                    self._once.recovered(name, "connected to metaserver %s again", name)
                 with trio.move_on_after(LINK_CHECK_MS / 1000):
                     await peer.wait_closed()
         finally:

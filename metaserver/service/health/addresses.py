@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ..leader import Leader
-from ..server_list import group_of, live_places, server_title
+from ..server_list import group_of, live_addresses, server_title
 
 _REMEDY = (
     "if the address of its machine has changed, run `tidefs cluster readdress DIR NEW_ADDRESS` on"
@@ -16,10 +16,10 @@ _REMEDY = (
 def check(leader: Leader) -> Iterator[Alert]:
     """One finding for each server that fails the leader's probes."""
     members, planned = group_of(leader).members(), leader.windows.remaining_ms()
-    for place in live_places(leader):
-        if why := leader.reachability.failure_of(place):
-            role = METASERVER if place.server in members else CHUNKSERVER
-            name = server_title(role, place.server, place.host)
+    for target in live_addresses(leader):
+        if why := leader.reachability.failure_of(target):
+            role = METASERVER if target.server in members else CHUNKSERVER
+            name = server_title(role, target.server, target.host)
             cause = f"{name} runs, but cannot be reached at its recorded address ({why})"
-            severity = NOTICE if place.server in planned else WARNING
+            severity = NOTICE if target.server in planned else WARNING
             yield Alert("ADDRESS_UNREACHABLE", severity, cause, _REMEDY)

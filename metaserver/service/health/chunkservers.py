@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from ....fs.messages.health import NOTICE, WARNING, Alert
 from ....fs.messages.hello import CHUNKSERVER
-from ...chunks.duplicates import where
-from ...replication.clocks import OFF_NS, ahead_or_behind
+from ...chunks.duplicates import format_address
+from ...replication.clocks import SKEW_MAX_NS, ahead_or_behind
 from .. import draining
 from ..group_status import SET_CLOCK
 from ..leader import Leader
@@ -33,7 +33,7 @@ def down_chunkservers(leader: Leader) -> dict[int, str]:
     """By id, a sentence about each chunkserver that is down."""
     servers, now_ns = leader.chunks.servers, leader.clock.now_ns()
     found = {
-        one.server: f"{server_title(CHUNKSERVER, one.server, one.place.host)} is down for"
+        one.server: f"{server_title(CHUNKSERVER, one.server, one.address.host)} is down for"
         f" {(now_ns - one.down_since_ns) // _SECOND_NS} s"
         for one in servers.all()
         if not one.connected
@@ -53,7 +53,7 @@ def _availability(leader: Leader) -> Iterator[Alert]:
     for server, cause in down.items():
         severity, remedy = (NOTICE, "") if server in planned else (WARNING, _START)
         yield Alert("CHUNKSERVER_DOWN", severity, cause, remedy)
-    wanted = max(leader.state.copies_in(one.root) for one in leader.state.volumes())
+    wanted = max(leader.state.replica_count_of(one.root) for one in leader.state.volumes())
     up = len(leader.chunks.servers.up())
     can_write = up >= min(wanted, leader.config.replicas_min)
     if not can_write or up + len(down.keys() & planned) < wanted:
@@ -66,14 +66,15 @@ def _availability(leader: Leader) -> Iterator[Alert]:
 
 
 def _duplicates(leader: Leader) -> Iterator[Alert]:
-    for place in leader.chunks.duplicates.found(leader.clock.now_ns()):
-        known = leader.chunks.servers.get(place.server)
+    for address in leader.chunks.duplicates.found(leader.clock.now_ns()):
+        known = leader.chunks.servers.get(address.server)
         assert known is not None, "a duplicate is refused in favour of a known server"
         yield Alert(
             "DUPLICATE_ID",
             WARNING,
-            f"two processes have the id of {server_title(CHUNKSERVER, place.server, '')}; the one"
-            f" {where(known.place)} is accepted, the one {where(place)} is refused",
+            f"two processes have the id of {server_title(CHUNKSERVER, address.server, '')}; the one"
+            f" {format_address(known.address)} is accepted, the one {format_address(address)} is"
+            " refused",
             "stop the copy, and give it a new id and an empty data directory",
         )
 
@@ -82,8 +83,8 @@ def _clocks(leader: Leader) -> Iterator[Alert]:
     if group_of(leader).clocks_disagree:
         return  # there is no reference time
     for server in leader.chunks.servers.up():
-        if abs(server.clock_error_ns) > OFF_NS:
-            name = server_title(CHUNKSERVER, server.server, server.place.host)
+        if abs(server.clock_error_ns) > SKEW_MAX_NS:
+            name = server_title(CHUNKSERVER, server.server, server.address.host)
             skew = ahead_or_behind(server.clock_error_ns)
             cause = f"the clock of {name} is {skew} the metaservers'"
             yield Alert("CLOCK_SKEW", WARNING, cause, SET_CLOCK)

@@ -8,7 +8,7 @@ from ..incidents import Incident
 from ..leader import Leader
 from ..server_list import server_title
 
-INCIDENTS_TOLD = 20
+INCIDENTS_LISTED = 20
 """The most incidents that the status lists. One more alert gives the number of the others."""
 
 
@@ -17,16 +17,16 @@ def check(leader: Leader) -> Iterator[Alert]:
     # A chunk that cannot be repaired is read repeatedly, and its damage is reported each time.
     incidents = leader.incidents.recent(leader.clock.now_ns())
     recent = list({(one.server, one.handle, one.offset): one for one in incidents}.values())
-    causes = [_cause(leader, incident) for incident in recent[:INCIDENTS_TOLD]]
-    if len(recent) > INCIDENTS_TOLD:
-        causes.append(f"{len(recent) - INCIDENTS_TOLD} more bad blocks were found")
+    causes = [_cause(leader, incident) for incident in recent[:INCIDENTS_LISTED]]
+    if len(recent) > INCIDENTS_LISTED:
+        causes.append(f"{len(recent) - INCIDENTS_LISTED} more bad blocks were found")
     for cause in causes:
         yield Alert("BAD_BLOCK", WARNING, cause, "check the disk, and run `tidefs fsck --read`")
 
 
 def _cause(leader: Leader, incident: Incident) -> str:
     server = leader.chunks.servers.get(incident.server)
-    name = server_title(CHUNKSERVER, incident.server, server.place.host if server else "")
+    name = server_title(CHUNKSERVER, incident.server, server.address.host if server else "")
     what = (
         f"a bad block on {name}, in chunk {incident.handle:016x} at offset {incident.offset}: it"
         " is unreadable or does not match its checksum"

@@ -22,7 +22,9 @@ def check(leader: Leader) -> Iterator[Alert]:
 
 def _check(server: Chunkserver, disk: DiskStatus) -> Iterator[Alert]:
     name = server_name(ServerId(server.server))
-    subject = f"on {server.place.host or 'an unnamed host'}, disk {disk.path} of chunkserver {name}"
+    subject = (
+        f"on {server.address.host or 'an unnamed host'}, disk {disk.path} of chunkserver {name}"
+    )
     arguments = f"SOURCE {name} {disk.path}"
     if disk.state == FAILED:
         yield Alert(

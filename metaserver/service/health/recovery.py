@@ -49,8 +49,8 @@ def recovery_hold(leader: Leader) -> Iterator[Alert]:
 def former_members(leader: Leader) -> Iterator[Alert]:
     """Report the members of a replaced group that have come back."""
     recovery = leader.state.tables.recoveries.last
-    hosts = {place.server: place.host for place in (recovery.fenced if recovery else ())}
-    own = (one for one in leader.config.own_place.addresses if one.startswith("tcp:"))
+    hosts = {member.server: member.host for member in (recovery.fenced if recovery else ())}
+    own = (one for one in leader.config.own_address.addresses if one.startswith("tcp:"))
     address = next(own, "HOST:PORT").removeprefix("tcp:")
     for server, (is_stopped, met_s) in sorted(leader.driver.former_members.items()):
         host = f" on {hosts[server]}" if hosts.get(server) else ""

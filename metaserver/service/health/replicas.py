@@ -32,11 +32,11 @@ def _missing(leader: Leader) -> Iterator[Alert]:
             if is_planned
             else "wait for re-replication, which needs enough running chunkservers with free space",
         )
-    if missing.without_any:
+    if missing.unavailable:
         yield Alert(
             "CHUNKS_UNAVAILABLE",
             ERROR,
-            f"{missing.without_any} chunks have no replica on any server that is up",
+            f"{missing.unavailable} chunks have no replica on any server that is up",
             _remedy_for_unavailable(leader),
         )
 

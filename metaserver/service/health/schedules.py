@@ -17,5 +17,5 @@ def check_without_paths(leader: Leader) -> Iterator[Alert]:
 
 
 def _alerts(leader: Leader, *, with_paths: bool) -> Iterator[Alert]:
-    for sentence in leader.snapshot_keeper.problems(with_paths=with_paths):
+    for sentence in leader.snapshot_scheduler.problems(with_paths=with_paths):
         yield from_sentence("SCHEDULE_STALLED", WARNING, sentence, separator="; ")

@@ -23,10 +23,10 @@ def check(leader: Leader) -> Iterator[Alert]:
 def _chunk_space(leader: Leader) -> Iterator[Alert]:
     for server in leader.chunks.servers.up():
         if server.free_bytes < server.total_bytes // SPACE_PARTS:
-            name = server_title(CHUNKSERVER, server.server, server.place.host)
+            name = server_title(CHUNKSERVER, server.server, server.address.host)
             cause = f"the disk of {name} is nearly full: {server.free_bytes // MIB} MiB are free"
             yield Alert("CHUNKSERVER_FULL", WARNING, cause, _ADD_SPACE)
-    servers = leader.chunks.servers.staying()
+    servers = leader.chunks.servers.not_draining()
     total_bytes = sum(server.total_bytes for server in servers)
     free_bytes = sum(server.free_bytes for server in servers)
     # The trash is purged when space is needed.
@@ -45,6 +45,6 @@ def _metadata_space(leader: Leader) -> Iterator[Alert]:
         return
     space = guard.space()
     if space.spare_bytes < 0:
-        yield from_sentence("METADATA_DISK_FULL", ERROR, guard.sentence(-space.spare_bytes))
+        yield from_sentence("METADATA_DISK_FULL", ERROR, guard.full_message(-space.spare_bytes))
     elif space.spare_bytes < space.reserve_bytes:
         yield Alert("METADATA_DISK_LOW", WARNING, guard.nearly_full, "free space on that disk")

@@ -80,7 +80,7 @@ class Measurement:
         self.leader = leader
         self._now_ns = leader.ports.clock.monotonic_ns
         self._id = leader.ports.randomness.bytes(8)
-        self._began_ns = self._asked_ns = self._now_ns()
+        self._began_ns = self._requested_ns = self._now_ns()
         self._rows: dict[tuple[int, int], _Row] = {}
         """The rows, by session and volume."""
         self._volume_by_inode: OrderedDict[int, int] = OrderedDict()
@@ -93,15 +93,15 @@ class Measurement:
     @property
     def is_abandoned(self) -> bool:
         """Whether no report was requested for WATCH_MS."""
-        return self._now_ns() - self._asked_ns > _WATCH_NS
+        return self._now_ns() - self._requested_ns > _WATCH_NS
 
     async def report(self) -> Activity:
         """Collect the data operations of the clients, and return the sums."""
-        self._asked_ns = self._now_ns()
+        self._requested_ns = self._now_ns()
         sessions = [one.session for one in self.leader.state.sessions()]
         self._forget_ended(set(sessions))
         for number, session in enumerate(sessions, 1):
-            self._ask(session)
+            self._request_transfers(session)
             if number % SESSIONS_PER_SLICE == 0:
                 await trio.lowlevel.checkpoint()
         if self._awaited:
@@ -123,8 +123,8 @@ class Measurement:
             if key[0] in live or key[0] == OTHER_SESSIONS:
                 continue
             if row.ended_ns is None:
-                row.ended_ns = self._asked_ns
-            elif self._asked_ns - row.ended_ns > _WATCH_NS:
+                row.ended_ns = self._requested_ns
+            elif self._requested_ns - row.ended_ns > _WATCH_NS:
                 del self._rows[key]
 
     def _row(self, session: int, volume: int) -> _Row:
@@ -155,8 +155,8 @@ class Measurement:
         if type(outcome) is meta.Layout and outcome.chunks:
             # The chunks of a temporary file are deleted by the time the client reports their load.
             volume = self._volume_of_chunk(outcome.chunks[0].handle)
-            for place in outcome.chunks[1:]:
-                _remember(self._volume_by_handle, place.handle, volume)
+            for location in outcome.chunks[1:]:
+                _remember(self._volume_by_handle, location.handle, volume)
 
     def _volume_of_inode(self, inode: object) -> int:
         if type(inode) is not int:
@@ -173,7 +173,7 @@ class Measurement:
 
     # --- data operations ---------------------------------------------------------------------
 
-    def _ask(self, session: int) -> None:
+    def _request_transfers(self, session: int) -> None:
         peer = self.leader.connections.peer_of(session)
         if peer is not None and session not in self._awaited and session not in self._unreported:
             self._awaited.add(session)

@@ -56,9 +56,9 @@ def _totals(leader: Leader) -> Iterator[Sample]:
     yield Sample("replicas_wanted", totals.replicas)
     yield Sample("chunks", totals.chunks)
     yield Sample("chunks_under_replicated", replication.chunks)
-    yield Sample("chunks_unavailable", replication.without_any)
+    yield Sample("chunks_unavailable", replication.unavailable)
     yield Sample("chunks_lost", replication.lost)
-    yield Sample("snapshots", len(tables.history.list.living))
+    yield Sample("snapshots", len(tables.history.list.live))
     yield Sample("snapshot_bytes", tables.history.space.of(TOTAL))
     yield Sample("trash_bytes", trash_bytes)
     yield Sample("trash_inodes", trash_inodes)
@@ -85,7 +85,7 @@ def _disks(leader: Leader) -> Iterator[Sample]:
         name = server_name(ServerId(server.server))
         # A repeated path would repeat a series.
         for path, disk in {disk.path: disk for disk in server.disks}.items():
-            labels = {"chunkserver": name, "host": server.place.host, "path": path}
+            labels = {"chunkserver": name, "host": server.address.host, "path": path}
             yield Sample("chunkserver_disk_up", int(disk.state != FAILED), labels)
             yield Sample("chunkserver_disk_draining", int(disk.state == DRAINING), labels)
             yield Sample("chunkserver_disk_size_bytes", disk.total_bytes, labels)
@@ -112,7 +112,7 @@ def _volumes(leader: Leader) -> Iterator[Sample]:
         yield Sample("volume_inodes", volume.inodes - trash.inodes, labels)
         yield Sample("volume_trash_bytes", trash.stored_bytes, labels)
         yield Sample("volume_snapshots", len(tables.history.list.of_volume(volume.root)), labels)
-        yield Sample("volume_replicas_wanted", leader.state.copies_in(volume.root), labels)
+        yield Sample("volume_replicas_wanted", leader.state.replica_count_of(volume.root), labels)
         if volume.bytes_max:
             yield Sample("volume_limit_bytes", volume.bytes_max, labels)
         if volume.inodes_max:

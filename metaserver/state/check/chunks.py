@@ -23,15 +23,15 @@ class MappedChunk:
     def __init__(self, tables: Tables, key: bytes, packed: bytes) -> None:
         self.record = unchanged(key, packed)
         self.inode, self.handle = keys.first_number(key), unpack(packed)
-        self._place = keys.last_number(key)
-        self.index = self._place % END
+        self._slot = keys.last_number(key)
+        self.index = self._slot % END
         chunk_map = tables.chunks.map
-        self.is_in_file = self._place == self.index
+        self.is_in_file = self._slot == self.index
         self.is_detached = False
         if chunk_map.has_generations(self.inode):
             self.is_in_file = chunk_map.key_of(self.inode, self.index) == key
             parts = chunk_map.all_detached(self.inode)
-            self.is_detached = any(self._place in part.places for part in parts)
+            self.is_detached = any(self._slot in part.slots for part in parts)
 
     def check(self, tables: Tables, file: Inode) -> Iterator[Finding]:
         """Check that the chunk's record agrees with its slot in the chunk map."""
@@ -55,18 +55,18 @@ class MappedChunk:
             yield found(name, reason, self.record, RecordChange(key, None, pack(new)))
             return
         chunk = ChunkRecord(*unpack(packed))
-        right = replace(chunk, inode=file.number, index=self.index, volume=file.volume)
+        expected = replace(chunk, inode=file.number, index=self.index, volume=file.volume)
         if self.belongs_elsewhere(tables):
             row = RecordChange(self.record.key, self.record.before, None)
             what = f"index {self.index} of inode {self.inode}"
             yield found(what, f"{name} is part of inode {chunk.inode}", unchanged(key, packed), row)
-        elif chunk != right:
+        elif chunk != expected:
             yield found(
                 name,
                 f"its record has index {chunk.index} of inode {chunk.inode} in volume"
                 f" {chunk.volume}, but it is at index {self.index} of inode {file.number} in volume"
                 f" {file.volume}",
-                *(self.record, RecordChange(key, packed, pack(right))),
+                *(self.record, RecordChange(key, packed, pack(expected))),
             )
 
     def belongs_elsewhere(self, tables: Tables) -> bool:
@@ -85,7 +85,7 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
     chunks = tables.chunks
     for handle, chunk in chunks.all():
         usage.handle_max = handle
-        what, place = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
+        what, position = f"chunk {handle}", f"index {chunk.index} of inode {chunk.inode}"
         record_key = keys.numbered(keys.CHUNK, handle)
         packed = tables.kv.get(record_key)
         if not chunks.is_in_file(handle, chunk) and not chunks.is_held(handle, chunk):
@@ -94,7 +94,7 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
             if file is not None and not chunks.handle_at(chunk.inode, chunk.index):
                 key = chunks.map.key_of(chunk.inode, chunk.index)
                 changes = [unchanged(record_key, packed), RecordChange(key, None, pack(handle))]
-            yield found(what, f"it is not mapped at {place}", *changes)
+            yield found(what, f"it is not mapped at {position}", *changes)
         cut = chunk.cut if 0 < chunk.cut < CHUNK_BYTES else NO_CUT
         cut_version = max(0, min(chunk.cut_version, chunk.version))
         if (chunk.cut, chunk.cut_version) != (cut, cut_version) or chunk.version < 1:
@@ -102,9 +102,11 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
                 f"it has version {chunk.version}, and a pending truncation to {chunk.cut} at"
                 f" version {chunk.cut_version}"
             )
-            right = replace(chunk, cut=cut, cut_version=cut_version, version=max(1, chunk.version))
-            yield found(what, reason, RecordChange(record_key, packed, pack(right)))
+            expected = replace(
+                chunk, cut=cut, cut_version=cut_version, version=max(1, chunk.version)
+            )
+            yield found(what, reason, RecordChange(record_key, packed, pack(expected)))
     for inode in chunks.map.all_with_generations():
-        is_gone = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
-        if is_gone and next(chunks.map.all_detached(inode), None) is None:
+        is_deleted = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
+        if is_deleted and next(chunks.map.all_detached(inode), None) is None:
             yield found(f"inode {inode}", "it is deleted, but its chunk map generations remain")

@@ -84,5 +84,5 @@ def _owners(tables: Tables) -> Iterator[Finding]:
             yield Finding(what, "the usage for its quota is wrong", (repair,))
 
 
-def _difference(right: Sequence[int], stored: Sequence[int]) -> list[int]:
-    return [one - other for one, other in zip(right, stored, strict=True)]
+def _difference(expected: Sequence[int], stored: Sequence[int]) -> list[int]:
+    return [one - other for one, other in zip(expected, stored, strict=True)]

@@ -25,7 +25,7 @@ class Name:
         self._directory, self._name = keys.first_number(key), keys.name_in(key)
         self.dentry = Dentry(*unpack(packed))
         self._line_key = keys.paired(keys.LISTING, self._directory, self.dentry.cookie)
-        self.has_line = self._kv.get(self._line_key) == pack((self.dentry.inode, self._name))
+        self.has_listing_row = self._kv.get(self._line_key) == pack((self.dentry.inode, self._name))
         self._inode_key = keys.numbered(keys.INODE, self.dentry.inode)
         self._packed = self._kv.get(self._inode_key)
         self._inode = None if self._packed is None else decoded(self._packed)
@@ -38,7 +38,7 @@ class Name:
     def check(self, directory: Inode) -> Iterator[Finding]:
         """Yield all findings."""
         what = f"name {printable(self._name)} in directory {self._directory}"
-        yield from self._check_line(what)
+        yield from self._check_listing_row(what)
         inode, dentry = self._inode, self.dentry
         if inode is None:
             kind = Kind.DIRECTORY if dentry.kind == Kind.DIRECTORY else Kind.FILE
@@ -46,50 +46,50 @@ class Name:
             yield found(what, f"inode {dentry.inode} is missing", self._record, change)
             return
         if inode.kind != dentry.kind:
-            right = pack(dentry._replace(kind=int(inode.kind)))
-            change = RecordChange(self._record.key, self._record.before, right)
+            expected = pack(dentry._replace(kind=int(inode.kind)))
+            change = RecordChange(self._record.key, self._record.before, expected)
             yield found(what, f"it records kind {dentry.kind} for a {inode.kind.name}", change)
-        yield from self._check_place(inode, directory)
+        yield from self._check_parent(inode, directory)
 
-    def _check_line(self, what: str) -> Iterator[Finding]:
-        if not self.has_line:
+    def _check_listing_row(self, what: str) -> Iterator[Finding]:
+        if not self.has_listing_row:
             line = self._kv.get(self._line_key)
             change = RecordChange(self._line_key, line, pack((self.dentry.inode, self._name)))
             yield found(what, "it is missing from the listing", self._record, change)
 
-    def _check_place(self, inode: Inode, directory: Inode) -> Iterator[Finding]:
+    def _check_parent(self, inode: Inode, directory: Inode) -> Iterator[Finding]:
         """Check that a directory stores its parent, and that the entry stays within a volume."""
-        right = replace(inode)
+        expected = replace(inode)
         if inode.kind is Kind.DIRECTORY:
-            right.parent = directory.number
+            expected.parent = directory.number
         if not inode.is_mount_point:
-            right.volume = directory.volume
-        if right != inode:
-            right.change += 1
+            expected.volume = directory.volume
+        if expected != inode:
+            expected.change += 1
             yield found(
                 f"inode {inode.number}",
                 f"it has parent {inode.parent} and volume {inode.volume}, and a name in directory"
                 f" {directory.number} of volume {directory.volume}",
-                *(self._record, RecordChange(self._inode_key, self._packed, pack(right))),
+                *(self._record, RecordChange(self._inode_key, self._packed, pack(expected))),
             )
 
 
-def stray_lines(tables: Tables, directory: int) -> Iterator[Finding]:
+def stray_listing_rows(tables: Tables, directory: int) -> Iterator[Finding]:
     """Find listing rows without a directory entry. The repair restores the entry, or deletes the
     row if the name is in use by another entry."""
     for key, packed in tables.kv.scan(keys.numbered(keys.LISTING, directory)):
         inode, name = unpack(packed)
         cookie = keys.last_number(key)
         name_key = keys.named(keys.DENTRY, directory, name)
-        there = tables.kv.get(name_key)
-        if there is not None and Dentry(*unpack(there)).cookie == cookie:
+        stored = tables.kv.get(name_key)
+        if stored is not None and Dentry(*unpack(stored)).cookie == cookie:
             continue
-        if there is None:
+        if stored is None:
             child = tables.kv.get(keys.numbered(keys.INODE, inode))
             kind = Kind.FILE if child is None else decoded(child).kind
-            right = pack(Dentry(inode, int(kind), cookie))
-            changes = unchanged(key, packed), RecordChange(name_key, None, right)
+            expected = pack(Dentry(inode, int(kind), cookie))
+            changes = unchanged(key, packed), RecordChange(name_key, None, expected)
         else:
-            changes = unchanged(name_key, there), RecordChange(key, packed, None)
+            changes = unchanged(name_key, stored), RecordChange(key, packed, None)
         what = f"listing of directory {directory}"
         yield found(what, f"{printable(name)} has no directory entry", *changes)

@@ -5,7 +5,7 @@ from typing import Any, NamedTuple
 from ....fs.messages.meta import Change
 from ..entries import CorrectRecords, RecordChange
 
-BY_HAND = (
+MANUAL_REMEDY = (
     "No command repairs this. If it is a file, copy it, and delete the original. Report it, with"
     " the logs of the metaservers"
 )
@@ -18,7 +18,7 @@ class Finding(NamedTuple):
     thing: str
     reason: str
     repair: tuple[Change[Any], ...] = ()
-    remedy: str = BY_HAND
+    remedy: str = MANUAL_REMEDY
     """Advice for the administrator if there is no ``repair``."""
 
     def __str__(self) -> str:

@@ -12,7 +12,7 @@ END = NUMBER_MAX + 1
 """Above all inode numbers."""
 
 
-class InStep:
+class TableCursor:
     """A cursor over one table. Inodes must be requested in increasing order."""
 
     def __init__(self, kv: KeyValue, prefix: bytes) -> None:

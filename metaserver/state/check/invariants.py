@@ -37,9 +37,9 @@ def findings(tables: Tables) -> Iterator[Finding]:
     yield from usage.compare(tables)
     yield from check_derived(tables)
     yield from check_volumes(tables)
-    yield from (found("snapshots", words) for words in check_snapshots(tables))
+    yield from (found("snapshots", message) for message in check_snapshots(tables))
     yield from check_trash(tables)
     yield from check_sessions(tables)
-    yield from (found("locks", words) for words in lock_findings(tables))
+    yield from (found("locks", message) for message in lock_findings(tables))
     if tables.totals.cluster and tables.inodes.get(ROOT) is None:
         yield found("the root directory", "it is missing")

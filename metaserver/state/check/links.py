@@ -40,19 +40,21 @@ def _check(tables: Tables, inode: Inode, packed: bytes, names: int) -> Iterator[
     table = keys.TRASHED if tables.inodes.is_trashed(inode.number) else keys.ORPHAN
     what, orphan_key = f"inode {inode.number}", keys.numbered(table, inode.number)
     orphan = tables.kv.get(orphan_key)
-    is_living = names > 0 or _is_top(tables, inode)
-    if not is_living and orphan is None:
+    is_linked = names > 0 or _is_top(tables, inode)
+    if not is_linked and orphan is None:
         repair = Reconnect(inode.number, packed, 0, b"")
         yield Finding(what, f"it has {inode.links} links, and no name", (repair,))
         return
-    right = replace(inode, links=names)
+    expected = replace(inode, links=names)
     if inode.kind is Kind.DIRECTORY:
-        right.links = 2 + _subdirectories(tables, inode.number) if is_living else 0
+        expected.links = 2 + _subdirectories(tables, inode.number) if is_linked else 0
     changes = []
-    if right != inode:
-        right.change += 1
-        changes.append(RecordChange(keys.numbered(keys.INODE, inode.number), packed, pack(right)))
-    if is_living and orphan is not None:
+    if expected != inode:
+        expected.change += 1
+        changes.append(
+            RecordChange(keys.numbered(keys.INODE, inode.number), packed, pack(expected))
+        )
+    if is_linked and orphan is not None:
         changes.append(RecordChange(orphan_key, orphan, None))
     if changes:
         state = "not an orphan" if orphan is None else "an orphan"
@@ -79,15 +81,15 @@ def _subdirectories(tables: Tables, number: int) -> int:
 def _other_names(tables: Tables, directory: Inode) -> Iterator[Finding]:
     """A directory has one name, in its parent. If that name exists, the repair removes the
     others."""
-    places = [
+    entries = [
         (number, name, dentry)
         for number, name, dentry in tables.names.all()
         if dentry.inode == directory.number
     ]
-    own = next((place for place in places if place[0] == directory.parent), None)
-    for place in places if own is not None else ():
-        if place is not own:
-            number, name, dentry = place
+    own = next((entry for entry in entries if entry[0] == directory.parent), None)
+    for entry in entries if own is not None else ():
+        if entry is not own:
+            number, name, dentry = entry
             key = keys.named(keys.DENTRY, number, name)
             line_key = keys.paired(keys.LISTING, number, dentry.cookie)
             changes = [RecordChange(one, tables.kv.get(one), None) for one in (key, line_key)]

@@ -18,41 +18,41 @@ def lock_findings(tables: Tables) -> Iterator[str]:
     """Yield a message for each finding."""
     held, waiting = [*tables.locks.all_held()], [*tables.locks.all_waiting()]
     for lock in held + waiting:
-        yield from _one(tables, lock)
+        yield from _check_lock(tables, lock)
     resources: dict[Resource, list[LockRecord]] = {}
     for lock in held:
         resources.setdefault(resource_of(lock), []).append(lock)
     for locks in resources.values():
-        yield from _together(locks)
+        yield from _check_conflicts(locks)
     arbiter = Arbiter(tables.locks)
     for lock in waiting:
         if arbiter.may_be_granted(lock):
-            yield f"{_words(lock)}: nothing blocks it, but it still waits"
+            yield f"{_describe(lock)}: nothing blocks it, but it still waits"
     for inode in tables.locks.all_lost():
         if tables.inodes.get(inode) is None:
             yield f"an exclusive lock expired on inode {inode}, which is missing"
     yield from _indices(tables, held, waiting)
 
 
-def _one(tables: Tables, lock: LockRecord) -> Iterator[str]:
+def _check_lock(tables: Tables, lock: LockRecord) -> Iterator[str]:
     if tables.inodes.get(lock.inode) is None:
-        yield f"{_words(lock)}: the inode is missing"
+        yield f"{_describe(lock)}: the inode is missing"
     if tables.sessions.get(lock.session) is None:
-        yield f"{_words(lock)}: the session has ended"
+        yield f"{_describe(lock)}: the session has ended"
     if not 0 <= lock.start < lock.end <= LOCK_END:
-        yield f"{_words(lock)}: the range is invalid"
+        yield f"{_describe(lock)}: the range is invalid"
     if max(lock.token, lock.ticket) > tables.totals.applied_index:
-        yield f"{_words(lock)}: its token or ticket is beyond the applied index"
+        yield f"{_describe(lock)}: its token or ticket is beyond the applied index"
 
 
-def _together(locks: list[LockRecord]) -> Iterator[str]:
+def _check_conflicts(locks: list[LockRecord]) -> Iterator[str]:
     """Report locks that must not be held together. There may be thousands, so they are compared in
     pairs only if there is a conflict."""
     if _may_be_held(locks):
         return
     for one, other in combinations(locks, 2):
-        if conflict(one, other) or (one.who == other.who and overlap(one, other)):
-            yield f"{_words(one)}: it overlaps a lock of session {other.session} from {other.start}"
+        if conflict(one, other) or (one.owner_key == other.owner_key and overlap(one, other)):
+            yield f"{_describe(one)}: it overlaps a lock of session {other.session} from {other.start}"
 
 
 def _may_be_held(locks: list[LockRecord]) -> bool:
@@ -61,12 +61,12 @@ def _may_be_held(locks: list[LockRecord]) -> bool:
     end = exclusive_end = 0
     own_ends: dict[Owner, int] = {}
     for lock in sorted(locks, key=lambda lock: lock.start):
-        before = max(end if lock.exclusive else exclusive_end, own_ends.get(lock.who, 0))
+        before = max(end if lock.exclusive else exclusive_end, own_ends.get(lock.owner_key, 0))
         if lock.start < before:
             return False
         end = max(end, lock.end)
         exclusive_end = max(exclusive_end, lock.end if lock.exclusive else 0)
-        own_ends[lock.who] = lock.end
+        own_ends[lock.owner_key] = lock.end
     return True
 
 
@@ -90,7 +90,7 @@ def _indices(tables: Tables, held: list[LockRecord], waiting: list[LockRecord]) 
         yield f"the totals of locks are {counts} instead of {(len(held), len(waiting))}"
 
 
-def _words(lock: LockRecord) -> str:
+def _describe(lock: LockRecord) -> str:
     state = "held" if lock.token else "waited for"
     return (
         f"{lock.kind.name} lock {state} by session {lock.session} on inode {lock.inode} from"

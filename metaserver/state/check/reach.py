@@ -9,7 +9,7 @@ from ..tables.catalog import Tables
 from ..tables.inode import Inode, decoded
 from .finding import Finding
 
-REMEMBERED_MAX = 100_000
+CACHED_MAX = 100_000
 """The size of the cache of reachable directories. Most others are children of a cached one."""
 
 
@@ -22,7 +22,7 @@ class Reach:
 
     def check(self, directory: Inode, packed: bytes) -> Iterator[Finding]:
         """Report a directory that is in a cycle. Another check reports a missing parent."""
-        if not directory.links or not self._is_in_ring(directory):
+        if not directory.links or not self._is_in_cycle(directory):
             return
         parent = self._tables.inodes.get(directory.parent)
         names = () if parent is None else self._tables.names.listing(parent.number, 0)
@@ -31,7 +31,7 @@ class Reach:
         what = f"directory {directory.number}"
         yield Finding(what, "it cannot be reached from a root", (repair,))
 
-    def _is_in_ring(self, directory: Inode) -> bool:
+    def _is_in_cycle(self, directory: Inode) -> bool:
         """Brent's cycle detection: the anchor is moved up after 1, 2, 4, ... steps."""
         at, anchor, steps, limit = directory, directory.number, 0, 1
         while at.number not in self._reached and at.mounted_in:
@@ -43,7 +43,7 @@ class Reach:
             steps += 1
             if steps == limit:
                 anchor, steps, limit = at.number, 0, 2 * limit
-        if len(self._reached) >= REMEMBERED_MAX:
+        if len(self._reached) >= CACHED_MAX:
             self._reached.clear()
         self._reached.add(directory.number)
         return False

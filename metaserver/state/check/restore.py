@@ -16,11 +16,11 @@ def restored(tables: Tables, number: int, kind: Kind, directory: Inode | None) -
     time_ns = tables.totals.wall_ns or tables.totals.time_ns
     is_directory = kind is Kind.DIRECTORY
     mode, links = (0o700, 2) if is_directory else (0o600, 1)
-    made = Inode(number, kind, mode, links, 0, 0, 0, 0, 0, time_ns, time_ns, time_ns, xattrs=0)
-    made.next_cookie = FIRST_COOKIE if is_directory else 0
+    inode = Inode(number, kind, mode, links, 0, 0, 0, 0, 0, time_ns, time_ns, time_ns, xattrs=0)
+    inode.next_cookie = FIRST_COOKIE if is_directory else 0
     if tables.kv.get(keys.numbered(keys.VOLUME, number)) is not None:
-        made.volume, made.parent = number, directory.number if directory else number
+        inode.volume, inode.parent = number, directory.number if directory else number
     elif directory is not None:
-        made.volume = directory.volume
-        made.parent = directory.number if is_directory else 0
-    return RecordChange(keys.numbered(keys.INODE, number), None, pack(made))
+        inode.volume = directory.volume
+        inode.parent = directory.number if is_directory else 0
+    return RecordChange(keys.numbered(keys.INODE, number), None, pack(inode))

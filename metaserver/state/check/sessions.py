@@ -15,13 +15,13 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
         yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
         yield found(f"budgets of session {session}", "the session has ended")
-    yield from _modification_logs(tables)
+    yield from _write_back_logs(tables)
 
 
-def _modification_logs(tables: Tables) -> Iterator[Finding]:
+def _write_back_logs(tables: Tables) -> Iterator[Finding]:
     """Check that the inode ranges increase: the table relies on this to find an inode's log."""
     taken = 0
-    for log in tables.modlogs.all():
+    for log in tables.write_back_logs.all():
         if not taken <= log.first_inode <= log.next_inode <= log.end_inode:
             yield found(
                 f"write-back log {log.number}",

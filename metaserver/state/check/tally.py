@@ -39,7 +39,7 @@ class Tally:
 
     def compare(self) -> list[range]:
         """After the first pass, return the ranges of inodes whose counts may differ, in order."""
-        found = {place for place, difference in self._sums.items() if difference} | self._suspects
+        found = {bucket for bucket, difference in self._sums.items() if difference} | self._suspects
         some = sorted(found)[: COUNTED_MAX // self._span + 1]
         self._unequal = frozenset(some)
-        return [range(place * self._span, (place + 1) * self._span) for place in some]
+        return [range(bucket * self._span, (bucket + 1) * self._span) for bucket in some]

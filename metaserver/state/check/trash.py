@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from .. import keys
 from ..entries import CorrectCounts, RecordChange, UsageChange
 from ..tables.catalog import Tables
-from ..tables.trash import InTrash
+from ..tables.trash import TrashRecord
 from .finding import Finding, found, unchanged
 
 _PURGE = "This ends when its hourly directory is purged. Report it, with the metaservers' logs"
@@ -41,20 +41,20 @@ def _check_names(tables: Tables) -> Iterator[Finding]:
 
 def _check_counters(tables: Tables) -> Iterator[Finding]:
     """Check the trash counters of each volume."""
-    counted: dict[int, InTrash] = {}
+    counted: dict[int, TrashRecord] = {}
     for key, _ in tables.kv.scan(keys.TRASHED):
         inode = tables.inodes.get(keys.last_number(key))
         if inode is not None:
-            counted[inode.volume] = counted.get(inode.volume, InTrash()).with_one(inode, 1)
+            counted[inode.volume] = counted.get(inode.volume, TrashRecord()).with_one(inode, 1)
     for volume in sorted({*counted, *tables.trash.volumes()}):
-        there, right = tables.trash.of(volume), counted.get(volume, InTrash())
+        stored, expected = tables.trash.of(volume), counted.get(volume, TrashRecord())
         more = UsageChange(
-            volume, right.inodes - there.inodes, right.stored_bytes - there.stored_bytes
+            volume, expected.inodes - stored.inodes, expected.stored_bytes - stored.stored_bytes
         )
         if more.inodes or more.stored_bytes:
             reason = (
-                f"there are {there.inodes} inodes and {there.stored_bytes} bytes in it instead of"
-                f" {right.inodes} and {right.stored_bytes}"
+                f"there are {stored.inodes} inodes and {stored.stored_bytes} bytes in it instead of"
+                f" {expected.inodes} and {expected.stored_bytes}"
             )
             yield Finding(
                 f"the trash of volume {volume}",

@@ -30,17 +30,17 @@ class Usage:
         """Compare with the stored counters. One finding covers all wrong usage counters."""
         totals, reasons = tables.totals, []
         inodes, stored = self._inodes.total(), self._stored.total()
-        right = {
+        expected = {
             "inodes": inodes,
             "stored_bytes": stored,
             "chunks": self.chunks,
             "mounted_inodes": inodes - self._inodes[ROOT],
             "mounted_bytes": stored - self._stored[ROOT],
         }
-        missing = {name: number - getattr(totals, name) for name, number in right.items()}
+        missing = {name: number - getattr(totals, name) for name, number in expected.items()}
         for name, number in missing.items():
             if number:
-                reasons.append(f"{getattr(totals, name)} {name} instead of {right[name]}")
+                reasons.append(f"{getattr(totals, name)} {name} instead of {expected[name]}")
         volumes = []
         for volume in tables.volumes.all():
             used = self._inodes[volume.root], self._stored[volume.root]

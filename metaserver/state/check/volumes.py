@@ -37,8 +37,8 @@ def _check(tables: Tables, volume: VolumeRecord) -> Iterator[Finding]:
         name = next((one.name for one in names if one.inode == root.number), None)
         changes = []
         if name is not None:
-            right = pack(replace(volume, entry=name))
-            changes = [RecordChange(key, tables.kv.get(key), right)]
+            expected = pack(replace(volume, entry=name))
+            changes = [RecordChange(key, tables.kv.get(key), expected)]
         yield found(
             what, f"it is not mounted under its recorded name in directory {parent}", *changes
         )

@@ -43,8 +43,10 @@ def blocking_lock(tables: Tables, request: TestLock) -> LockList:
     first = min(Arbiter(tables.locks).blockers(wanted), key=by_start, default=None)
     if first is None:
         return LockList([], end=True)
-    own = [one for one in tables.locks.held(*resource_of(first)) if one.who == first.who]
-    return LockList([_shown(tables, extent(own, first), {})], end=True)
+    own = [
+        one for one in tables.locks.held(*resource_of(first)) if one.owner_key == first.owner_key
+    ]
+    return LockList([_described(tables, extent(own, first), {})], end=True)
 
 
 def list_locks(tables: Tables, inode: int, after: int, count_max: int) -> LockList:
@@ -71,14 +73,14 @@ def _listed(tables: Tables, inode: int, hosts: dict[int, str]) -> list[Lock]:
     held = sorted(_held_on(tables, inode), key=lambda lock: (lock.start, lock.kind))
     waiting = [lock for kind in LockKind for lock in tables.locks.waiting(inode, kind)]
     waiting.sort(key=lambda lock: lock.ticket)
-    return [_shown(tables, lock, hosts) for lock in (held + waiting)[:LOCKS_LISTED_MAX]]
+    return [_described(tables, lock, hosts) for lock in (held + waiting)[:LOCKS_LISTED_MAX]]
 
 
 def _held_on(tables: Tables, inode: int) -> list[LockRecord]:
     return [lock for kind in LockKind for lock in tables.locks.held(inode, kind)]
 
 
-def _shown(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
+def _described(tables: Tables, lock: LockRecord, hosts: dict[int, str]) -> Lock:
     if lock.session not in hosts:
         session = tables.sessions.get(lock.session)
         assert session is not None, lock

@@ -39,7 +39,7 @@ class LockRecord(NamedTuple):
     after_loss: bool = False
 
     @property
-    def who(self) -> Owner:
+    def owner_key(self) -> Owner:
         return Owner(self.kind, self.session, self.owner)
 
 
@@ -59,7 +59,7 @@ def conflict(one: LockRecord, other: LockRecord) -> bool:
         (one.exclusive or other.exclusive)
         and one.start < other.end
         and other.start < one.end
-        and one.who != other.who
+        and one.owner_key != other.owner_key
     )
 
 
@@ -91,8 +91,8 @@ def join(own: Iterable[LockRecord]) -> list[LockRecord]:
     joined: list[LockRecord] = []
     for lock in own:
         last = joined[-1] if joined else None
-        if last is not None and _are_one(last, lock) and last.ticket == lock.ticket:
-            joined[-1] = _united(last, lock)
+        if last is not None and _are_mergeable(last, lock) and last.ticket == lock.ticket:
+            joined[-1] = _merged(last, lock)
         else:
             joined.append(lock)
     return joined
@@ -108,7 +108,7 @@ def cover(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord | None:
             return None
         if found is not None and part.start != found.end:
             return None
-        found = part if found is None else _united(found, part)
+        found = part if found is None else _merged(found, part)
     return found if found and found.start <= lock.start and lock.end <= found.end else None
 
 
@@ -116,8 +116,8 @@ def extent(own: Iterable[LockRecord], lock: LockRecord) -> LockRecord:
     """``lock`` with its neighbours of the same mode, as fcntl(2) shows it."""
     found = lock
     for part in own:
-        if part.start > found.start and _are_one(found, part):
-            found = _united(found, part)
+        if part.start > found.start and _are_mergeable(found, part):
+            found = _merged(found, part)
     return found
 
 
@@ -126,11 +126,11 @@ def whole(lock: LockRecord) -> bool:
     return lock.start == 0 and lock.end == LOCK_END
 
 
-def _are_one(left: LockRecord, right: LockRecord) -> bool:
+def _are_mergeable(left: LockRecord, right: LockRecord) -> bool:
     return left.end == right.start and left.exclusive == right.exclusive
 
 
-def _united(left: LockRecord, right: LockRecord) -> LockRecord:
+def _merged(left: LockRecord, right: LockRecord) -> LockRecord:
     newest = max(left, right, key=lambda lock: lock.token)
     return newest._replace(
         start=left.start, end=right.end, after_loss=left.after_loss or right.after_loss

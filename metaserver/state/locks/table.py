@@ -72,9 +72,9 @@ class Locks:
         """The number of held locks."""
         return self._number(keys.paired(keys.HELD_COUNT, inode, kind))
 
-    def count_of(self, who: Owner, inode: int) -> int:
+    def count_of(self, owner_key: Owner, inode: int) -> int:
         """The number of locks of any kind that an owner holds on an inode."""
-        return self._number(keys.tripled(keys.LOCKED_BY, who.session, who.owner, inode))
+        return self._number(keys.tripled(keys.LOCKED_BY, owner_key.session, owner_key.owner, inode))
 
     def waiting(self, inode: int, kind: LockKind) -> list[LockRecord]:
         """The waiting locks, by ticket."""
@@ -115,18 +115,18 @@ class Locks:
 
     # --- by owner and by session
 
-    def waits_of(self, who: Owner) -> list[LockRecord]:
+    def waits_of(self, owner_key: Owner) -> list[LockRecord]:
         """The waiting locks of one owner, by ticket."""
-        prefix = keys.paired(keys.WAITS_OF, who.session, who.owner)
-        return [lock for lock in self._waits(prefix) if lock.kind is who.kind]
+        prefix = keys.paired(keys.WAITS_OF, owner_key.session, owner_key.owner)
+        return [lock for lock in self._waits(prefix) if lock.kind is owner_key.kind]
 
     def waits_in(self, session: int) -> list[LockRecord]:
         """The waiting locks of a session."""
         return list(self._waits(keys.numbered(keys.WAITS_OF, session)))
 
-    def holds_any(self, who: Owner) -> bool:
+    def holds_any(self, owner_key: Owner) -> bool:
         """Whether the owner with this number holds any lock of any kind."""
-        prefix = keys.paired(keys.LOCKED_BY, who.session, who.owner)
+        prefix = keys.paired(keys.LOCKED_BY, owner_key.session, owner_key.owner)
         return next(iter(self._kv.scan(prefix)), None) is not None
 
     def inodes_of(self, session: int) -> list[int]:

@@ -54,18 +54,18 @@ class Arbiter:
 
     def own(self, lock: LockRecord) -> list[LockRecord]:
         """The locks that the owner of ``lock`` holds in or adjacent to its range, by start."""
-        if not self._locks.count_of(lock.who, lock.inode):
+        if not self._locks.count_of(lock.owner_key, lock.inode):
             return []
         found = self._locks.overlapping(
             *resource_of(lock), max(0, lock.start - 1), lock.end + 1, (True, False)
         )
-        return sorted((one for one in found if one.who == lock.who), key=by_start)
+        return sorted((one for one in found if one.owner_key == lock.owner_key), key=by_start)
 
     def blockers(self, lock: LockRecord) -> Iterator[LockRecord]:
         """The held locks that conflict with ``lock``."""
         modes = (True, False) if lock.exclusive else (True,)
         for one in self._locks.overlapping(*resource_of(lock), lock.start, lock.end, modes):
-            if one.who != lock.who:
+            if one.owner_key != lock.owner_key:
                 yield one
 
     def ahead(self, lock: LockRecord) -> Iterator[LockRecord]:
@@ -92,7 +92,7 @@ class Arbiter:
 
         The wait may be direct or transitive, but only waits for held locks count.
         """
-        return self._waits_for([one.who for one in self.blockers(lock)], lock.who, 0)
+        return self._waits_for([one.owner_key for one in self.blockers(lock)], lock.owner_key, 0)
 
     # --- the wait-for graph
 
@@ -103,13 +103,13 @@ class Arbiter:
         Only the queueing of locks older than ``lock`` counts. So only the youngest lock of a cycle
         overtakes.
         """
-        who = lock.who
-        if not self._locks.holds_any(who) and not self._waits_elsewhere(lock):
+        owner_key = lock.owner_key
+        if not self._locks.holds_any(owner_key) and not self._waits_elsewhere(lock):
             return False  # no owner waits for this owner
-        return self._waits_for([one.who], who, lock.ticket)
+        return self._waits_for([one.owner_key], owner_key, lock.ticket)
 
     def _waits_elsewhere(self, lock: LockRecord) -> bool:
-        return any(wait.ticket != lock.ticket for wait in self._waits_of(lock.who))
+        return any(wait.ticket != lock.ticket for wait in self._waits_of(lock.owner_key))
 
     def _waits_for(self, first: Iterable[Owner], goal: Owner, older_than: int) -> bool:
         return any(goal in step for step in self._walk(first, older_than))
@@ -123,33 +123,33 @@ class Arbiter:
         while todo:
             step = self._next(todo.pop(), older_than)
             yield step
-            for who in step:
-                if who not in seen:
-                    seen.add(who)
-                    todo.append(who)
+            for owner_key in step:
+                if owner_key not in seen:
+                    seen.add(owner_key)
+                    todo.append(owner_key)
 
-    def _next(self, who: Owner, older_than: int) -> list[Owner]:
+    def _next(self, owner_key: Owner, older_than: int) -> list[Owner]:
         found: list[Owner] = []
-        for wait in self._waits_of(who):
+        for wait in self._waits_of(owner_key):
             found += self._holders_against(wait)
             if wait.ticket < older_than:
-                found += [one.who for one in self.ahead(wait)]
+                found += [one.owner_key for one in self.ahead(wait)]
         return found
 
-    def _waits_of(self, who: Owner) -> list[LockRecord]:
-        found = self._waits.get(who)
+    def _waits_of(self, owner_key: Owner) -> list[LockRecord]:
+        found = self._waits.get(owner_key)
         if found is None:
-            self._waits[who] = found = self._locks.waits_of(who)
+            self._waits[owner_key] = found = self._locks.waits_of(owner_key)
         return found
 
     def _holders_against(self, wait: LockRecord) -> list[Owner]:
         found = self._holders.get(wait.ticket)
         if found is None:
-            found = list(dict.fromkeys(one.who for one in self.blockers(wait)))
+            found = list(dict.fromkeys(one.owner_key for one in self.blockers(wait)))
             self._holders[wait.ticket] = found
         return found
 
-    def _forget(self) -> None:
+    def _clear_caches(self) -> None:
         """Empty the caches after a change."""
         self._waits.clear()
         self._holders.clear()
@@ -183,23 +183,23 @@ class Arbiter:
         if not lock.exclusive and any(one.exclusive and overlap(one, lock) for one in own):
             moved.add(resource_of(lock))
         self._locks.change(own, replace(own, held))
-        self._forget()
-        if self._waits_of(lock.who):
-            moved |= self._resources_reached([lock.who])
+        self._clear_caches()
+        if self._waits_of(lock.owner_key):
+            moved |= self._resources_reached([lock.owner_key])
         return held, moved
 
     def release(self, lock: LockRecord) -> None:
         """Release the locks of the owner of ``lock`` in its range."""
         own = self.own(lock)
         self._locks.change(own, carve(own, lock.start, lock.end))
-        self._forget()
+        self._clear_caches()
 
     def release_all(self, resource: Resource, session: int) -> list[LockRecord]:
         """Release and return all locks of a session on a resource."""
         held = [lock for lock in self._locks.held(*resource) if lock.session == session]
         for lock in held:
             self._locks.change([lock], [])
-        self._forget()
+        self._clear_caches()
         return held
 
     def add_wait(self, lock: LockRecord, token: int) -> None:
@@ -207,14 +207,16 @@ class Arbiter:
         overtake others: their locks get ``token``. (The owners that it queues behind may not,
         because the queueing of the youngest lock does not count.)"""
         self._locks.add_wait(lock)
-        self._forget()
+        self._clear_caches()
         self._waiting.pop(resource_of(lock), None)
-        self.grant_waiting(self._resources_reached([one.who for one in self.blockers(lock)]), token)
+        self.grant_waiting(
+            self._resources_reached([one.owner_key for one in self.blockers(lock)]), token
+        )
 
     def drop_wait(self, lock: LockRecord) -> None:
         """Remove a waiting lock from the queue."""
         self._locks.drop_wait(lock)
-        self._forget()
+        self._clear_caches()
         resource = resource_of(lock)
         self._waiting[resource] = [
             one for one in self.waiting(resource) if one.ticket != lock.ticket

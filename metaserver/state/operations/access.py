@@ -45,7 +45,7 @@ def add_access(tables: Tables, request: AddAccess, payload: Buffer) -> Perform:
     if not 0 < access.number < NUMBER_END:
         raise TideError(Code.INVALID, f"access number {access.number}")
     if access.directory and tables.totals.migrated_index:
-        tables.inodes.living_directory(access.directory)
+        tables.inodes.linked_directory(access.directory)
     before = tables.accesses.named(access.name)
     may_change = tables.totals.version >= ACCESS_SERVERS_CHANGE
     is_update = (
@@ -150,7 +150,7 @@ def check_secured(tables: Tables) -> None:
 
 
 def _check_no_member(
-    tables: Tables, access: Access | None, kept: Sequence[tuple[str, int]] = ()
+    tables: Tables, access: Access | None, retained: Sequence[tuple[str, int]] = ()
 ) -> None:
     """Raise IN_USE if the machine runs a member of the group: a member has all names and small
     files, whatever its access record says."""
@@ -158,7 +158,7 @@ def _check_no_member(
     if access is None or group is None:
         return
     for role, server in access.servers:
-        if (role, server) in kept:
+        if (role, server) in retained:
             continue
         if role == METASERVER and server in [*group.voters, *group.learners]:
             raise TideError(

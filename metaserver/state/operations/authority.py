@@ -54,11 +54,11 @@ def begin_replacement(tables: Tables, request: BeginReplacement, payload: Buffer
 
     def perform(context: Context) -> Message:
         for access in list(tables.accesses.all()):
-            kept = [one for one in access.servers if one[0] != METASERVER or one in members]
+            retained = [one for one in access.servers if one[0] != METASERVER or one in members]
             if access.token:
                 tables.accesses.remove(access)
-            elif kept != access.servers:
-                tables.accesses.put(replace(access, servers=kept))
+            elif retained != access.servers:
+                tables.accesses.put(replace(access, servers=retained))
         for record in list(records.of(*ROLES)):
             if (record.role, record.number) not in approved:
                 records.remove(record.role, record.number)

@@ -89,7 +89,7 @@ def check_xattr_name(name: bytes) -> None:
         raise TideError(Code.INVALID, f"{printable(name)} cannot be an attribute's name")
 
 
-def check_space_for_link(inode: Inode) -> None:
+def check_link_limit(inode: Inode) -> None:
     """Check that ``inode`` can have one more link."""
     if inode.links >= LINKS_MAX:
         raise TideError(

@@ -42,7 +42,7 @@ def cut_tail(tables: Tables, request: CutTail, payload: Buffer) -> Perform:
         # A snapshot may hold the chunk of a file that was deleted since the proposal.
         inode = None if chunk is None else tables.inodes.get(chunk.inode)
         if chunk is not None and inode is not None and inode.size // CHUNK_BYTES == chunk.index:
-            tables.chunks.note_cut(inode.number, inode.size)
+            tables.chunks.record_truncation(inode.number, inode.size)
         return Done()
 
     return perform
@@ -76,7 +76,7 @@ def doubt_chunks(tables: Tables, request: DoubtChunks, payload: Buffer) -> Perfo
     """Apply ``DoubtChunks``."""
 
     def perform(context: Context) -> Message:
-        files = {tables.chunks.doubt(handle) for handle in request.handles}
+        files = {tables.chunks.mark_in_doubt(handle) for handle in request.handles}
         for number in sorted(files - {0}):
             inode = tables.inodes.require(number)
             inode.data_version += 1

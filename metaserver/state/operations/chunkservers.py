@@ -34,10 +34,10 @@ def forget_servers(tables: Tables, request: ForgetServers, payload: Buffer) -> P
     """Apply ``ForgetServers``. Unknown servers are ignored."""
     _check_version(tables)
     known = {record.server for record in tables.servers.all() if record.role == CHUNKSERVER}
-    gone = [server for server in request.servers if server in known]
+    removed = [server for server in request.servers if server in known]
 
     def perform(context: Context) -> Message:
-        for server in gone:
+        for server in removed:
             tables.servers.forget(server)
         context.effects.append(ChunkserversChanged())
         return Done()

@@ -118,10 +118,10 @@ def _new_among(tables: Tables, inode: Inode, chunks: list[NewChunk], size: int) 
         {chunk.handle for chunk in chunks}
     ) < len(chunks):
         raise TideError(Code.INVALID, f"a chunk of inode {inode.number} is named twice")
-    return [chunk for chunk in chunks if not _is_there(tables, inode, chunk, size)]
+    return [chunk for chunk in chunks if not _is_in_file(tables, inode, chunk, size)]
 
 
-def _is_there(tables: Tables, inode: Inode, written: NewChunk, size: int) -> bool:
+def _is_in_file(tables: Tables, inode: Inode, written: NewChunk, size: int) -> bool:
     """Whether a written chunk is already part of the file. LAYOUT_CHANGED if it cannot be added."""
     index, handle = written.index, written.handle
     if not (0 <= index < INDEX_END and written.version > 0):
@@ -148,5 +148,5 @@ def _is_there(tables: Tables, inode: Inode, written: NewChunk, size: int) -> boo
     return False
 
 
-def _layout_changed(inode: Inode, why: str) -> TideError:
-    return TideError(Code.LAYOUT_CHANGED, f"inode {inode.number}: {why}")
+def _layout_changed(inode: Inode, reason: str) -> TideError:
+    return TideError(Code.LAYOUT_CHANGED, f"inode {inode.number}: {reason}")

@@ -52,16 +52,16 @@ def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
     _check_version(tables)
     _check_unchanged(tables, keys.numbered(keys.INODE, request.inode), request.record)
     inode = tables.inodes.require(request.inode)
-    top = tables.inodes.living_directory(inode.volume)
+    top = tables.inodes.linked_directory(inode.volume)
     entry = tables.names.find(top, LOST_FOUND)
-    home = None if entry is None else tables.inodes.directory(entry.inode)
+    lost_found = None if entry is None else tables.inodes.directory(entry.inode)
     parent = tables.inodes.get(request.directory)
     name = b"inode-%d" % inode.number
-    if home is not None and tables.names.find(home, name) is not None:
+    if lost_found is not None and tables.names.find(lost_found, name) is not None:
         raise TideError(Code.EXISTS, f"{printable(name)} in {printable(LOST_FOUND)}")
 
     def perform(context: Context) -> Message:
-        found = home or _make_home(tables, top, context.time_ns)
+        found = lost_found or _create_lost_found(tables, top, context.time_ns)
         if parent is not None:
             before = tables.names.find(parent, request.name)
             if before is not None and before.inode == inode.number:
@@ -78,13 +78,13 @@ def reconnect(tables: Tables, request: Reconnect, payload: Buffer) -> Perform:
     return perform
 
 
-def _make_home(tables: Tables, top: Inode, time_ns: int) -> Inode:
-    home = tables.inodes.new(Kind.DIRECTORY, 0o700, 0, 0, time_ns, volume=top.volume)
-    home.links = 2
-    home.next_cookie = FIRST_COOKIE
-    tables.names.add(top, LOST_FOUND, home, time_ns)
+def _create_lost_found(tables: Tables, top: Inode, time_ns: int) -> Inode:
+    lost_found = tables.inodes.new(Kind.DIRECTORY, 0o700, 0, 0, time_ns, volume=top.volume)
+    lost_found.links = 2
+    lost_found.next_cookie = FIRST_COOKIE
+    tables.names.add(top, LOST_FOUND, lost_found, time_ns)
     tables.inodes.put(top)
-    return home
+    return lost_found
 
 
 @operation(CorrectCounts)

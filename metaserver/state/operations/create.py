@@ -27,10 +27,10 @@ def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
     check_mode(request.umask)
     if request.kind in (Kind.DIRECTORY, Kind.SYMLINK):
         raise TideError(Code.INVALID, f"{request.kind.name} has a request of its own")
-    directory = tables.inodes.living_directory(request.parent)
+    directory = tables.inodes.linked_directory(request.parent)
     dentry = tables.names.find(directory, request.name)
     if dentry is not None:
-        found = _what_is_there(tables, request, directory, dentry.inode)
+        found = _existing_file(tables, request, directory, dentry.inode)
         return lambda context: Entry(found.attributes(), directory.attributes())
     check_quotas(tables, directory, request.uid, request.gid)
 
@@ -52,7 +52,7 @@ def create(tables: Tables, request: Create, payload: Buffer) -> Perform:
     return perform
 
 
-def _what_is_there(tables: Tables, request: Create, directory: Inode, number: int) -> Inode:
+def _existing_file(tables: Tables, request: Create, directory: Inode, number: int) -> Inode:
     if request.exclusive or request.kind is not Kind.FILE:
         raise already_exists(directory, request.name)
     found = tables.inodes.require(number)

@@ -20,7 +20,7 @@ def create_unnamed(tables: Tables, request: CreateUnnamed, payload: Buffer) -> P
     check_owner(uid, gid)
     directory = tables.inodes.require(request.parent)
     if directory.kind is not Kind.FILE:
-        directory = tables.inodes.living_directory(request.parent)
+        directory = tables.inodes.linked_directory(request.parent)
     check_quotas(tables, directory, uid, gid)
 
     def perform(context: Context) -> Message:

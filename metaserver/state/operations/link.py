@@ -7,7 +7,7 @@ from ....fs.messages.base import Message
 from ....fs.messages.meta import Link
 from ..effects import Context
 from ..tables.catalog import Tables
-from .checks import already_exists, check_name, check_same_volume, check_space_for_link
+from .checks import already_exists, check_link_limit, check_name, check_same_volume
 from .new_inode import add_entry
 from .registry import Perform, operation
 
@@ -22,8 +22,8 @@ def link(tables: Tables, request: Link, payload: Buffer) -> Perform:
         raise TideError(Code.NOT_PERMITTED, f"inode {inode.number} is a directory")
     if not tables.inodes.is_linkable(inode):
         raise TideError(Code.NO_ENTRY, f"inode {inode.number} lost its last name")
-    check_space_for_link(inode)
-    directory = tables.inodes.living_directory(request.parent)
+    check_link_limit(inode)
+    directory = tables.inodes.linked_directory(request.parent)
     check_same_volume(inode, directory)
     if tables.names.find(directory, request.name) is not None:
         raise already_exists(directory, request.name)

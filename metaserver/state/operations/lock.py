@@ -42,13 +42,13 @@ def set_lock(tables: Tables, request: SetLock, session: int) -> Perform:
             arbiter, lambda context: _convert(arbiter, inode, wanted, context, wait=wait)
         )
     if arbiter.may_be_granted(wanted) if wait else arbiter.is_free(wanted):
-        _check_space(tables, arbiter, wanted, held=len(replace(own, wanted)) - len(own))
+        _check_limits(tables, arbiter, wanted, held=len(replace(own, wanted)) - len(own))
         return _with_effects(arbiter, lambda context: _grant(arbiter, inode, wanted, context))
     if not wait:
         raise _would_block(arbiter, wanted)
     if request.kind is LockKind.RANGE and arbiter.would_deadlock(wanted):
-        raise TideError(Code.DEADLOCK, _words(wanted))
-    _check_space(tables, arbiter, wanted, waiting=1)
+        raise TideError(Code.DEADLOCK, _describe(wanted))
+    _check_limits(tables, arbiter, wanted, waiting=1)
     return _with_effects(arbiter, lambda context: _wait(arbiter, inode, wanted, context))
 
 
@@ -62,7 +62,7 @@ def unlock(tables: Tables, request: Unlock, session: int) -> Perform:
     arbiter = Arbiter(tables.locks)
     own = arbiter.own(given)
     left = carve(own, given.start, given.end)
-    _check_space(tables, arbiter, given, held=len(left) - len(own))
+    _check_limits(tables, arbiter, given, held=len(left) - len(own))
 
     def perform(context: Context) -> Message:
         if left != own:
@@ -159,7 +159,7 @@ def _answer(inode: Inode, lock: LockRecord | None) -> LockAnswer:
     return LockAnswer(lock.token, ticket, inode.attributes(), lock.after_loss)
 
 
-def _check_space(
+def _check_limits(
     tables: Tables, arbiter: Arbiter, lock: LockRecord, *, held: int = 0, waiting: int = 0
 ) -> None:
     """Raise NO_LOCKS if the additional locks would exceed the limit of the inode or the session."""
@@ -180,11 +180,11 @@ def _would_block(arbiter: Arbiter, wanted: LockRecord) -> TideError:
     other = next(arbiter.blockers(wanted))
     return TideError(
         Code.WOULD_BLOCK,
-        f"{_words(wanted)}: session {other.session}, process {other.pid}, has one from"
+        f"{_describe(wanted)}: session {other.session}, process {other.pid}, has one from"
         f" {other.start} to {other.end}",
     )
 
 
-def _words(lock: LockRecord) -> str:
+def _describe(lock: LockRecord) -> str:
     how = "exclusive" if lock.exclusive else "shared"
     return f"{how} {lock.kind.name} lock on inode {lock.inode} from {lock.start} to {lock.end}"

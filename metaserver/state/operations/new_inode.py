@@ -24,7 +24,7 @@ def check_new_entry(
     check_name(name)
     check_mode(mode)
     check_owner(uid, gid)
-    directory = tables.inodes.living_directory(parent)
+    directory = tables.inodes.linked_directory(parent)
     if tables.names.find(directory, name) is not None:
         raise already_exists(directory, name)
     check_quotas(tables, directory, uid, gid, stored_bytes)
@@ -61,14 +61,14 @@ def make_inode(
         if kind is Kind.DIRECTORY:
             mode |= acl.SET_GROUP_ID
     if kind is Kind.SYMLINK:
-        born = acl.Born(mode, None, None)
+        initial = acl.InitialPermissions(mode, None, None)
     else:
         default = permissions.inherited(tables.xattrs, directory)
-        born = acl.born(mode, umask, default, is_directory=kind is Kind.DIRECTORY)
+        initial = acl.initial_permissions(mode, umask, default, is_directory=kind is Kind.DIRECTORY)
     inode = tables.inodes.new(
-        kind, born.mode, uid, gid, context.time_ns, context.inode, directory.volume
+        kind, initial.mode, uid, gid, context.time_ns, context.inode, directory.volume
     )
-    permissions.begin(tables.xattrs, inode, born)
+    permissions.begin(tables.xattrs, inode, initial)
     if kind is Kind.DIRECTORY:
         inode.links = 2
         inode.next_cookie = FIRST_COOKIE

@@ -18,12 +18,12 @@ def inherited(xattrs: Xattrs, directory: Inode) -> Acl | None:
     return _stored(xattrs, directory, acl.DEFAULT)
 
 
-def begin(xattrs: Xattrs, inode: Inode, born: acl.Born) -> None:
+def begin(xattrs: Xattrs, inode: Inode, initial: acl.InitialPermissions) -> None:
     """Store the initial ACLs of a new inode."""
-    if born.access is not None:
-        xattrs.put(inode, acl.ACCESS, acl.encode(born.access))
-    if born.default is not None:
-        xattrs.put(inode, acl.DEFAULT, acl.encode(born.default))
+    if initial.access is not None:
+        xattrs.put(inode, acl.ACCESS, acl.encode(initial.access))
+    if initial.default is not None:
+        xattrs.put(inode, acl.DEFAULT, acl.encode(initial.default))
 
 
 def set_mode(xattrs: Xattrs, inode: Inode, mode: int) -> None:

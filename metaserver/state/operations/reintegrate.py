@@ -17,10 +17,10 @@ from ....fs.messages.meta import (
     Unlink,
 )
 from ....fs.messages.modlog import (
-    MAKING,
+    CREATING_CHANGES,
+    BatchedChange,
     BeginLog,
     LogBegun,
-    Made,
     Refused,
     Reintegrate,
     Reintegrated,
@@ -30,7 +30,7 @@ from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
-from ..tables.modification_logs import ModificationLog, last_reply
+from ..tables.modification_logs import WriteBackLogRecord, last_reply
 from ..tables.sessions import cacheable
 from .registry import Perform, decide, operation, session_operation
 
@@ -40,13 +40,13 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
     """Start a write-back log, whose number is this entry's index."""
 
     def perform(context: Context) -> Message:
-        ended = tables.modlogs.get(request.ended)
-        count = tables.modlogs.count_after(request.ended)
-        tables.modlogs.drop(request.ended)
-        log = tables.modlogs.begin(context.log_index, session, context.cluster_ns, count)
+        ended = tables.write_back_logs.get(request.ended)
+        count = tables.write_back_logs.count_after(request.ended)
+        tables.write_back_logs.drop(request.ended)
+        log = tables.write_back_logs.begin(context.log_index, session, context.cluster_ns, count)
         if ended is not None and ended.session == session:
             log.overwritten = ended.overwritten
-            tables.modlogs.put(log)
+            tables.write_back_logs.put(log)
         return LogBegun(log.number, log.next_inode, count)
 
     return perform
@@ -55,7 +55,7 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
 @operation(Reintegrate)
 def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perform:
     """Apply a batch of changes in order. A refused change does not stop the others."""
-    log = tables.modlogs.require(request.log)
+    log = tables.write_back_logs.require(request.log)
     if request.batch == log.batch and log.batch:
         return lambda context: last_reply(log)
     if request.batch != log.batch + 1:
@@ -67,52 +67,52 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         raise TideError(Code.TOO_LARGE, f"{len(request.changes)} changes in one batch")
     if len(request.overwritten) > OVERWRITTEN_MAX:
         raise TideError(Code.TOO_LARGE, f"{len(request.overwritten)} files that are overwritten")
-    if sum(made.payload_bytes for made in request.changes) != len(payload):
+    if sum(batched.payload_bytes for batched in request.changes) != len(payload):
         raise TideError(Code.MALFORMED, f"the payload of a batch has {len(payload)} bytes")
-    todo = [(made, made.request) for made in request.changes]
+    todo = [(batched, batched.request) for batched in request.changes]
 
     def perform(context: Context) -> Message:
         with tables.quotas.drawing_on(log.session):
-            reply = _carry_out(tables, log, todo, memoryview(payload), context)
+            reply = _apply_batch(tables, log, todo, memoryview(payload), context)
         log.batch, log.used_ns = request.batch, context.cluster_ns
         log.overwritten = request.overwritten
         answer = cacheable(reply, tables.totals.version)
         assert not isinstance(answer, TideError)
         log.reply = list(answer)
-        tables.modlogs.put(log)
+        tables.write_back_logs.put(log)
         return reply
 
     return perform
 
 
-def _carry_out(
+def _apply_batch(
     tables: Tables,
-    log: ModificationLog,
-    todo: Sequence[tuple[Made, Change[Any]]],
+    log: WriteBackLogRecord,
+    todo: Sequence[tuple[BatchedChange, Change[Any]]],
     payload: memoryview,
     context: Context,
 ) -> Reintegrated:
     refused: list[Refused] = []
     versions: dict[int, tuple[int, int, int]] = {}
     taken = 0
-    for at, (made, request) in enumerate(todo):
-        piece = payload[taken : taken + made.payload_bytes]
-        taken += made.payload_bytes
+    for at, (batched, request) in enumerate(todo):
+        piece = payload[taken : taken + batched.payload_bytes]
+        taken += batched.payload_bytes
         try:
             if log.machine:
                 check_rights(tables, log.machine, request)
             number = 0
-            if isinstance(request, MAKING):
-                log.take(number := made.inode)
+            if isinstance(request, CREATING_CHANGES):
+                log.take(number := batched.inode)
             else:
-                _check_unchanged(tables, made, request)
+                _check_unchanged(tables, batched, request)
             perform = decide(tables, request, piece)
         except TideError as error:
             refused.append(Refused(at, int(error.code), error.detail))
             continue
         if not isinstance(request, Unlink | RemoveDirectory) or is_in_trash(request.parent):
             tables.trash.tree.forget_paths()
-        reply = perform(context._replace(time_ns=made.time_ns, inode=number))
+        reply = perform(context._replace(time_ns=batched.time_ns, inode=number))
         for attributes in _attributes_in(reply):
             versions[attributes.inode] = (
                 attributes.inode,
@@ -122,18 +122,18 @@ def _carry_out(
     return Reintegrated(refused, list(versions.values()))
 
 
-def _check_unchanged(tables: Tables, made: Made, request: Change[Any]) -> None:
+def _check_unchanged(tables: Tables, batched: BatchedChange, request: Change[Any]) -> None:
     """Refuse a change if another client has changed its base, which the request names."""
-    if made.inode and isinstance(request, Unlink | RemoveDirectory | Rename):
+    if batched.inode and isinstance(request, Unlink | RemoveDirectory | Rename):
         found = tables.names.resolve(request.parent, request.name)
-        if found != made.inode:
+        if found != batched.inode:
             raise TideError(
                 Code.STALE_VERSION,
                 f"{request.name!r} in directory {request.parent} leads to {found} by now",
             )
-    if made.base and isinstance(request, SetAttributes | Commit | Publish):
+    if batched.base and isinstance(request, SetAttributes | Commit | Publish):
         change = tables.inodes.require(request.inode).change
-        if change != made.base:
+        if change != batched.base:
             raise TideError(
                 Code.STALE_VERSION, f"inode {request.inode} was changed by others meanwhile"
             )

@@ -13,11 +13,11 @@ from ..tables.dentries import Dentry, printable
 from ..tables.inode import Inode
 from .checks import (
     already_exists,
+    check_link_limit,
     check_name,
     check_no_mount_point,
     check_no_snapshots,
     check_same_volume,
-    check_space_for_link,
 )
 from .new_inode import check_quotas
 from .registry import Perform, operation
@@ -25,7 +25,7 @@ from .registry import Perform, operation
 _FLAGS = int(RenameFlags.NOREPLACE | RenameFlags.EXCHANGE | RenameFlags.WHITEOUT)
 
 
-class _Place:
+class _Entry:
     """A name in a directory, and its inode if the name exists."""
 
     def __init__(self, tables: Tables, directory: Inode, name: bytes) -> None:
@@ -56,20 +56,20 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
     flags = request.flags
     if flags & ~_FLAGS or (flags & RenameFlags.EXCHANGE and flags != RenameFlags.EXCHANGE):
         raise TideError(Code.INVALID, f"rename flags {flags:#x}")
-    directory = tables.inodes.living_directory(request.parent)
+    directory = tables.inodes.linked_directory(request.parent)
     new_directory = directory
     if request.new_parent != request.parent:
-        new_directory = tables.inodes.living_directory(request.new_parent)
-    old = _Place(tables, directory, request.name)
-    new = _Place(tables, new_directory, request.new_name)
+        new_directory = tables.inodes.linked_directory(request.new_parent)
+    old = _Entry(tables, directory, request.name)
+    new = _Entry(tables, new_directory, request.new_name)
     _, moved = old.required()
     if flags & RenameFlags.NOREPLACE and new.inode is not None:
         raise already_exists(new_directory, request.new_name)
     if flags == RenameFlags.EXCHANGE:
         new.required()
-    for place in (old, new):
-        if place.inode is not None:
-            check_no_mount_point(place.inode, str(place))
+    for entry in (old, new):
+        if entry.inode is not None:
+            check_no_mount_point(entry.inode, str(entry))
     check_same_volume(moved, new_directory)
     if new.inode is not None and new.inode.number == moved.number:
         # POSIX: if both names are links to the same file, rename does nothing.
@@ -81,14 +81,14 @@ def rename(tables: Tables, request: Rename, payload: Buffer) -> Perform:
     return _move(tables, old, new, whiteout=bool(flags & RenameFlags.WHITEOUT))
 
 
-def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perform:
+def _move(tables: Tables, old: _Entry, new: _Entry, *, whiteout: bool) -> Perform:
     old_dentry, moved = old.required()
     new_dentry, displaced = new.dentry, new.inode
     _refuse_own_descendant(tables, moved, new.directory)
     if displaced is not None:
         _check_replaceable(moved, displaced, new)
         check_no_snapshots(tables, displaced, str(new))
-    _check_space_for_parent(old, new, moved, displaced)
+    _check_parent_link_limit(old, new, moved, displaced)
     if whiteout:
         check_quotas(tables, old.directory, moved.uid, moved.gid)
 
@@ -99,7 +99,9 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
         else:
             tables.names.remove(old.directory, old.name, old_dentry, context.time_ns)
         if new_dentry is not None and displaced is not None:
-            tables.trash.lost_name(new.directory, new.name, new_dentry, context, is_replaced=True)
+            tables.trash.record_removal(
+                new.directory, new.name, new_dentry, context, is_replaced=True
+            )
             tables.names.replace(new.directory, new.name, new_dentry, moved, context.time_ns)
             tables.inodes.lose_name(displaced, context)
         else:
@@ -110,7 +112,7 @@ def _move(tables: Tables, old: _Place, new: _Place, *, whiteout: bool) -> Perfor
     return perform
 
 
-def _make_whiteout(tables: Tables, old: _Place, moved: Inode, context: Context) -> Inode:
+def _make_whiteout(tables: Tables, old: _Entry, moved: Inode, context: Context) -> Inode:
     """The whiteout has the owner of the moved inode, and no permissions."""
     gid = old.directory.gid if old.directory.mode & acl.SET_GROUP_ID else moved.gid
     kind, volume = Kind.CHARACTER_DEVICE, old.directory.volume
@@ -119,13 +121,13 @@ def _make_whiteout(tables: Tables, old: _Place, moved: Inode, context: Context) 
     return left
 
 
-def _exchange(tables: Tables, old: _Place, new: _Place) -> Perform:
+def _exchange(tables: Tables, old: _Entry, new: _Entry) -> Perform:
     old_dentry, moved = old.required()
     new_dentry, other = new.required()
     _refuse_own_descendant(tables, moved, new.directory)
     _refuse_own_descendant(tables, other, old.directory)
-    _check_space_for_parent(old, new, moved, other)
-    _check_space_for_parent(new, old, other, moved)
+    _check_parent_link_limit(old, new, moved, other)
+    _check_parent_link_limit(new, old, other, moved)
 
     def perform(context: Context) -> Message:
         tables.names.replace(old.directory, old.name, old_dentry, other, context.time_ns)
@@ -139,8 +141,8 @@ def _exchange(tables: Tables, old: _Place, new: _Place) -> Perform:
 
 def _put_all(
     tables: Tables,
-    old: _Place,
-    new: _Place,
+    old: _Entry,
+    new: _Entry,
     moved: Inode,
     displaced: Inode | None,
     left: Inode | None = None,
@@ -165,7 +167,7 @@ def _put_all(
     )
 
 
-def _check_replaceable(moved: Inode, displaced: Inode, new: _Place) -> None:
+def _check_replaceable(moved: Inode, displaced: Inode, new: _Entry) -> None:
     """A directory can replace only an empty directory, any other inode only a non-directory."""
     if moved.kind is not Kind.DIRECTORY:
         if displaced.kind is Kind.DIRECTORY:
@@ -176,13 +178,13 @@ def _check_replaceable(moved: Inode, displaced: Inode, new: _Place) -> None:
         raise TideError(Code.NOT_EMPTY, f"{new} has {displaced.size} entries")
 
 
-def _check_space_for_parent(old: _Place, new: _Place, moved: Inode, leaving: Inode | None) -> None:
+def _check_parent_link_limit(old: _Entry, new: _Entry, moved: Inode, leaving: Inode | None) -> None:
     """A directory that moves to another parent adds a link there, unless it replaces a
     directory."""
     if moved.kind is not Kind.DIRECTORY or old.directory is new.directory:
         return
     if leaving is None or leaving.kind is not Kind.DIRECTORY:
-        check_space_for_link(new.directory)
+        check_link_limit(new.directory)
 
 
 def _refuse_own_descendant(tables: Tables, moved: Inode, new_directory: Inode) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from ....fs.replicated_limits import CHUNK_BYTES
-from ..effects import ChunksDropped, Context, GrownOverCut
+from ..effects import ChunksDropped, Context, GrownPastTruncation
 from ..tables.catalog import Tables
 from ..tables.chunks import INDEX_END
 from ..tables.inode import Inode
@@ -28,8 +28,8 @@ def stored_bytes_at(tables: Tables, inode: Inode, size: int) -> int:
     """How many bytes a file stores after ``resize``."""
     if not inode.chunks:
         return min(size, inode.stored_bytes)
-    behind = range(-(-size // CHUNK_BYTES), INDEX_END)
-    return tables.chunks.stored_bytes_after(inode, size, dropped=behind)
+    past_end = range(-(-size // CHUNK_BYTES), INDEX_END)
+    return tables.chunks.stored_bytes_after(inode, size, dropped=past_end)
 
 
 def resize(
@@ -51,18 +51,18 @@ def resize(
         if size > before and before // CHUNK_BYTES not in written:
             _grow_over(tables, inode, before, context)
         if shrinks:
-            _drop_behind(tables, inode, context)
+            _drop_past_end(tables, inode, context)
         tables.chunks.account(inode)
     elif shrinks and inode.stored_bytes > size:
         tables.inline.set(inode, tables.inline.get(inode.number)[:size])
 
 
 def _grow_over(tables: Tables, inode: Inode, end: int, context: Context) -> None:
-    if handle := tables.chunks.note_cut(inode.number, end):
-        context.effects.append(GrownOverCut(handle))
+    if handle := tables.chunks.record_truncation(inode.number, end):
+        context.effects.append(GrownPastTruncation(handle))
 
 
-def _drop_behind(tables: Tables, inode: Inode, context: Context) -> None:
+def _drop_past_end(tables: Tables, inode: Inode, context: Context) -> None:
     dropped = tables.chunks.drop(inode, -(-inode.size // CHUNK_BYTES))
     context.effects.extend(ChunksDropped.each(dropped))
-    tables.chunks.note_cut(inode.number, inode.size)
+    tables.chunks.record_truncation(inode.number, inode.size)

@@ -17,7 +17,7 @@ from ..tables.catalog import Tables, check_migrated
 from ..tables.dentries import FIRST_COOKIE, printable
 from ..tables.inode import Inode
 from ..tables.trash_records import TrashDirectory, TrashEntry
-from .checks import already_exists, check_name, check_space_for_link
+from .checks import already_exists, check_link_limit, check_name
 from .registry import Perform, operation
 
 
@@ -31,7 +31,7 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
     entry = tables.trash.tree.find(source, request.name)
     if entry is None:
         raise TideError(Code.NO_ENTRY, f"{printable(request.name)} in the trash")
-    directory = tables.inodes.living_directory(request.new_parent)
+    directory = tables.inodes.linked_directory(request.new_parent)
     if directory.volume != source.volume:
         raise TideError(Code.CROSS_DEVICE, "the trash belongs to another volume")
     dentry = tables.names.find(directory, request.new_name)
@@ -45,14 +45,14 @@ def restore(tables: Tables, request: Restore, payload: Buffer) -> Perform:
             or displaced.number == entry.target
         ):
             raise TideError(Code.CROSS_DEVICE, "a restore can only replace a file by a file")
-    _check_fits(tables, entry, directory)
+    _check_limits(tables, entry, directory)
 
     def perform(context: Context) -> Message:
         name = request.new_name
         inode = _take_out(tables, source, request.name, entry, context)
         tables.trash.tree.put(source)
         if dentry is not None and displaced is not None:
-            tables.trash.lost_name(directory, name, dentry, context, is_replaced=True)
+            tables.trash.record_removal(directory, name, dentry, context, is_replaced=True)
             tables.names.replace(directory, name, dentry, inode, context.time_ns)
             tables.inodes.lose_name(displaced, context)
             tables.inodes.put(displaced)
@@ -74,20 +74,20 @@ def restore_entries(tables: Tables, request: RestoreEntries, payload: Buffer) ->
     source = source_of(tables, request.inode)
     if not source.restored_as or not 0 <= request.cookie <= source.next_cookie:
         raise TideError(Code.INVALID, "this directory in the trash is not being restored")
-    directory = tables.inodes.living_directory(source.restored_as)
+    directory = tables.inodes.linked_directory(source.restored_as)
     batch = [
         (name, entry)
         for name, entry in next_entries(tables, source, request.cookie)
         if _is_latest(tables, source, entry) and tables.names.find(directory, name) is None
     ]
     for _, entry in batch[:1]:
-        _check_fits(tables, entry, directory)
+        _check_limits(tables, entry, directory)
 
     def perform(context: Context) -> Message:
         restored, below, cookie = [], [], request.cookie + RESTORED_AT_ONCE
         for name, entry in batch:
             try:
-                _check_fits(tables, entry, directory)
+                _check_limits(tables, entry, directory)
             except TideError:
                 cookie = entry.cookie - 1
                 break
@@ -137,16 +137,16 @@ def _is_latest(tables: Tables, source: TrashDirectory, entry: TrashEntry) -> boo
     return not entry.is_replaced if below is None else below.deleted_ns > 0
 
 
-def _check_fits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
+def _check_limits(tables: Tables, entry: TrashEntry, directory: Inode) -> None:
     """Check that an entry can be restored: OVER_QUOTA, TOO_MANY_LINKS. A file that is still open,
     or has another name, is already charged to the quotas."""
     if entry.is_directory:
         saved = trash_view.directory_at(tables, trash_view.number_of(entry))
-        check_space_for_link(directory)
+        check_link_limit(directory)
         tables.quotas.check(saved.volume, saved.uid, saved.gid, inodes=1)
         return
     inode = tables.inodes.require(entry.target)
-    check_space_for_link(inode)
+    check_link_limit(inode)
     if tables.inodes.is_trashed(inode.number):
         volume, uid, gid = inode.volume, inode.uid, inode.gid
         tables.quotas.check(volume, uid, gid, inodes=1, stored_bytes=inode.stored_bytes)

@@ -19,7 +19,7 @@ def remove_directory(tables: Tables, request: RemoveDirectory, payload: Buffer) 
     if is_in_trash(request.parent):
         return discard(tables, request.parent, request.name, is_directory=True)
     check_name(request.name)
-    directory = tables.inodes.living_directory(request.parent)
+    directory = tables.inodes.linked_directory(request.parent)
     dentry = tables.names.require(directory, request.name)
     inode = tables.inodes.require(dentry.inode)
     where = f"{printable(request.name)} in directory {directory.number}"

@@ -57,7 +57,7 @@ def end_session(tables: Tables, request: EndSession, payload: Buffer) -> Perform
             )
             tables.sessions.drop(record)
             tables.quotas.budgets.release(record.session)
-            tables.modlogs.end(record.session, context.cluster_ns, expired=request.expired)
+            tables.write_back_logs.end(record.session, context.cluster_ns, expired=request.expired)
             context.effects.append(SessionEnded(record.session, request.expired))
             context.effects.extend(granted)
         return Done()

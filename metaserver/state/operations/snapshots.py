@@ -28,7 +28,7 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
     if tables.totals.next_inode > INODE_END:
         raise TideError(Code.NO_SPACE, f"inode numbers above {INODE_END} cannot be in snapshots")
     check_name(request.name)
-    directory = tables.inodes.living_directory(request.directory)
+    directory = tables.inodes.linked_directory(request.directory)
     existing = tables.history.list.named(request.directory, request.name)
     if existing is not None:
         if request.nonce and existing.nonce == request.nonce:
@@ -36,7 +36,7 @@ def create_snapshot(tables: Tables, request: CreateSnapshot, payload: Buffer) ->
         raise TideError(
             Code.EXISTS, f"directory {directory.number} has a snapshot {printable(request.name)}"
         )
-    _check_space(tables)
+    _check_limits(tables)
 
     def perform(context: Context) -> Message:
         _names_changed(tables, directory)
@@ -82,15 +82,15 @@ def set_schedule(tables: Tables, request: SetSchedule, payload: Buffer) -> Perfo
     check_version(tables)
     if not (0 <= request.hourly <= SCHEDULED_MAX and 0 <= request.daily <= SCHEDULED_MAX):
         raise TideError(Code.INVALID, f"at most {SCHEDULED_MAX} snapshots of a kind can be kept")
-    is_kept = request.hourly or request.daily
-    if is_kept:
-        tables.inodes.living_directory(request.directory)
+    is_scheduled = request.hourly or request.daily
+    if is_scheduled:
+        tables.inodes.linked_directory(request.directory)
     elif request.directory < 0:
         raise TideError(Code.STALE_HANDLE, f"inode {request.directory}")
 
     def perform(context: Context) -> Message:
         key = keys.numbered(keys.SCHEDULE, request.directory)
-        if is_kept:
+        if is_scheduled:
             tables.kv.put(key, pack((request.hourly, request.daily)))
         else:
             tables.kv.delete(key)
@@ -137,10 +137,10 @@ def _names_changed(tables: Tables, directory: Inode) -> None:
     tables.inodes.put(directory)
 
 
-def _check_space(tables: Tables) -> None:
+def _check_limits(tables: Tables) -> None:
     """Raise NO_SPACE if no further snapshot can be created."""
     snapshots = tables.history.list
-    count = len(snapshots.living)
+    count = len(snapshots.live)
     most = INDEXED_SNAPSHOTS_MAX if tables.totals.migrated_index else SNAPSHOTS_MAX
     if count >= most:
         raise TideError(
@@ -164,7 +164,7 @@ def _next_number(tables: Tables) -> int:
     """
     number = tables.totals.snapshot
     may_extend = tables.totals.next_inode <= EXTENDED_INODE_END
-    is_crowded = len(tables.history.list.living) > len(_FIRST_NUMBERS) // 2
+    is_crowded = len(tables.history.list.live) > len(_FIRST_NUMBERS) // 2
     while True:
         number += 1
         if number == _FIRST_NUMBERS.stop and may_extend and is_crowded:

@@ -18,7 +18,7 @@ from ..tables.trash_bins import Bin, in_bin
 from .registry import Perform, operation
 from .snapshots import check_version
 
-KEPT_MAX_S = 60 * 24 * 3_600
+RETENTION_MAX_S = 60 * 24 * 3_600
 """The longest retention. It is limited because a volume's hourly directories are searched
 linearly."""
 
@@ -27,13 +27,15 @@ linearly."""
 def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
     """Apply ``SetTrash``."""
     check_version(tables)
-    if not 0 <= request.seconds <= KEPT_MAX_S:
-        raise TideError(Code.INVALID, f"the trash is kept for at most {KEPT_MAX_S // 86_400} days")
+    if not 0 <= request.seconds <= RETENTION_MAX_S:
+        raise TideError(
+            Code.INVALID, f"the trash is kept for at most {RETENTION_MAX_S // 86_400} days"
+        )
     if request.volume != DEFAULT:
         tables.volumes.require(request.volume)
 
     def perform(context: Context) -> Message:
-        tables.trash.set_kept(request.volume, request.seconds)
+        tables.trash.set_retention(request.volume, request.seconds)
         return Done()
 
     return perform
@@ -42,7 +44,7 @@ def set_trash(tables: Tables, request: SetTrash, payload: Buffer) -> Perform:
 @operation(EmptyBin)
 def empty_bin(tables: Tables, request: EmptyBin, payload: Buffer) -> Perform:
     """Apply ``EmptyBin``."""
-    found = next((one for one in tables.trash.bins.living if one.epoch == request.epoch), None)
+    found = next((one for one in tables.trash.bins.live if one.epoch == request.epoch), None)
 
     def perform(context: Context) -> Message:
         if found is not None:
@@ -90,10 +92,10 @@ def discard(tables: Tables, parent: int, name: bytes, *, is_directory: bool) -> 
     def perform(context: Context) -> Message:
         tree.remove(directory, name, entry, context)
         tree.put(directory)
-        gone = replace(before, links=0, change=before.change + 1)
+        removed = replace(before, links=0, change=before.change + 1)
         if not is_directory and tree.has_name(entry.target):
-            gone = trash_view.attributes_at(tables, before.inode)
-        return Removed(gone, trash_view.of_directory(tables, directory))
+            removed = trash_view.attributes_at(tables, before.inode)
+        return Removed(removed, trash_view.of_directory(tables, directory))
 
     return perform
 

@@ -22,7 +22,7 @@ def unlink(tables: Tables, request: Unlink, payload: Buffer) -> Perform:
     if is_in_trash(request.parent):
         return discard(tables, request.parent, request.name, is_directory=False)
     check_name(request.name)
-    directory = tables.inodes.living_directory(request.parent)
+    directory = tables.inodes.linked_directory(request.parent)
     dentry = tables.names.require(directory, request.name)
     inode = tables.inodes.require(dentry.inode)
     if inode.kind is Kind.DIRECTORY:
@@ -38,7 +38,7 @@ def removal(
     """Return the perform phase that removes a name and replies with the new attributes."""
 
     def perform(context: Context) -> Message:
-        tables.trash.lost_name(directory, name, dentry, context, process=process_in(payload))
+        tables.trash.record_removal(directory, name, dentry, context, process=process_in(payload))
         tables.names.remove(directory, name, dentry, context.time_ns)
         tables.inodes.lose_name(inode, context)
         tables.inodes.put(inode)

@@ -16,10 +16,10 @@ from ..tables.volumes import described
 from .checks import (
     already_exists,
     check_caching,
+    check_link_limit,
     check_mode,
     check_name,
     check_owner,
-    check_space_for_link,
 )
 from .registry import Perform, operation
 
@@ -33,7 +33,7 @@ def create_volume(tables: Tables, request: CreateVolume, payload: Buffer) -> Per
     check_owner(request.uid, request.gid)
     _check_settings(request.settings)
     _check_volume_name(tables, request.name)
-    directory = _place_for(tables, request.parent, request.entry)
+    directory = _mount_directory(tables, request.parent, request.entry)
 
     def perform(context: Context) -> Message:
         volume = VolumeRecord(tables.totals.next_inode, request.name)
@@ -78,7 +78,7 @@ def mount_volume(tables: Tables, request: MountVolume, payload: Buffer) -> Perfo
     """Apply ``MountVolume``."""
     volume = _movable(tables, request.root)
     root = tables.inodes.require(volume.root)
-    directory = _place_for(tables, request.parent, request.entry)
+    directory = _mount_directory(tables, request.parent, request.entry)
     if directory is not None:
         _refuse_below_itself(tables, volume, directory)
 
@@ -127,15 +127,15 @@ def _movable(tables: Tables, number: int, *, removed: bool = False) -> VolumeRec
     return tables.volumes.require(number, removed=removed)
 
 
-def _place_for(tables: Tables, parent: int, entry: bytes) -> Inode | None:
+def _mount_directory(tables: Tables, parent: int, entry: bytes) -> Inode | None:
     """Return the directory in which a volume can be mounted at ``entry``; None: not mounted."""
     if parent == 0:
         return None
     check_name(entry)
-    directory = tables.inodes.living_directory(parent)
+    directory = tables.inodes.linked_directory(parent)
     if tables.names.find(directory, entry) is not None:
         raise already_exists(directory, entry)
-    check_space_for_link(directory)
+    check_link_limit(directory)
     return directory
 
 
@@ -176,11 +176,11 @@ def _mount(
 
 
 def _check_volume_name(tables: Tables, name: str) -> None:
-    words = f"a volume's name has 1 to {VOLUME_NAME_MAX} letters, digits and . _ -, not {name!r}"
+    message = f"a volume's name has 1 to {VOLUME_NAME_MAX} letters, digits and . _ -, not {name!r}"
     if not 0 < len(name) <= VOLUME_NAME_MAX or name[0] in ".-":
-        raise TideError(Code.INVALID, words)
+        raise TideError(Code.INVALID, message)
     if not all(character.isalnum() or character in "._-" for character in name):
-        raise TideError(Code.INVALID, words)
+        raise TideError(Code.INVALID, message)
     volumes = list(tables.volumes.all())
     if any(volume.name == name and not volume.removed for volume in volumes):
         raise TideError(Code.EXISTS, f"volume {name}")

@@ -16,7 +16,7 @@ from .checks import check_xattr_name
 from .permissions import set_access
 from .registry import Perform, operation
 
-_SPACES = (b"user", b"trusted", b"security")
+_NAMESPACES = (b"user", b"trusted", b"security")
 
 
 @operation(SetXattr)
@@ -38,10 +38,10 @@ def set_xattr(tables: Tables, request: SetXattr, payload: Buffer) -> Perform:
         return change_caching(tables, inode, value, request.flags)
     _check_name_of(inode, name)
     access = acl.decode(value) if name in acl.NAMES else None
-    there = tables.xattrs.of_name(inode, name) is not None
-    if there and request.flags & XattrFlags.CREATE:
+    exists = tables.xattrs.of_name(inode, name) is not None
+    if exists and request.flags & XattrFlags.CREATE:
         raise TideError(Code.EXISTS, f"attribute {printable(name)} of inode {inode.number}")
-    if not there and request.flags & XattrFlags.REPLACE:
+    if not exists and request.flags & XattrFlags.REPLACE:
         raise _missing(inode.number, name)
     _check_space(tables, inode.number, name, value)
 
@@ -90,18 +90,18 @@ def remove_xattr(tables: Tables, request: RemoveXattr, payload: Buffer) -> Perfo
 def _check_name_of(inode: Inode, name: bytes) -> None:
     """Check whether an inode of this kind can have an attribute of this name (xattr(7)). The kernel
     restricts some of them to root."""
-    space, dot, rest = name.partition(b".")
+    namespace, dot, rest = name.partition(b".")
     what = f"attribute {printable(name)} of inode {inode.number}, a {inode.kind.name}"
     if name in acl.NAMES:
         if inode.kind is Kind.SYMLINK:
             raise TideError(Code.NOT_SUPPORTED, what)
         if name == acl.DEFAULT and inode.kind is not Kind.DIRECTORY:
             raise TideError(Code.ACCESS_DENIED, f"{what}: only a directory has a default list")
-    elif space not in _SPACES or not dot:
+    elif namespace not in _NAMESPACES or not dot:
         raise TideError(Code.NOT_SUPPORTED, f"{what}: it is user., trusted. or security.")
     elif not rest:
         raise TideError(Code.INVALID, f"{what}: nothing follows the dot")
-    elif space == b"user" and inode.kind not in (Kind.FILE, Kind.DIRECTORY):
+    elif namespace == b"user" and inode.kind not in (Kind.FILE, Kind.DIRECTORY):
         raise TideError(Code.NOT_PERMITTED, f"{what}: only files and directories have them")
 
 

@@ -19,12 +19,12 @@ from ..kv import KeyValue
 from ..records import Totals
 from .snapshot_list import SnapshotList
 
-_PREFIX_BYTES = len(keys.numbered(keys.KEPT, 0))
+_PREFIX_BYTES = len(keys.numbered(keys.PRESERVED, 0))
 _SEPARATOR = b"\0"
 """No name contains this byte, so the index sorts in key order."""
 _SUFFIX_BYTES = len(keys.numbered(_SEPARATOR, 0))
 _ABSENT = b""
-_THERE = b"\1"
+_PRESENT = b"\1"
 _COMPLETE = b"\xff"
 """The cursor of the completed background pass. It sorts after all versions."""
 _MERGED_MAX = 8
@@ -53,13 +53,13 @@ class Versions:
     def put(self, version: Version) -> None:
         """Add a version."""
         key, epoch, value = version
-        self._kv.put(keys.kept(epoch, key), _ABSENT if value is None else _THERE + value)
+        self._kv.put(keys.preserved(epoch, key), _ABSENT if value is None else _PRESENT + value)
         if self._totals.migrated_index:
             self._kv.put(*index_row(version))
 
     def delete(self, key: bytes, epoch: int) -> None:
         """Delete a version."""
-        self._kv.delete(keys.kept(epoch, key))
+        self._kv.delete(keys.preserved(epoch, key))
         if self._totals.migrated_index:
             self._kv.delete(_index_key(key, epoch))
 
@@ -67,7 +67,7 @@ class Versions:
 
     def at(self, key: bytes, epoch: int) -> Version | None:
         """The version that is stored under exactly this epoch."""
-        stored = self._kv.get(keys.kept(epoch, key))
+        stored = self._kv.get(keys.preserved(epoch, key))
         return None if stored is None else Version(key, epoch, _value(stored))
 
     def first(self, key: bytes, since: int, stop: int = keys.NUMBER_MAX) -> Version | None:
@@ -100,19 +100,19 @@ class Versions:
     def indexed(self, prefix: bytes) -> Iterator[tuple[bytes, int, bool]]:
         """Key, epoch, and whether the record existed, of the indexed versions with a prefix."""
         for row, flag in self._kv.scan(keys.VERSION_INDEX + prefix):
-            yield row[1:-_SUFFIX_BYTES], keys.last_number(row), flag == _THERE
+            yield row[1:-_SUFFIX_BYTES], keys.last_number(row), flag == _PRESENT
 
     # --- by snapshot
 
     def of_epoch(self, epoch: int, prefix: bytes = b"", after: bytes = b"") -> Iterator[Version]:
         """The versions that are stored under an epoch, with keys above ``after``, by key."""
-        begin = keys.kept(epoch, after) if after else b""
-        for key, stored in self._kv.scan(keys.kept(epoch, prefix), begin):
+        begin = keys.preserved(epoch, after) if after else b""
+        for key, stored in self._kv.scan(keys.preserved(epoch, prefix), begin):
             yield Version(key[_PREFIX_BYTES:], epoch, _value(stored))
 
     def all(self, after: bytes = b"") -> Iterator[Version]:
         """All versions after a stored key, by epoch and key."""
-        for key, stored in self._kv.scan(keys.KEPT, after):
+        for key, stored in self._kv.scan(keys.PRESERVED, after):
             yield Version(key[_PREFIX_BYTES:], keys.first_number(key), _value(stored))
 
     def since(self, epoch: int, prefix: bytes, after: bytes, stop: bytes) -> Iterator[Version]:
@@ -132,7 +132,7 @@ class Versions:
         """Scan the index. It also has keys that only older snapshots need; if there are too many,
         scanning the ``later`` snapshots is faster than skipping those keys."""
         rows = self._kv.scan(keys.VERSION_INDEX + prefix, keys.VERSION_INDEX + after)
-        seen, skipped, timeout = b"", 0, later * _MERGED_MAX
+        seen, skipped, skips_left = b"", 0, later * _MERGED_MAX
         while (found := next(rows, None)) is not None:
             row, flag = found
             key = row[1:-_SUFFIX_BYTES]
@@ -140,16 +140,16 @@ class Versions:
                 return
             if key > after and (at := keys.last_number(row)) >= epoch:
                 after = key
-                yield (flag == _THERE and self.at(key, at)) or Version(key, at, None)
+                yield (flag == _PRESENT and self.at(key, at)) or Version(key, at, None)
                 continue
-            timeout -= key > after
-            if timeout < 0:
+            skips_left -= key > after
+            if skips_left < 0:
                 yield from self._merged(self._epochs[-later:], prefix, after)
                 return
             seen, skipped = key, skipped + 1 if key == seen else 1
             if skipped == _SKIPPED_MAX:
-                behind = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
-                rows, skipped = self._kv.scan(keys.VERSION_INDEX + prefix, behind), 0
+                seek_key = _index_key(key, epoch - 1 if key > after else keys.NUMBER_MAX)
+                rows, skipped = self._kv.scan(keys.VERSION_INDEX + prefix, seek_key), 0
 
     # --- versions from before the migration
 
@@ -170,7 +170,7 @@ class Versions:
     def must_be_indexed(self, version: Version) -> bool:
         """Whether a version is in the index for certain."""
         migrated = self._totals.migrated_index
-        is_passed = keys.kept(version.epoch, version.key) <= self._cursor
+        is_passed = keys.preserved(version.epoch, version.key) <= self._cursor
         return migrated > 0 and (version.epoch > migrated or is_passed)
 
     def index_older(self, most: int) -> list[Version]:
@@ -180,7 +180,7 @@ class Versions:
         for version in older:
             self._kv.put(*index_row(version))
         is_last = len(older) < most
-        self._cursor = _COMPLETE if is_last else keys.kept(older[-1].epoch, older[-1].key)
+        self._cursor = _COMPLETE if is_last else keys.preserved(older[-1].epoch, older[-1].key)
         self._kv.put(keys.INDEX_CURSOR, self._cursor)
         return older
 
@@ -193,7 +193,7 @@ class Versions:
 
 def index_row(version: Version) -> tuple[bytes, bytes]:
     """The key and the value of a version in the index."""
-    return _index_key(version.key, version.epoch), _ABSENT if version.value is None else _THERE
+    return _index_key(version.key, version.epoch), _ABSENT if version.value is None else _PRESENT
 
 
 def _index_key(key: bytes, epoch: int) -> bytes:

@@ -18,15 +18,15 @@ from ....fs.replicated_limits import REACH_STEPS_MAX
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
-from ..tables.chunk_map import is_shown
+from ..tables.chunk_map import is_mapped
 from ..tables.inode import Inode, decoded
 from .preserved import Version, Versions
 from .snapshot_list import SnapshotList, SnapshotRecord, newest_of
 
-_REMEMBERED_MAX = 4_096
+_CACHED_MAX = 4_096
 
 
-class _Stay(NamedTuple):
+class _Containment(NamedTuple):
     """An inode was in or below a directory at the epochs from ``first`` to ``last``."""
 
     directory: int
@@ -44,14 +44,14 @@ class Reach:
         self._snapshots = snapshots
         self._versions = versions
         self._totals = totals
-        self._stays: dict[int, tuple[list[_Stay], int]] = {}
+        self._containments: dict[int, tuple[list[_Containment], int]] = {}
         self._holders: dict[tuple[int, int], int] = {}
         self._spans: dict[tuple[int, int], bytes | None] = {}
         self._earlier_spans: dict[int, list[Version]] = {}
 
     def forget(self) -> None:
         """Clear the caches. Call this when snapshots, back references or spans change."""
-        self._stays.clear()
+        self._containments.clear()
         self._holders.clear()
         self._spans.clear()
         self._earlier_spans.clear()
@@ -68,49 +68,52 @@ class Reach:
             inode = above
         if not 0 < self._totals.migrated_index < snapshot.epoch:
             return True
-        stays = self._above(inode.number, snapshot.epoch, snapshot.epoch)
-        return any(stay is None or stay.directory == snapshot.directory for stay in stays)
+        containments = self._above(inode.number, snapshot.epoch, snapshot.epoch)
+        return any(
+            containment is None or containment.directory == snapshot.directory
+            for containment in containments
+        )
 
     def holder(self, key: bytes, until: int) -> int:
         """The epoch of the newest live snapshot up to ``until`` that can read this record of the
         chunk map or of inline data; 0: none can."""
         number = keys.first_number(key)
-        epoch = newest_of(self._snapshots.living, until)
+        epoch = newest_of(self._snapshots.live, until)
         if key[:1] != keys.MAP:
             return self._newest_reaching(number, epoch)
-        place = keys.last_number(key)
-        found = self._newest_reaching(number, self._last_showing(number, place, epoch))
+        slot = keys.last_number(key)
+        found = self._newest_reaching(number, self._last_mapped(number, slot, epoch))
         # A slot is part of its file for one contiguous range of epochs, which may begin later.
-        return found if found and is_shown(self._spans_at(number, found), place) else 0
+        return found if found and is_mapped(self._spans_at(number, found), slot) else 0
 
     def inode_at(self, number: int, epoch: int) -> Inode | None:
         """An inode as it was at a snapshot."""
         packed = self._versions.value_at(keys.numbered(keys.INODE, number), epoch)
         return None if packed is None else decoded(packed)
 
-    def _last_showing(self, number: int, place: int, epoch: int) -> int:
+    def _last_mapped(self, number: int, slot: int, epoch: int) -> int:
         """The newest live snapshot up to ``epoch`` at which a slot was part of the file. The
         records of detached chunks are deleted later, and newer snapshots do not read them."""
-        if not epoch or is_shown(self._spans_at(number, epoch), place):
+        if not epoch or is_mapped(self._spans_at(number, epoch), slot):
             return epoch
         if number not in self._earlier_spans:
-            self._make_space()
+            self._trim_caches()
             key = keys.numbered(keys.SPANS, number)
             self._earlier_spans[number] = list(self._versions.of_key(key))
         earlier = (one for one in self._earlier_spans[number] if one.epoch < epoch)
-        last = max((one.epoch for one in earlier if is_shown(one.value, place)), default=0)
-        return newest_of(self._snapshots.living, last)
+        last = max((one.epoch for one in earlier if is_mapped(one.value, slot)), default=0)
+        return newest_of(self._snapshots.live, last)
 
     def _spans_at(self, number: int, epoch: int) -> bytes | None:
         if (number, epoch) not in self._spans:
-            self._make_space()
+            self._trim_caches()
             key = keys.numbered(keys.SPANS, number)
             self._spans[number, epoch] = self._versions.value_at(key, epoch)
         return self._spans[number, epoch]
 
     def _newest_reaching(self, number: int, epoch: int) -> int:
         if epoch and (number, epoch) not in self._holders:
-            self._make_space()
+            self._trim_caches()
             self._holders[number, epoch] = self._search(number, epoch)
         return self._holders.get((number, epoch), 0)
 
@@ -122,11 +125,13 @@ class Reach:
         newest, migrated = newest_of(in_volume, epoch), self._totals.migrated_index
         if 0 < migrated < newest:
             found = 0
-            for stay in self._above(number, migrated, newest):
-                if stay is None:
+            for containment in self._above(number, migrated, newest):
+                if containment is None:
                     return newest
-                own = newest_of(self._snapshots.of_directory(stay.directory), stay.last)
-                if own >= stay.first and self._snapshots.at(own).volume == inode.volume:
+                own = newest_of(
+                    self._snapshots.of_directory(containment.directory), containment.last
+                )
+                if own >= containment.first and self._snapshots.at(own).volume == inode.volume:
                     found = max(found, own)
                 if found == newest:
                     break
@@ -135,43 +140,43 @@ class Reach:
             newest = newest_of(in_volume, migrated)
         return newest if newest and self.inode_at(number, newest) else 0
 
-    def _above(self, number: int, first: int, last: int) -> Iterator[_Stay | None]:
+    def _above(self, number: int, first: int, last: int) -> Iterator[_Containment | None]:
         """The inode itself and all its ancestors in a range of epochs. None: there are too many."""
-        waiting, steps = [_Stay(number, first, last)], 0
+        waiting, steps = [_Containment(number, first, last)], 0
         while waiting:
             below = waiting.pop()
             yield below
-            stays, cost = self._stays_of(below.directory)
+            containments, cost = self._containments_of(below.directory)
             steps += cost
             if steps > REACH_STEPS_MAX:
                 yield None
                 return
-            for directory, since, until in stays:
+            for directory, since, until in containments:
                 if since <= below.last and until >= below.first:
                     waiting.append(
-                        _Stay(directory, max(since, below.first), min(until, below.last))
+                        _Containment(directory, max(since, below.first), min(until, below.last))
                     )
 
-    def _stays_of(self, number: int) -> tuple[list[_Stay], int]:
+    def _containments_of(self, number: int) -> tuple[list[_Containment], int]:
         """The directories in which an inode has had a name, and the number of records read."""
-        if number in self._stays:
-            return self._stays[number]
+        if number in self._containments:
+            return self._containments[number]
         prefix = keys.numbered(keys.BACK_REFERENCE, number)
         rows = list(islice(self._versions.indexed(prefix), REACH_STEPS_MAX + 1))
         present = islice(self._kv.scan(prefix), REACH_STEPS_MAX + 1)
         rows += [(key, keys.NUMBER_MAX, True) for key, _ in present]
-        stays: list[_Stay] = []
+        containments: list[_Containment] = []
         changed: dict[bytes, int] = {}
         for key, epoch, exists in rows:
             if exists:
-                stays.append(
-                    _Stay(int.from_bytes(key[9:17], "big"), changed.get(key, 0) + 1, epoch)
+                containments.append(
+                    _Containment(int.from_bytes(key[9:17], "big"), changed.get(key, 0) + 1, epoch)
                 )
             changed[key] = epoch
-        self._make_space()
-        self._stays[number] = stays, len(rows)
-        return self._stays[number]
+        self._trim_caches()
+        self._containments[number] = containments, len(rows)
+        return self._containments[number]
 
-    def _make_space(self) -> None:
-        if len(self._stays) + len(self._holders) + len(self._spans) > _REMEMBERED_MAX:
+    def _trim_caches(self) -> None:
+        if len(self._containments) + len(self._holders) + len(self._spans) > _CACHED_MAX:
             self.forget()

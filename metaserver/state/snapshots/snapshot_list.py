@@ -34,7 +34,7 @@ class SnapshotList:
         self._kv = kv
         self.epochs: list[int] = []
         """The epochs of live and removed snapshots."""
-        self.living: list[int] = []
+        self.live: list[int] = []
         self.removed: list[int] = []
         self.extended = 0
         """The number of live snapshots that have a number in the extended range."""
@@ -87,7 +87,7 @@ class SnapshotList:
         epoch = record.epoch
         self._by_epoch[epoch] = replace(record, removed=True)
         self._put(self._by_epoch[epoch])
-        _remove(self.living, epoch)
+        _remove(self.live, epoch)
         insort(self.removed, epoch)
         del self._by_number[record.number], self._by_name[record.directory, record.name]
         self.extended -= record.number >= NUMBER_END
@@ -114,7 +114,7 @@ class SnapshotList:
         if record.removed:
             self.removed.append(epoch)
             return
-        self.living.append(epoch)
+        self.live.append(epoch)
         self._by_number[record.number] = self._by_name[record.directory, record.name] = record
         self.extended += record.number >= NUMBER_END
         self._by_directory.setdefault(record.directory, []).append(epoch)

@@ -14,10 +14,10 @@ from .accesses import Accesses
 from .back_references import BackReferences
 from .chunks import Chunks
 from .dentries import Names
-from .inline_data import InlineBytes
+from .inline_data import InlineData
 from .inodes import Inodes
 from .key_records import KeyRecords
-from .modification_logs import ModificationLogs
+from .modification_logs import WriteBackLogs
 from .owner_usage import OwnerUsage
 from .quotas import Quotas
 from .recovery import Recoveries
@@ -49,7 +49,7 @@ class Tables:
         self.inodes = Inodes(history, self.totals, self.volumes, self.usage)
         self.names = Names(history, self.usage)
         self.xattrs = Xattrs(history)
-        self.inline = InlineBytes(history, self.inodes)
+        self.inline = InlineData(history, self.inodes)
         self.chunks = Chunks(history, self.inodes, self.totals)
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
@@ -60,7 +60,7 @@ class Tables:
         self.recoveries = Recoveries(kv)
         self.key_records = KeyRecords(kv)
         self.locks = Locks(kv, self.totals)
-        self.modlogs = ModificationLogs(kv, self.totals, self.sessions)
+        self.write_back_logs = WriteBackLogs(kv, self.totals, self.sessions)
 
     def put_totals(self) -> None:
         """Write the totals and the buffered counters, at the end of each entry."""
@@ -77,10 +77,10 @@ def check_migrated(tables: Tables) -> None:
     if tables.totals.migrated_index:
         return
     if tables.totals.version < BACK_REFERENCES:
-        why = "not all metaservers run release 0.3 or later: upgrade the others first"
+        reason = "not all metaservers run release 0.3 or later: upgrade the others first"
     else:
-        why = "the metadata is being migrated: `tidefs status` shows the progress"
-    raise TideError(Code.NOT_SUPPORTED, why)
+        reason = "the metadata is being migrated: `tidefs status` shows the progress"
+    raise TideError(Code.NOT_SUPPORTED, reason)
 
 
 def applied_index_in(packed: bytes | None) -> int:

@@ -26,27 +26,27 @@ END = FILE_MAX_BYTES // CHUNK_BYTES
 Spans: TypeAlias = Sequence[tuple[int, int]]
 """(first index, generation), by index; the first one begins at 0."""
 
-_NEVER_CUT: Spans = ((0, 0),)
+_FIRST_GENERATION: Spans = ((0, 0),)
 
 
 class Detached(NamedTuple):
     """Adjacent slots of one generation, whose chunks were detached together."""
 
     inode: int
-    places: range
+    slots: range
 
-    def place_of(self, index: int) -> int | None:
+    def slot_of(self, index: int) -> int | None:
         """The slot of the chunk that was at ``index``; None: it is outside this range."""
-        place = self.places.start // END * END + index
-        return place if place in self.places else None
+        slot = self.slots.start // END * END + index
+        return slot if slot in self.slots else None
 
 
-def is_shown(spans: bytes | None, place: int) -> bool:
+def is_mapped(spans: bytes | None, slot: int) -> bool:
     """Whether a slot is part of a file that has this record of spans."""
-    return _place_in(spans, place % END) == place
+    return _slot_in(spans, slot % END) == slot
 
 
-def _place_in(spans: bytes | None, index: int) -> int:
+def _slot_in(spans: bytes | None, index: int) -> int:
     if spans is None:
         return index
     generation = next(found for first, found in reversed(unpack(spans)) if first <= index)
@@ -61,48 +61,48 @@ class ChunkMap:
 
     def handle_at(self, inode: int, index: int) -> int:
         """The handle of a file's chunk, 0 where there is none."""
-        return self._handle(inode, self._place(inode, index))
+        return self._handle(inode, self._slot(inode, index))
 
     def key_of(self, inode: int, index: int) -> bytes:
         """The key of the record that maps this index of a file to a chunk."""
-        return keys.paired(keys.MAP, inode, self._place(inode, index))
+        return keys.paired(keys.MAP, inode, self._slot(inode, index))
 
     def put(self, inode: int, index: int, handle: int) -> None:
         """Add a chunk to a file."""
-        self._kv.put(keys.paired(keys.MAP, inode, self._place(inode, index)), pack(handle))
+        self._kv.put(keys.paired(keys.MAP, inode, self._slot(inode, index)), pack(handle))
 
     def delete(self, inode: int, index: int) -> None:
         """Remove a chunk from its file."""
-        self._kv.delete(keys.paired(keys.MAP, inode, self._place(inode, index)))
+        self._kv.delete(keys.paired(keys.MAP, inode, self._slot(inode, index)))
 
     def take_all(self, inode: int) -> list[tuple[int, int]]:
         """Remove all chunks from a file, and return (index, handle) of each."""
-        parts = self._places(inode, 0, END)
-        return self._take(chain.from_iterable(self._pairs_at(inode, places) for places in parts))
+        parts = self._slots(inode, 0, END)
+        return self._take(chain.from_iterable(self._pairs_at(inode, slots) for slots in parts))
 
     def of_file(self, inode: int, first: int = 0, stop: int = END) -> Iterator[tuple[int, int]]:
         """(index, handle) of a file's chunks from ``first`` to ``stop - 1``, by index."""
-        for places in self._places(inode, first, stop):
-            yield from self._found_at(inode, places)
+        for slots in self._slots(inode, first, stop):
+            yield from self._found_at(inode, slots)
 
     def all(self) -> Iterator[tuple[int, int, int]]:
         """Every (inode, index, handle) that is part of a file."""
-        for inode, place, handle in self._everything():
-            if self._place(inode, place % END) == place:
-                yield inode, place % END, handle
+        for inode, slot, handle in self._everything():
+            if self._slot(inode, slot % END) == slot:
+                yield inode, slot % END, handle
 
     # --- detached chunks
 
     def detach(self, inode: int, first: int, stop: int = END) -> None:
         """Detach the chunks from index ``first`` to ``stop - 1`` of a file."""
         before = self._spans(inode)
-        for places in self._places(inode, first, stop):
-            self._kv.put(keys.paired(keys.DETACHED, inode, places.start), pack(places.stop))
+        for slots in self._slots(inode, first, stop):
+            self._kv.put(keys.paired(keys.DETACHED, inode, slots.start), pack(slots.stop))
         newest = max(generation for _, generation in before)
         spans = [span for span in before if span[0] < first]
         spans.append((first, newest + 1))
         if stop < END:
-            spans.append((stop, self._place(inode, stop) // END))
+            spans.append((stop, self._slot(inode, stop) // END))
             spans.extend(span for span in before if span[0] > stop)
         self._kv.put(keys.numbered(keys.SPANS, inode), pack(spans))
 
@@ -121,29 +121,29 @@ class ChunkMap:
         """The highest detached handle at an index that awaits deletion; 0: none."""
         if not self.has_generations(inode):
             return 0
-        places = (part.place_of(index) for part in self.all_detached(inode))
-        return max((self._handle(inode, place) for place in places if place is not None), default=0)
+        slots = (part.slot_of(index) for part in self.all_detached(inode))
+        return max((self._handle(inode, slot) for slot in slots if slot is not None), default=0)
 
     def detached_key(self, inode: int, index: int, handle: int) -> bytes | None:
         """The key of the record of a detached chunk; None: no such record is left."""
         for part in self.all_detached(inode) if self.has_generations(inode) else ():
-            place = part.place_of(index)
-            if place is not None and self._handle(inode, place) == handle:
-                return keys.paired(keys.MAP, inode, place)
+            slot = part.slot_of(index)
+            if slot is not None and self._handle(inode, slot) == handle:
+                return keys.paired(keys.MAP, inode, slot)
         return None
 
     def chunks_in(self, part: Detached) -> Iterator[tuple[int, int]]:
         """(index, handle) of chunks that were detached together, by index."""
-        return self._found_at(part.inode, part.places)
+        return self._found_at(part.inode, part.slots)
 
     def take(self, part: Detached, most: int) -> list[tuple[int, int]]:
         """Delete the first ``most`` chunks of a detached range, and return (index, handle) of
         each."""
-        return self._take(islice(self._pairs_at(part.inode, part.places), most))
+        return self._take(islice(self._pairs_at(part.inode, part.slots), most))
 
     def forget_detached(self, part: Detached) -> None:
         """Delete the record of a detached range, after all its chunks are deleted."""
-        self._kv.delete(keys.paired(keys.DETACHED, part.inode, part.places.start))
+        self._kv.delete(keys.paired(keys.DETACHED, part.inode, part.slots.start))
 
     def all_with_generations(self) -> Iterator[int]:
         """Every inode whose map has several generations."""
@@ -157,35 +157,35 @@ class ChunkMap:
 
     def all_detached_chunks(self) -> Iterator[tuple[int, int, int]]:
         """Every (inode, slot, handle) of a detached chunk."""
-        for inode, place, handle in self._everything():
-            if self._place(inode, place % END) != place:
-                yield inode, place, handle
+        for inode, slot, handle in self._everything():
+            if self._slot(inode, slot % END) != slot:
+                yield inode, slot, handle
 
     # --- slots
 
     def _spans(self, inode: int) -> Spans:
         packed = self._kv.get(keys.numbered(keys.SPANS, inode))
-        return _NEVER_CUT if packed is None else unpack(packed)
+        return _FIRST_GENERATION if packed is None else unpack(packed)
 
-    def _place(self, inode: int, index: int) -> int:
-        return _place_in(self._kv.get(keys.numbered(keys.SPANS, inode)), index)
+    def _slot(self, inode: int, index: int) -> int:
+        return _slot_in(self._kv.get(keys.numbered(keys.SPANS, inode)), index)
 
-    def _places(self, inode: int, first: int, stop: int) -> Iterator[range]:
+    def _slots(self, inode: int, first: int, stop: int) -> Iterator[range]:
         """The slots of the indexes from ``first`` to ``stop - 1``."""
         for (start, generation), (end, _) in pairwise((*self._spans(inode), (END, 0))):
             base = generation * END
-            places = range(base + max(start, first), base + min(end, stop))
-            if places:
-                yield places
+            slots = range(base + max(start, first), base + min(end, stop))
+            if slots:
+                yield slots
 
-    def _found_at(self, inode: int, places: range) -> Iterator[tuple[int, int]]:
-        for key, handle in self._pairs_at(inode, places):
+    def _found_at(self, inode: int, slots: range) -> Iterator[tuple[int, int]]:
+        for key, handle in self._pairs_at(inode, slots):
             yield keys.last_number(key) % END, unpack(handle)
 
-    def _pairs_at(self, inode: int, places: range) -> Iterator[tuple[bytes, bytes]]:
+    def _pairs_at(self, inode: int, slots: range) -> Iterator[tuple[bytes, bytes]]:
         """The records of chunks, as they are stored."""
-        after = keys.paired(keys.MAP, inode, places.start - 1) if places.start else b""
-        stop = keys.paired(keys.MAP, inode, places.stop)
+        after = keys.paired(keys.MAP, inode, slots.start - 1) if slots.start else b""
+        stop = keys.paired(keys.MAP, inode, slots.stop)
         for pair in self._kv.scan(keys.numbered(keys.MAP, inode), after):
             if pair[0] >= stop:
                 return
@@ -201,6 +201,6 @@ class ChunkMap:
         for key, handle in self._kv.scan(keys.MAP):
             yield keys.first_number(key), keys.last_number(key), unpack(handle)
 
-    def _handle(self, inode: int, place: int) -> int:
-        packed = self._kv.get(keys.paired(keys.MAP, inode, place))
+    def _handle(self, inode: int, slot: int) -> int:
+        packed = self._kv.get(keys.paired(keys.MAP, inode, slot))
         return 0 if packed is None else int(unpack(packed))

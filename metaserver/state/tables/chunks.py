@@ -63,8 +63,8 @@ class Chunks:
         if chunk is None or not self.is_in_file(handle, chunk):
             return False
         # A chunk that was published from another file may be pinned as a part of that file.
-        place = self.map.key_of(chunk.inode, chunk.index)
-        return self._kv.is_pinned(handle) or self._kv.is_shared(place)
+        key = self.map.key_of(chunk.inode, chunk.index)
+        return self._kv.is_pinned(handle) or self._kv.is_shared(key)
 
     def is_held(self, handle: int, chunk: ChunkRecord) -> bool:
         """Whether a snapshot has a chunk that is in no file. A detached chunk is pinned only when
@@ -73,21 +73,21 @@ class Chunks:
             return True
         if self._totals.version < BACK_REFERENCES:
             return False
-        place = self.map.detached_key(chunk.inode, chunk.index, handle)
-        return place is not None and self._kv.is_shared(place)
+        key = self.map.detached_key(chunk.inode, chunk.index, handle)
+        return key is not None and self._kv.is_shared(key)
 
     def copied_on_write(self, handle: int, copy: int, version: int, length: int) -> list[int]:
         """Replace a chunk that a file shares with snapshots by a copy of ``length`` bytes. Return
         the handle of the original if no snapshot needs it any more."""
         chunk = self.record(handle)
         assert chunk is not None, f"chunk {handle} has no record"
-        is_cut = chunk.cut != NO_CUT and chunk.cut < length
-        cut, cut_version = (chunk.cut, version) if is_cut else (NO_CUT, 0)
+        is_truncated = chunk.cut != NO_CUT and chunk.cut < length
+        cut, cut_version = (chunk.cut, version) if is_truncated else (NO_CUT, 0)
         self.put(copy, replace(chunk, version=version, cut=cut, cut_version=cut_version))
         self.put(handle, replace(chunk, cut=NO_CUT))
         self.map.put(chunk.inode, chunk.index, copy)
         if self._totals.version >= BACK_REFERENCES:
-            self._drop_lower_note(chunk.inode, chunk.index, copy)
+            self._drop_lower_tombstone(chunk.inode, chunk.index, copy)
         return self._unused([handle])
 
     def handle_at(self, inode: int, index: int) -> int:
@@ -96,7 +96,7 @@ class Chunks:
 
     def dropped_at(self, inode: int, index: int) -> int:
         """The highest handle that a truncation has removed at this index; 0: none."""
-        return max(self._noted_at(inode, index), self.map.detached_at(inode, index))
+        return max(self._tombstone_at(inode, index), self.map.detached_at(inode, index))
 
     def of_file(self, inode: int, first: int = 0) -> Iterator[tuple[int, int]]:
         """(index, handle) of a file's chunks from ``first`` on, by index."""
@@ -122,7 +122,7 @@ class Chunks:
         """Write the record of a chunk."""
         self._kv.put(keys.numbered(keys.CHUNK, handle), pack(chunk))
 
-    def note_cut(self, inode: int, size: int) -> int:
+    def record_truncation(self, inode: int, size: int) -> int:
         """Record a pending truncation at file offset ``size``, which the next grant of that chunk
         applies. Return the chunk's handle; 0: there is nothing to truncate."""
         index, cut = divmod(size, CHUNK_BYTES)
@@ -135,7 +135,7 @@ class Chunks:
         self.put(handle, replace(chunk, cut=cut, cut_version=chunk.version))
         return handle
 
-    def doubt(self, handle: int) -> int:
+    def mark_in_doubt(self, handle: int) -> int:
         """Mark a chunk as in doubt: it needs a new grant before it is read or written. Return its
         inode; 0: it is in no file."""
         chunk = self.record(handle)
@@ -155,7 +155,7 @@ class Chunks:
             return []
         for index, handle in dropped:
             self._remove(inode, index, handle)
-            self._note_dropped(inode.number, index, handle)
+            self._put_tombstone(inode.number, index, handle)
         return self._unused(handle for _, handle in dropped)
 
     def move_all(self, source: Inode, target: Inode) -> None:
@@ -172,7 +172,7 @@ class Chunks:
     def dropped_at_once(self) -> int:
         """How many chunks and tombstones one entry may delete. Preserving a chunk for a snapshot
         takes more time than deleting it."""
-        if self._totals.migrated_index and self._kv.list.living:
+        if self._totals.migrated_index and self._kv.list.live:
             return -(-CHUNKS_DROPPED_MAX // 2)
         in_pieces = self._totals.version >= BOUNDED_DELETION
         return CHUNKS_DROPPED_MAX if in_pieces else INDEX_END
@@ -181,18 +181,18 @@ class Chunks:
         """Remove all chunks and tombstones of a file that is deleted. Return the deleted handles,
         and the number of records. If there are more than ``most``, they are left to ``sweep``."""
         number = inode.number
-        notes = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, number)), most + 1))
-        if inode.chunks + len(notes) > most:
+        tombstones = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, number)), most + 1))
+        if inode.chunks + len(tombstones) > most:
             self._detach(inode, range(INDEX_END))
             return [], 0
         dropped = self.map.take_all(number)
         unused = self._unused(handle for _, handle in dropped)
         inode.chunks -= len(dropped)
         self._totals.chunks -= len(dropped)
-        for key, _ in notes:
+        for key, _ in tombstones:
             self._kv.delete(key)
         self.map.forget(number)
-        return unused, len(dropped) + len(notes)
+        return unused, len(dropped) + len(tombstones)
 
     def has_detached(self) -> bool:
         """Whether there is anything to sweep."""
@@ -202,19 +202,19 @@ class Chunks:
         """Delete up to ``most`` records of detached chunks, and return their handles."""
         swept: list[int] = []
         while most > 0 and (part := next(self.map.all_detached(), None)) is not None:
-            is_gone = self._inodes.get(part.inode) is None
+            is_deleted = self._inodes.get(part.inode) is None
             chunks = self.map.take(part, most)
             for index, handle in chunks:
-                if not is_gone and handle > self.handle_at(part.inode, index):
-                    self._note_dropped(part.inode, index, handle)
+                if not is_deleted and handle > self.handle_at(part.inode, index):
+                    self._put_tombstone(part.inode, index, handle)
             swept += self._unused(handle for _, handle in chunks)
             most -= len(chunks)
-            if is_gone:
-                most -= self._drop_notes(part.inode, most)
+            if is_deleted:
+                most -= self._drop_tombstones(part.inode, most)
             if most > 0:
                 self.map.forget_detached(part)
                 most -= 1
-                if is_gone:
+                if is_deleted:
                     self.map.forget(part.inode)
         return swept
 
@@ -276,8 +276,10 @@ class Chunks:
         prefix = keys.numbered(keys.CHUNK, after)
         records = list(islice(self._kv.scan(keys.CHUNK, prefix), most))
         found = [(keys.last_number(key), ChunkRecord(*unpack(packed))) for key, packed in records]
-        there = [(handle, chunk) for handle, chunk in found if not self._is_detached(handle, chunk)]
-        return there, found[-1][0] if len(found) == most else 0
+        attached = [
+            (handle, chunk) for handle, chunk in found if not self._is_detached(handle, chunk)
+        ]
+        return attached, found[-1][0] if len(found) == most else 0
 
     def all_dropped(self) -> Iterator[tuple[int, int, int]]:
         """The (inode, index, handle) of every tombstone."""
@@ -307,27 +309,27 @@ class Chunks:
             return inode.chunks
         return sum(1 for _ in self.map.of_file(inode.number, indexes.start, indexes.stop))
 
-    def _noted_at(self, inode: int, index: int) -> int:
+    def _tombstone_at(self, inode: int, index: int) -> int:
         packed = self._kv.get(keys.paired(keys.DROPPED, inode, index))
         return 0 if packed is None else int(unpack(packed))
 
-    def _note_dropped(self, inode: int, index: int, handle: int) -> None:
-        highest = max(handle, self._noted_at(inode, index))
+    def _put_tombstone(self, inode: int, index: int, handle: int) -> None:
+        highest = max(handle, self._tombstone_at(inode, index))
         self._kv.put(keys.paired(keys.DROPPED, inode, index), pack(highest))
 
-    def _drop_lower_note(self, inode: int, index: int, handle: int) -> None:
-        if self._noted_at(inode, index) < handle:
+    def _drop_lower_tombstone(self, inode: int, index: int, handle: int) -> None:
+        if self._tombstone_at(inode, index) < handle:
             self._kv.delete(keys.paired(keys.DROPPED, inode, index))
 
-    def _drop_notes(self, inode: int, most: int) -> int:
-        notes = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, inode)), most))
-        for key, _ in notes:
+    def _drop_tombstones(self, inode: int, most: int) -> int:
+        tombstones = list(islice(self._kv.scan(keys.numbered(keys.DROPPED, inode)), most))
+        for key, _ in tombstones:
             self._kv.delete(key)
-        return len(notes)
+        return len(tombstones)
 
     def _enter(self, inode: Inode, index: int, handle: int) -> None:
         self.map.put(inode.number, index, handle)
-        self._drop_lower_note(inode.number, index, handle)
+        self._drop_lower_tombstone(inode.number, index, handle)
         inode.chunks += 1
         self._totals.chunks += 1
 

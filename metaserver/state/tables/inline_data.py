@@ -12,7 +12,7 @@ from .inode import Inode
 from .inodes import Inodes
 
 
-class InlineBytes:
+class InlineData:
     """The inline data of all inodes."""
 
     def __init__(self, kv: KeyValue, inodes: Inodes) -> None:

@@ -57,7 +57,7 @@ class Inodes:
             raise TideError(Code.NOT_A_DIRECTORY, f"inode {number}")
         return inode
 
-    def living_directory(self, number: int) -> Inode:
+    def linked_directory(self, number: int) -> Inode:
         """A directory that has a name; NO_ENTRY when it was removed and is only open."""
         inode = self.directory(number)
         if inode.links == 0:

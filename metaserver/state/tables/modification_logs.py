@@ -14,17 +14,22 @@ import msgspec
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.messages.modlog import Reintegrated
-from ....fs.replicated_limits import LOG_INODES, LOG_INODES_GROWTH, LOG_INODES_MIN, MODLOG_KEPT_MS
+from ....fs.replicated_limits import (
+    LOG_INODES,
+    LOG_INODES_GROWTH,
+    LOG_INODES_MIN,
+    WRITE_BACK_LOG_RETENTION_MS,
+)
 from .. import keys
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import BACK_REFERENCES, LOGS_KEPT_WITH_SESSION
+from ..versions import BACK_REFERENCES, LOGS_RETAINED_WITH_SESSION
 from .sessions import Sessions
 
 _NS_PER_MS = 10**6
 
 
-class ModificationLog(msgspec.Struct):
+class WriteBackLogRecord(msgspec.Struct):
     """One log. ``reply``: the fields of the reply to its last batch."""
 
     number: int
@@ -67,7 +72,7 @@ class _Summary(NamedTuple):
     used_ns: int
 
 
-class ModificationLogs:
+class WriteBackLogs:
     """All logs, by number: the index of the entry that began the log.
 
     ``_summaries`` is an index in memory: built from the records at its first use, and kept up to
@@ -86,14 +91,14 @@ class ModificationLogs:
             self._known_summaries = [_summary_of(log) for log in self.all()]
         return self._known_summaries
 
-    def get(self, number: int) -> ModificationLog | None:
+    def get(self, number: int) -> WriteBackLogRecord | None:
         """The log, or None when it has ended."""
         if not 0 < number <= keys.NUMBER_MAX:
             return None
         packed = self._kv.get(keys.numbered(keys.MODLOG, number))
-        return None if packed is None else ModificationLog(number, *unpack(packed))
+        return None if packed is None else WriteBackLogRecord(number, *unpack(packed))
 
-    def require(self, number: int) -> ModificationLog:
+    def require(self, number: int) -> WriteBackLogRecord:
         """The log; INVALID when it has ended."""
         found = self.get(number)
         if found is None:
@@ -112,16 +117,16 @@ class ModificationLogs:
         used = 0 if found is None else found.next_inode - found.first_inode
         return min(max(LOG_INODES_GROWTH * used, LOG_INODES_MIN), LOG_INODES)
 
-    def begin(self, number: int, session: int, time_ns: int, count: int) -> ModificationLog:
+    def begin(self, number: int, session: int, time_ns: int, count: int) -> WriteBackLogRecord:
         """Begin a log, with its own range of ``count`` inode numbers."""
         first = self._totals.next_inode
         self._totals.next_inode += count
-        log = ModificationLog(number, session, first, first + count, time_ns, count=count)
+        log = WriteBackLogRecord(number, session, first, first + count, time_ns, count=count)
         log.machine = self._sessions.machine(session)
         self.put(log)
         return log
 
-    def put(self, log: ModificationLog) -> None:
+    def put(self, log: WriteBackLogRecord) -> None:
         """Write a log."""
         summaries = self._summaries
         fields = msgspec.structs.astuple(log)[1:]
@@ -131,7 +136,7 @@ class ModificationLogs:
         at = bisect_left(summaries, log.number, key=_number_of)
         summaries[at : at + self._is_at(at, log.number)] = [_summary_of(log)]
 
-    def may_make(self, inode: int) -> bool:
+    def may_create(self, inode: int) -> bool:
         """Whether a log has this inode number and has not used it yet."""
         summaries = self._summaries
         at = bisect_right(summaries, inode, key=_end_of)
@@ -165,8 +170,8 @@ class ModificationLogs:
     def end(self, session: int, time_ns: int, *, expired: bool) -> None:
         """Delete the logs of a session that was closed cleanly. The logs of an expired session can
         be continued in another session for a day."""
-        kept_ns = MODLOG_KEPT_MS * _NS_PER_MS
-        keeps_all = self._totals.version >= LOGS_KEPT_WITH_SESSION
+        retention_ns = WRITE_BACK_LOG_RETENTION_MS * _NS_PER_MS
+        keeps_all = self._totals.version >= LOGS_RETAINED_WITH_SESSION
         for summary in list(self._summaries):
             if summary.session == session and not expired:
                 self.drop(summary.number)
@@ -174,18 +179,18 @@ class ModificationLogs:
                 log = self.require(summary.number)
                 log.used_ns = time_ns
                 self.put(log)
-            elif time_ns - summary.used_ns > kept_ns and not (
+            elif time_ns - summary.used_ns > retention_ns and not (
                 keeps_all and self._sessions.get(summary.session) is not None
             ):
                 self.drop(summary.number)
 
-    def all(self) -> Iterator[ModificationLog]:
+    def all(self) -> Iterator[WriteBackLogRecord]:
         """Every log."""
         for key, packed in self._kv.scan(keys.MODLOG):
-            yield ModificationLog(keys.last_number(key), *unpack(packed))
+            yield WriteBackLogRecord(keys.last_number(key), *unpack(packed))
 
 
-def _summary_of(log: ModificationLog) -> _Summary:
+def _summary_of(log: WriteBackLogRecord) -> _Summary:
     return _Summary(log.number, log.end_inode, log.session, log.used_ns)
 
 
@@ -197,6 +202,6 @@ def _end_of(summary: _Summary) -> int:
     return summary.end_inode
 
 
-def last_reply(log: ModificationLog) -> Reintegrated:
+def last_reply(log: WriteBackLogRecord) -> Reintegrated:
     """The reply to the last batch of a log."""
     return msgspec.convert(log.reply, Reintegrated)

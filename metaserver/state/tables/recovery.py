@@ -4,7 +4,7 @@ from functools import cached_property
 
 from ....fs.codec import decode, pack, unpack
 from ....fs.messages.base import Message
-from ....fs.messages.places import ServerPlace
+from ....fs.messages.places import ServerAddress
 from .. import keys
 from ..kv import KeyValue
 
@@ -21,7 +21,7 @@ class RecoveryRecord(Message):
     wall_ns: int
     first_handle: int
     is_held: bool
-    fenced: list[ServerPlace]
+    fenced: list[ServerAddress]
     last_version: int = 0
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message, as_sent
+from ....fs.messages.base import Message, to_wire
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import SESSION_SLOTS
 from .. import keys
@@ -32,7 +32,7 @@ def cacheable(reply: Message | TideError, version: int) -> CachedReply:
         return TideError(reply.code)
     if isinstance(reply, Reintegrated):
         reply = replace(reply, refused=[replace(one, detail="") for one in reply.refused])
-    return as_sent(reply)
+    return to_wire(reply)
 
 
 NONCE_BYTES = 16

@@ -26,14 +26,14 @@ DEFAULT = 0
 """In place of a volume: the default for volumes without a setting of their own."""
 
 
-class InTrash(NamedTuple):
-    """The retention of a volume (``kept_s`` None: not set), and the usage of its trash."""
+class TrashRecord(NamedTuple):
+    """The retention of a volume (``retention_s`` None: not set), and the usage of its trash."""
 
-    kept_s: int | None = None
+    retention_s: int | None = None
     inodes: int = 0
     stored_bytes: int = 0
 
-    def with_one(self, inode: Inode, more: int) -> "InTrash":
+    def with_one(self, inode: Inode, more: int) -> "TrashRecord":
         """Return the record with an inode added (1) or subtracted (-1)."""
         stored_bytes = self.stored_bytes + more * inode.stored_bytes
         return self._replace(inodes=self.inodes + more, stored_bytes=stored_bytes)
@@ -58,28 +58,29 @@ class Trash:
         self.tree = tree
         self.bins = bins
         self._of_volumes = {
-            keys.last_number(key): InTrash(*unpack(packed)) for key, packed in kv.scan(keys.TRASH)
+            keys.last_number(key): TrashRecord(*unpack(packed))
+            for key, packed in kv.scan(keys.TRASH)
         }
 
     # --- settings and usage
 
-    def of(self, volume: int) -> InTrash:
+    def of(self, volume: int) -> TrashRecord:
         """The record of a volume."""
-        return self._of_volumes.get(volume, InTrash())
+        return self._of_volumes.get(volume, TrashRecord())
 
-    def put(self, volume: int, record: InTrash) -> None:
+    def put(self, volume: int, record: TrashRecord) -> None:
         """Write the record of a volume."""
         self._kv.put(keys.numbered(keys.TRASH, volume), pack(record))
         self._of_volumes[volume] = record
 
-    def kept_s(self, volume: int) -> int | None:
+    def retention_s(self, volume: int) -> int | None:
         """The retention of a volume; None: it was never set."""
-        own = self.of(volume).kept_s
-        return self.of(DEFAULT).kept_s if own is None else own
+        own = self.of(volume).retention_s
+        return self.of(DEFAULT).retention_s if own is None else own
 
-    def set_kept(self, volume: int, seconds: int) -> None:
+    def set_retention(self, volume: int, seconds: int) -> None:
         """Set the retention of a volume."""
-        self.put(volume, self.of(volume)._replace(kept_s=seconds))
+        self.put(volume, self.of(volume)._replace(retention_s=seconds))
 
     def volumes(self) -> Iterable[int]:
         """All volumes that have a record."""
@@ -103,7 +104,7 @@ class Trash:
 
     # --- deletions
 
-    def lost_name(
+    def record_removal(
         self,
         directory: Inode,
         name: bytes,
@@ -115,10 +116,12 @@ class Trash:
     ) -> None:
         """Record a name that is about to be removed from a directory, or given to another inode."""
         volume = directory.volume
-        is_kept = bool(self.kept_s(volume)) and not self._volumes.get(volume).removed
+        is_retained = bool(self.retention_s(volume)) and not self._volumes.get(volume).removed
         has_tree = self._totals.migrated_index > 0
-        self.bins.lost_name(directory, name, dentry, context, is_kept=is_kept and not has_tree)
-        if is_kept and has_tree:
+        self.bins.record_removal(
+            directory, name, dentry, context, is_retained=is_retained and not has_tree
+        )
+        if is_retained and has_tree:
             inode = self._inodes.require(dentry.inode)
             self.tree.add(directory, name, inode, context, is_replaced=is_replaced, process=process)
 
@@ -144,7 +147,7 @@ class Trash:
 
     def remove_volume(self, volume: int) -> None:
         """Purge the trash of a volume that is removed."""
-        for one in self.bins.living:
+        for one in self.bins.live:
             if one.volume == volume:
                 self.bins.remove(one)
         self.tree.purge_volume(volume)

@@ -34,7 +34,7 @@ BINS_MAX = NUMBER_END - TRASH - 1
 EARLIER_MAX = 9
 """The limit of earlier versions of a name in a bin: a database removes its journal at each
 commit."""
-_LIVING = 0
+_LIVE = 0
 """The version number of a live directory whose name a removed entry also has."""
 _COOKIES = 16
 """The bin's cookies for each directory cookie: the name, its earlier versions, a live directory."""
@@ -59,7 +59,7 @@ class Bin(Message):
     removed: bool = False
 
 
-class _Kept(NamedTuple):
+class _Preserved(NamedTuple):
     """A directory as it was before names were removed from it, and its ``change`` after that."""
 
     inode: Inode
@@ -77,13 +77,13 @@ class Bins:
         self._bins = [decode(Bin, packed) for _, packed in kv.scan(keys.BIN)]
 
     @property
-    def living(self) -> Sequence[Bin]:
+    def live(self) -> Sequence[Bin]:
         """The bins that are not purged, the oldest first."""
         return [one for one in self._bins if not one.removed]
 
     def numbered(self, number: int) -> Bin | None:
         """The unpurged bin with this number."""
-        return next((one for one in self.living if one.number == number), None)
+        return next((one for one in self.live if one.number == number), None)
 
     def _put(self, record: Bin) -> None:
         self._kv.put(keys.numbered(keys.BIN, record.epoch), pack(record))
@@ -103,9 +103,9 @@ class Bins:
             return None
         taken = {one.number for one in self._bins}
         number = next(one for one in range(TRASH + 1, NUMBER_END) if one not in taken)
-        made = Bin(context.log_index, number, volume, hour_ns)
-        self._put(made)
-        return made
+        created = Bin(context.log_index, number, volume, hour_ns)
+        self._put(created)
+        return created
 
     def remove(self, record: Bin) -> None:
         """Hide a bin; ``sweep`` deletes its records."""
@@ -118,32 +118,32 @@ class Bins:
 
     # --- deletions
 
-    def lost_name(
-        self, directory: Inode, name: bytes, dentry: Dentry, context: Context, *, is_kept: bool
+    def record_removal(
+        self, directory: Inode, name: bytes, dentry: Dentry, context: Context, *, is_retained: bool
     ) -> None:
         """Record a name that is about to be removed from a directory, or given to another inode."""
-        if not (is_kept or self._bins):
+        if not (is_retained or self._bins):
             return
-        now = self._bin(directory.volume, context) if is_kept else None
+        now = self._bin(directory.volume, context) if is_retained else None
         dentry = Dentry(dentry.inode, dentry.kind, dentry.cookie * _COOKIES)
         if dentry.kind == Kind.DIRECTORY:
             removed = self._inodes.require(dentry.inode)
             for epoch in self._leads_into(removed):  # earlier hours still need it
                 if now is None or epoch != now.epoch:
                     self._add_name(epoch, directory.number, name, dentry, context)
-                    if self._kept(_inode_key(epoch, removed.number)) is None:
-                        self._keep_directory(epoch, removed)
+                    if self._preserved(_inode_key(epoch, removed.number)) is None:
+                        self._preserve_directory(epoch, removed)
             if now is not None:
-                self._keep_directory(now.epoch, removed)
+                self._preserve_directory(now.epoch, removed)
         if now is not None:
-            self._keep_directory(now.epoch, directory)
+            self._preserve_directory(now.epoch, directory)
             self._add_name(now.epoch, directory.number, name, dentry, context)
 
     def moved(self, directory: Inode) -> None:
         """Record the new path of a moved directory, so that names removed below it are found
         there."""
         for epoch in self._leads_into(directory):
-            self._keep_way(epoch, directory)
+            self._preserve_path(epoch, directory)
 
     def _leads_into(self, directory: Inode) -> list[int]:
         """The epochs of the bins that have a name from below a directory."""
@@ -151,18 +151,18 @@ class Bins:
             return []
         prefix = keys.binned(_ALL_BINS, keys.numbered(_LEADS_INTO, directory.number))
         found = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
-        return [one.epoch for one in self.living if one.epoch in found]
+        return [one.epoch for one in self.live if one.epoch in found]
 
     def _add_name(
         self, epoch: int, directory: int, name: bytes, dentry: Dentry, context: Context
     ) -> None:
         before = self._find(epoch, directory, name)
         if before is not None:
-            self._keep_earlier(epoch, directory, name, before)
+            self._preserve_earlier(epoch, directory, name, before)
             self._forget_name(epoch, directory, name, before, context)
         self._put_name(epoch, directory, name, dentry)
 
-    def _keep_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
+    def _preserve_earlier(self, epoch: int, directory: int, name: bytes, dentry: Dentry) -> None:
         """Preserve an earlier version of a name under the next free number, if there is one."""
         for number in range(1, EARLIER_MAX + 1):
             other, cookie = _numbered(name, number), dentry.cookie // _COOKIES * _COOKIES + number
@@ -178,34 +178,34 @@ class Bins:
         if dentry.kind != Kind.DIRECTORY:
             self._count(dentry.inode, 1)
 
-    def _keep_directory(self, epoch: int, directory: Inode) -> None:
+    def _preserve_directory(self, epoch: int, directory: Inode) -> None:
         """Preserve a directory's times from before the removal, and the path to it."""
         key = _inode_key(epoch, directory.number)
-        kept = self._kept(key)
-        is_new = kept is None or kept.change != directory.change
-        inode = directory if is_new or kept is None else kept.inode
+        preserved = self._preserved(key)
+        is_new = preserved is None or preserved.change != directory.change
+        inode = directory if is_new or preserved is None else preserved.inode
         self._kv.put(key, pack((pack(inode), directory.change + 1)))
         for name, value in [*self._xattrs.of(directory.number)] if is_new and inode.xattrs else ():
             xattr = keys.named(keys.XATTR, directory.number, name)
             self._kv.put(keys.binned(epoch, xattr), value)
-        if kept is None:
-            self._keep_way(epoch, directory)
+        if preserved is None:
+            self._preserve_path(epoch, directory)
 
-    def _keep_way(self, epoch: int, directory: Inode) -> None:
+    def _preserve_path(self, epoch: int, directory: Inode) -> None:
         while directory.number != directory.volume:
-            way = keys.binned(epoch, keys.paired(_LEADS, directory.parent, directory.number))
-            if self._kv.get(way) is not None:
+            edge = keys.binned(epoch, keys.paired(_LEADS, directory.parent, directory.number))
+            if self._kv.get(edge) is not None:
                 return
-            self._kv.put(way, b"")
+            self._kv.put(edge, b"")
             self._kv.put(_into_key(directory.number, epoch), b"")
             directory = self._inodes.require(directory.parent)
 
-    def _kept(self, key: bytes) -> _Kept | None:
+    def _preserved(self, key: bytes) -> _Preserved | None:
         packed = self._kv.get(key)
         if packed is None:
             return None
         inode, change = unpack(packed)
-        return _Kept(decoded(inode), change)
+        return _Preserved(decoded(inode), change)
 
     def _count(self, inode: int, more: int) -> int:
         key, count = _names_key(inode), self.names_of(inode) + more
@@ -228,16 +228,16 @@ class Bins:
             inode = self._inodes.require(number)
             inode.links = self.names_of(number)
             return inode
-        kept = self._kept(_inode_key(record.epoch, number))
-        if kept is not None:
-            return kept.inode
+        preserved = self._preserved(_inode_key(record.epoch, number))
+        if preserved is not None:
+            return preserved.inode
         alive = self._inodes.get(number)
         is_root = number == record.volume
         return alive if alive is not None and (is_root or self._leads_to(record, alive)) else None
 
     def _leads_to(self, record: Bin, directory: Inode) -> bool:
-        way = keys.paired(_LEADS, directory.parent, directory.number)
-        return self._kv.get(keys.binned(record.epoch, way)) is not None
+        edge = keys.paired(_LEADS, directory.parent, directory.number)
+        return self._kv.get(keys.binned(record.epoch, edge)) is not None
 
     def find(self, record: Bin, directory: int, name: bytes) -> Inode | None:
         """The inode with this name in a directory of a bin."""
@@ -245,9 +245,9 @@ class Bins:
         if dentry is not None:
             return self.inode(record, dentry.inode)
         number = self._names.resolve(directory, name)
-        if name.endswith(_numbered(b"", _LIVING)):
-            ways = self._ways(record, directory, 0)
-            number = next((one.inode for one in ways if one.name == name), 0)
+        if name.endswith(_numbered(b"", _LIVE)):
+            ancestors = self._live_ancestors(record, directory, 0)
+            number = next((one.inode for one in ancestors if one.name == name), 0)
         alive = self._inodes.get(number)
         if alive is None or alive.kind is not Kind.DIRECTORY or not self._leads_to(record, alive):
             return None
@@ -255,7 +255,10 @@ class Bins:
 
     def listing(self, record: Bin, directory: int, cookie: int) -> Iterator[tuple[Listed, Inode]]:
         """The entries after ``cookie``, by cookie."""
-        both = self._removed(record, directory, cookie), self._ways(record, directory, cookie)
+        both = (
+            self._removed(record, directory, cookie),
+            self._live_ancestors(record, directory, cookie),
+        )
         for listed in heapq.merge(*both, key=lambda one: one.cookie):
             found = self.inode(record, listed.inode)
             if found is not None:
@@ -269,7 +272,7 @@ class Bins:
             inode, name = unpack(packed)
             yield Listed(keys.last_number(key), name, inode)
 
-    def _ways(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
+    def _live_ancestors(self, record: Bin, directory: int, cookie: int) -> Iterator[Listed]:
         """The live subdirectories that are ancestors of a removed name."""
         prefix = keys.binned(record.epoch, keys.numbered(_LEADS, directory))
         leading = {keys.last_number(key) for key, _ in self._kv.scan(prefix)}
@@ -277,7 +280,7 @@ class Bins:
         lines = self._names.listing(directory, max(0, (cookie + 1) // _COOKIES - 1))
         for line in islice((one for one in lines if one.inode in alive), len(alive)):
             is_taken = self._find(record.epoch, directory, line.name) is not None
-            name = _numbered(line.name, _LIVING) if is_taken else line.name
+            name = _numbered(line.name, _LIVE) if is_taken else line.name
             yield Listed((line.cookie + 1) * _COOKIES - 1, name, line.inode)
 
     def _is_in(self, number: int, directory: int) -> bool:
@@ -288,8 +291,8 @@ class Bins:
         """The extended attributes of an inode in a bin."""
         prefix = keys.binned(record.epoch, keys.numbered(keys.XATTR, number))
         start = len(prefix)
-        kept = {key[start:]: value for key, value in self._kv.scan(prefix)}
-        return kept or dict(self._xattrs.of(number))
+        preserved = {key[start:]: value for key, value in self._kv.scan(prefix)}
+        return preserved or dict(self._xattrs.of(number))
 
     # --- removal from the trash
 

@@ -154,24 +154,24 @@ class TrashTree:
         process: int,
     ) -> None:
         """Record a name that is about to be removed from a directory."""
-        here = self._record_of(directory, context)
-        if here is None:
+        current = self._record_of(directory, context)
+        if current is None:
             return
         deleted_ns = context.cluster_ns + self._deletions
         self._deletions += 1
-        self._save_times(here, directory)
-        here.source_change = directory.change + 1
+        self._save_times(current, directory)
+        current.source_change = directory.change + 1
         if inode.kind is Kind.DIRECTORY:
-            removed = self._directory_for(here, name, inode, context)
+            removed = self._directory_for(current, name, inode, context)
             self._save_times(removed, inode)
             removed.deleted_ns, removed.ctime_ns = deleted_ns, context.wall_ns
             removed.process = process
             self.put(removed)
         else:
             entry = TrashEntry(inode.number, False, 0, deleted_ns, is_replaced, process=process)
-            self._link(inode, here, self._enter(here, name, entry), context)
-        self.put(here)
-        self._note_deletion(here, context)
+            self._link(inode, current, self._enter(current, name, entry), context)
+        self.put(current)
+        self._note_deletion(current, context)
 
     def forget_paths(self) -> None:
         """Clear the path cache: a change in this entry may move a directory or alter its
@@ -185,20 +185,20 @@ class TrashTree:
             self._recorded_in, self._deletions = context.log_index, 0
             self.forget_paths()
         path: dict[int, tuple[bytes, Inode]] = {}
-        while (here := self._known(directory)) is None and directory.number != directory.volume:
+        while (current := self._known(directory)) is None and directory.number != directory.volume:
             link = next(self._back_references.of(directory.number), None)
             parent = None if link is None else self._inodes.get(link.directory)
             if link is None or parent is None or directory.number in path:
                 return None
             path[directory.number] = link.name, directory
             directory = parent
-        if here is None:
+        if current is None:
             path[directory.number] = hour_name(context.wall_ns), directory
-            here = self.top(directory.volume) or self._new_top(directory.volume)
+            current = self.top(directory.volume) or self._new_top(directory.volume)
         for name, source in reversed(path.values()):
-            here = self._directory_for(here, name, source, context)
-            self._recorded[source.number] = here.number
-        return here
+            current = self._directory_for(current, name, source, context)
+            self._recorded[source.number] = current.number
+        return current
 
     def _known(self, directory: Inode) -> TrashDirectory | None:
         number = self._recorded.get(directory.number)

@@ -16,7 +16,7 @@ from tidefs.fs.process.process import locked
 @pytest.fixture(autouse=True)
 def _impatient(monkeypatch):
     monkeypatch.setattr(open_disk, "PROBE_EVERY_S", 0.01)
-    monkeypatch.setattr(mover, "LOOK_EVERY_S", 0.01)
+    monkeypatch.setattr(mover, "SCAN_INTERVAL_S", 0.01)
 
 
 def made(path, mode=0o700):

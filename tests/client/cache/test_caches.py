@@ -9,7 +9,7 @@ from tidefs.client.cache.blocks import BlockCache
 from tidefs.client.cache.dentries import ABSENT, DentryCache
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.client.file_io.readahead import RANDOM_UNIT_BYTES, ReadAhead
-from tidefs.client.modes import DEFAULT_MODE, MODES, Ground, Trust, mode_named
+from tidefs.client.modes import DEFAULT_MODE, MODES, Validity, ValidityBasis, mode_named
 from tidefs.client.vfs.open_files import Handles
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
@@ -162,7 +162,7 @@ class TestAttributes:
         cache.see(attributes())
         assert cache.trust_ms(2) == 3_000
         clock.now += 3 * SECOND
-        assert cache.trusted(2) is None
+        assert cache.get_valid(2) is None
         clock.now += 20 * SECOND
         cache.see(attributes())
         assert cache.trust_ms(2) == 23_000
@@ -188,62 +188,62 @@ class TestLeases:
     def setup_method(self):
         self.clock = Clock()
         self.lease_until_ns = self.clock.now + 10 * SECOND
-        trust = Trust(Ground.LEASED)
+        trust = Validity(ValidityBasis.LEASED)
         self.cache = AttributesCache(self.clock, trust, lambda: self.lease_until_ns)
 
     def test_what_is_not_promised_is_not_believed(self):
         self.cache.see(attributes())
-        assert self.cache.trusted(2) is None
+        assert self.cache.get_valid(2) is None
         self.cache.see(attributes(), leased=True)
-        assert self.cache.trusted(2) is not None
+        assert self.cache.get_valid(2) is not None
         assert self.cache.trust_ms(2) == 0, "the kernel asks each time"
 
     def test_until_it_is_recalled(self):
         self.cache.see(attributes(), leased=True)
         self.cache.see(attributes(3), leased=True)
         self.cache.recall(2)
-        assert self.cache.trusted(2) is None
-        assert self.cache.trusted(3) is not None
-        assert not self.cache.trusts_all([2, 3])
-        assert self.cache.trusts_all([3])
+        assert self.cache.get_valid(2) is None
+        assert self.cache.get_valid(3) is not None
+        assert not self.cache.all_valid([2, 3])
+        assert self.cache.all_valid([3])
 
     def test_on_a_new_connection_nothing_is_promised(self):
         self.cache.see(attributes(), leased=True)
         self.cache.recall_all()
-        assert self.cache.trusted(2) is None
+        assert self.cache.get_valid(2) is None
         self.cache.see(attributes(), leased=True)
-        assert self.cache.trusted(2) is not None
+        assert self.cache.get_valid(2) is not None
 
     def test_no_longer_than_the_lease(self):
         self.cache.see(attributes(), leased=True)
-        self.cache.claim(2)
+        self.cache.grant_write_lease(2)
         self.clock.now += 10 * SECOND
-        assert self.cache.trusted(2) is None
-        assert not self.cache.claimed(2)
+        assert self.cache.get_valid(2) is None
+        assert not self.cache.has_write_lease(2)
         self.lease_until_ns += 5 * SECOND  # the session lived on, and was never recalled
-        assert self.cache.trusted(2) is not None
-        assert self.cache.claimed(2)
+        assert self.cache.get_valid(2) is not None
+        assert self.cache.has_write_lease(2)
 
     def test_not_while_a_change_of_ours_may_have_been_made(self):
         self.cache.see(attributes(change=5), leased=True)
         ended = self.cache.begin_change([2, 77])
-        assert self.cache.trusted(2) is None
+        assert self.cache.get_valid(2) is None
         self.cache.see(attributes(change=6), own=True)
         ended()
-        known = self.cache.trusted(2)
+        known = self.cache.get_valid(2)
         assert known is not None, "our own change ends no promise"
         assert known.attributes.change == 6
 
     def test_claims_go_with_the_promise(self):
-        self.cache.claim(2)
-        assert not self.cache.claimed(2), "nothing is known of it"
+        self.cache.grant_write_lease(2)
+        assert not self.cache.has_write_lease(2), "nothing is known of it"
         for recall in (lambda: self.cache.recall(2), self.cache.recall_all):
             self.cache.see(attributes(), leased=True)
-            assert not self.cache.claimed(2)
-            self.cache.claim(2)
-            assert self.cache.claimed(2)
+            assert not self.cache.has_write_lease(2)
+            self.cache.grant_write_lease(2)
+            assert self.cache.has_write_lease(2)
             recall()
-            assert not self.cache.claimed(2)
+            assert not self.cache.has_write_lease(2)
 
 
 class TestReadAhead:
@@ -278,9 +278,9 @@ class TestModes:
         assert "uncached, nfs" in str(caught.value)
 
     def test_trust(self):
-        trust = Trust(Ground.UNTIL, 10, 100)
-        assert [trust.for_age(age) for age in (-5, 50, 500)] == [10, 50, 100]
-        assert Trust(Ground.NEVER).for_age(500) == 0
+        trust = Validity(ValidityBasis.UNTIL, 10, 100)
+        assert [trust.ttl_ms_for(age) for age in (-5, 50, 500)] == [10, 50, 100]
+        assert Validity(ValidityBasis.NEVER).ttl_ms_for(500) == 0
 
 
 class TestHandles:
@@ -298,7 +298,7 @@ def test_the_servers_know_less_of_a_file_that_was_changed_beforehand():
     files = FileTable(deferred={2})
     file = files.get(attributes())
     file.write(0, b"bytes", SECOND)
-    file.leave_inode()
+    file.move_to_chunks()
     assert files.get(attributes(change=2, version=2)) is file
     assert file.inline is False, "its bytes need chunks"
     assert file.valid.covers(0, 5)

@@ -7,15 +7,15 @@ client that sends the changes when the servers are back.
 from contextlib import asynccontextmanager
 
 import trio
-from tidefs.client.client import COURIER_MODE, new_vfs
+from tidefs.client.client import REINTEGRATION_MODE, new_vfs
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.reintegration.reintegration import Reintegration
-from tidefs.client.coda.restart import open_here, verify
+from tidefs.client.coda.restart import open_cache, verify
 from tidefs.client.modes import MODES
 from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CONTAINERS_BYTES
+from tidefs.fs.limits import FILE_CACHE_BYTES
 from tidefs.fs.ports import Ports
 from tidefs.tests.client.conftest import FakeMeta, Kernel, TrioClock, settled, show_parts
 from tidefs.tests.client.fake_chunks import FakeChunks
@@ -40,7 +40,7 @@ class Link:
     def __getattr__(self, name):
         return getattr(self.meta, name)
 
-    def set_cut_off(self, cut_off):
+    def set_offline(self, cut_off):
         self.cut_off = cut_off
         self._tell()
 
@@ -185,7 +185,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
         ports = Ports(TrioClock(), SimulatedRandomness("the mount"), disk, None)
         link = Link(FakeMeta(cluster, leased=True))
         link.is_linked = linked
-        local, containers = await open_here(ports, "test", CONTAINERS_BYTES)
+        local, containers = await open_cache(ports, "test", FILE_CACHE_BYTES)
         servers = local.servers(ports, link)
         link.is_linked = True
         chunks = LinkedChunks(cluster, link)
@@ -201,7 +201,7 @@ async def on_a_link(cluster, *, disk=None, linked=True, **options):
         async def courier():
             meta = FakeMeta(cluster, leased=True)
             async with trio.open_nursery() as own:
-                nfs = MODES[COURIER_MODE]
+                nfs = MODES[REINTEGRATION_MODE]
                 vfs = new_vfs(Environment(meta, chunks, ports.clock, nfs, own, write_back=False))
                 try:
                     yield vfs.core

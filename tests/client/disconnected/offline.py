@@ -1,6 +1,6 @@
 """A machine without servers for tests: the real emulator, on a tree that it knows completely."""
 
-from tidefs.client.coda.disconnected.change_log import ChangeLog
+from tidefs.client.coda.disconnected.change_log import OfflineLog
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.disconnected.replies import Replies
@@ -48,7 +48,7 @@ class Offline:
     def __init__(self, state, *, optimises=True):
         self.kv = Storage()
         self.tree = Tree(self.kv)
-        self.log = ChangeLog(self.kv, self.tree, optimises=optimises)
+        self.log = OfflineLog(self.kv, self.tree, optimises=optimises)
         self.emulator = Emulator(self.kv, self.tree, self.log, Clock(), None)
         self.bytes = {}  # of files that were written here
         self.tree.node(state.attributes(ROOT))

@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected import change_log
-from tidefs.client.coda.disconnected.change_log import ChangeLog, Fill
+from tidefs.client.coda.disconnected.change_log import Fill, OfflineLog
 from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
@@ -53,7 +53,7 @@ def test_a_log_is_the_same_after_a_restart(machine):
     machine.write(inode, b"1")
     old = machine.tree.find(ROOT, b"old")
     machine.do(meta.SetAttributes(old, mode=0o600))
-    again = ChangeLog(machine.kv, Tree(machine.kv))
+    again = OfflineLog(machine.kv, Tree(machine.kv))
     assert list(again.all()) == list(machine.log.all())
     assert (again.fill, again.end) == (machine.log.fill, machine.log.end)
     assert again.stores(inode)

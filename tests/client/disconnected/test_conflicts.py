@@ -1,7 +1,7 @@
 """The list of conflicts: its numbers, its cost, and what it says after the machine has stopped."""
 
 from tidefs.client.coda.disconnected import records
-from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind, Place
+from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind, RemoteEntry
 from tidefs.fs.codec import pack
 from tidefs.metaserver.state import keys
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
@@ -17,7 +17,7 @@ def test_files_that_never_were_on_the_disk_are_told_of_as_lost():
     conflicts.add(damaged(lost, f"it is kept as {lost}"))
     conflicts.add(damaged(there, f"it is kept as {there}"))
     conflicts.add(damaged("", f"both are kept: {there}, {lost}"), also=[there, lost])
-    conflicts.correct(conflicts.told(), {there}.__contains__)
+    conflicts.correct(conflicts.reported(), {there}.__contains__)
     assert [conflict for _, conflict in conflicts.all()] == [
         damaged("", f"it is kept as {LOST}"),
         damaged(there, f"it is kept as {there}"),
@@ -51,10 +51,10 @@ def test_recording_reads_no_other_conflict():
     kv = Counting()
     conflicts, costs = Conflicts(kv), set()
     for number in range(100):
-        name, copy = Place(1, b"%d" % number), Place(1, b"copy %d" % number)
+        name, copy = RemoteEntry(1, b"%d" % number), RemoteEntry(1, b"copy %d" % number)
         kv.reads = 0
         conflicts.add(
-            Conflict(Kind.NAME_NAME, f"/{number}", "/copy", "", 1, place=name, our_place=copy)
+            Conflict(Kind.NAME_NAME, f"/{number}", "/copy", "", 1, entry=name, our_entry=copy)
         )
         assert conflicts.has_version(f"/{number}")
         conflicts.moved(copy, None, "")

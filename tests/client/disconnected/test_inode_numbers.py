@@ -1,10 +1,10 @@
 """Inodes that were made here have two numbers."""
 
 import pytest
-from tidefs.client.coda.disconnected.inode_numbers import Numbers
+from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
 from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE as HERE
 from tidefs.fs.messages.meta import GetAttributes, Release, Rename, Space, Unlink
-from tidefs.fs.messages.modlog import Made, Reintegrate, Reintegrated
+from tidefs.fs.messages.modlog import BatchedChange, Reintegrate, Reintegrated
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 
 
@@ -16,14 +16,14 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
         (Rename(HERE, b"a", HERE, b"b", 0), Rename(7, b"a", 7, b"b", 0)),
         (Space(7, 7, 7), Space(7, 7, 7)),
         (
-            Reintegrate(7, 7, [Made(Unlink.METHOD, [HERE, b"a"], 7, 0, HERE)], [HERE]),
-            Reintegrate(7, 7, [Made(Unlink.METHOD, [7, b"a"], 7, 0, 7)], [7]),
+            Reintegrate(7, 7, [BatchedChange(Unlink.METHOD, [HERE, b"a"], 7, 0, HERE)], [HERE]),
+            Reintegrate(7, 7, [BatchedChange(Unlink.METHOD, [7, b"a"], 7, 0, 7)], [7]),
         ),
         (Reintegrated([], [(HERE, 7, 7)]), Reintegrated([], [(7, 7, 7)])),
     ],
 )
 def test_messages_have_the_numbers_of_their_readers(here, there):
-    numbers = Numbers(MemoryKeyValue())
+    numbers = InodeNumbers(MemoryKeyValue())
     numbers.add(HERE, 7)
     assert numbers.to_servers(here) == there
     assert numbers.from_servers(there) == here
@@ -32,13 +32,13 @@ def test_messages_have_the_numbers_of_their_readers(here, there):
 def test_a_number_that_the_servers_have_reserved():
     """They do not know the inode. If they create it under that number later, it has only one."""
     kv = MemoryKeyValue()
-    Numbers(kv).not_there(7)
-    numbers = Numbers(kv)
-    assert numbers.is_only_here(7)
-    assert numbers.there(7) == 7
+    InodeNumbers(kv).mark_local_only(7)
+    numbers = InodeNumbers(kv)
+    assert numbers.is_local_only(7)
+    assert numbers.to_remote(7) == 7
     numbers.add(7, 7)
-    assert not numbers.is_only_here(7)
-    numbers.not_there(8)
+    assert not numbers.is_local_only(7)
+    numbers.mark_local_only(8)
     numbers.add(8, 9)
-    assert not numbers.is_only_here(8)
-    assert [Numbers(kv).there(inode) for inode in (7, 8)] == [7, 9]
+    assert not numbers.is_local_only(8)
+    assert [InodeNumbers(kv).to_remote(inode) for inode in (7, 8)] == [7, 9]

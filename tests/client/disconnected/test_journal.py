@@ -7,7 +7,7 @@ import trio
 import trio.testing
 from tidefs.client.coda.disconnected import frames, journal, records
 from tidefs.client.coda.disconnected.journal import Journal, open_journal
-from tidefs.client.coda.disconnected.salvage import written_behind
+from tidefs.client.coda.disconnected.salvage import written_from
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.ports.disk_real import RealDisk
@@ -192,7 +192,7 @@ async def test_what_is_behind_damage_is_kept(disk, small, caplog):
         kept = disk.open(one.damage.kept)
         assert await kept.read(0, 1 << 20) == damaged
         kept.close()
-        found = written_behind(bytes(damaged), ends[2], records.LOGGED)
+        found = written_from(bytes(damaged), ends[2], records.LOGGED)
         assert list(found) == [logged(number) for number in range(4, 8)]
         again = await reopened(disk)
         assert again.damage is None, "it is said once"
@@ -311,7 +311,7 @@ async def test_it_is_written_anew_while_commits_go_on(disk, small):
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(change)
-        await one.write_anew()
+        await one.rewrite()
     assert steps > 30
     assert state(await reopened(disk)) == state(one)
 
@@ -348,7 +348,7 @@ async def test_a_name_that_was_not_synced_is_synced_later(disk, monkeypatch):
     with monkeypatch.context() as broken:
         broken.setattr(disk, "sync_directory", fail)
         with pytest.raises(TideError):
-            await one.write_anew()
+            await one.rewrite()
     one.put(b"a", b"1")
     await one.sync()
     for seed in range(5):
@@ -386,24 +386,24 @@ async def test_nothing_is_synced_before_what_it_refers_to(disk):
         if number == 40:
             await one.sync()
         if number == 45:
-            await one.write_anew()
+            await one.rewrite()
             before = contents.needed
     asked = []
 
-    async def vouched(writes, before):
+    async def verifier(writes, before):
         assert before[b"3"] == b"45"
         asked.append(writes)
         return b"48" not in writes.values()
 
     disk.kill()
     again = Journal(disk, PATH)
-    await again.load(vouched)
+    await again.load(verifier)
     assert state(again) == state(one)
     assert asked == [], "the machine has not stopped"
     assert again.recent == {b"%d" % (number % 7): b"%d" % number for number in range(46, 50)}
     disk._boots += 1
     again = Journal(disk, PATH)
-    await again.load(vouched)
+    await again.load(verifier)
     assert asked == [{b"4": b"46"}, {b"5": b"47"}, {b"6": b"48"}]
     assert set(state(again).values()) == before - {b"39", b"40"} | {b"46", b"47"}
 

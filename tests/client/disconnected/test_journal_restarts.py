@@ -5,7 +5,7 @@ import random
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.restart import open_here
+from tidefs.client.coda.restart import open_cache
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
@@ -255,7 +255,7 @@ async def test_another_clusters_directory_is_begun_anew_and_nothing_is_lost(auto
         anna.kill()
         ports = Ports(TrioClock(), SimulatedRandomness("other"), anna.disk, None)
         for _ in range(2):
-            local, containers = await open_here(ports, "another cluster", MIB)
+            local, containers = await open_cache(ports, "another cluster", MIB)
             assert (len(local.log), containers.inodes()) == (0, [])
             (_, written), (_, conflict) = local.conflicts.all()
             assert anna.disk.content(written.ours) == b"all my work"

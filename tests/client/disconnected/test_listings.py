@@ -70,7 +70,7 @@ async def test_what_was_removed_in_a_directory_that_is_not_known_whole(autojump_
         await mount.lookup(directory, b"moved")
         await mount.unlink(directory, b"removed")
         await mount.rename(directory, b"moved", ROOT, b"moved", 0)
-        mount.local.tree.not_complete(directory)
+        mount.local.tree.mark_incomplete(directory)
         for name in (b"removed", b"moved"):
             with pytest.raises(TideError) as caught:  # as after a restart, when nothing is cached
                 await mount.servers.call(Lookup(directory, name))

@@ -11,7 +11,7 @@ from tidefs.client.coda.reintegration.batch import to_send
 from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.modlog import MAKING, BeginLog, Reintegrate
+from tidefs.fs.messages.modlog import CREATING_CHANGES, BeginLog, Reintegrate
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.disconnected.offline import Offline, copied, tree_of
@@ -50,7 +50,7 @@ class Sent:
     def send(self, change):
         request = request_of(change)
         payload = b""
-        if isinstance(request, MAKING):
+        if isinstance(request, CREATING_CHANGES):
             self.numbers[change.made] = self.begun.first + len(self.numbers)
         if isinstance(request, meta.Publish):
             if not self.machine.tree.inode(request.inode).links:
@@ -210,7 +210,7 @@ def test_permissions_are_never_given_earlier(machine):
 def test_what_is_being_sent_stays(machine):
     inode = create(machine, b"new")
     machine.write(inode, b"1")
-    machine.log.hand_out([1, 2])
+    machine.log.freeze([1, 2])
     machine.write(inode, b"2")
     machine.do(meta.Unlink(ROOT, b"new"))
     assert machine.changes() == ["Create", "Publish", "Unlink"]

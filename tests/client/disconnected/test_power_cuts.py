@@ -127,7 +127,7 @@ async def test_a_file_without_a_name_is_gone_with_the_process(autojump_clock):
         await anna.come_back()
         assert await anna.tree() == {}
         assert not anna.conflicts()
-        assert not anna.containers.only_here()
+        assert not anna.containers.local_only()
 
 
 async def test_a_synced_journal_survives_with_its_cached_database(autojump_clock):

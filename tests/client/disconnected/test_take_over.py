@@ -44,7 +44,7 @@ def test_names_are_as_the_changes_say(cluster):
     ]
     assert offline.emulator.take_over(changes, NOTHING) == []
     assert offline.changes() == ["Create", "Rename", "RemoveDirectory"]
-    assert offline.tree.find(ROOT, b"gone") == changes[0].made_inode
+    assert offline.tree.find(ROOT, b"gone") == changes[0].created_inode
     assert offline.tree.find(ROOT, b"other") == before[b"new"].inode
     assert offline.tree.find(ROOT, b"new") == 0
     assert offline.tree.find(ROOT, b"folder") == 0
@@ -56,7 +56,7 @@ def test_a_batch_that_was_sent_stays_as_it_is(cluster):
     """The servers answer for each of its changes, by its place in the batch."""
     offline = Offline(cluster.state)
     first = made(cluster, create(b"first"))
-    inode = first.made_inode
+    inode = first.created_inode
     changes = [
         first,
         made(cluster, meta.SetAttributes(inode, mode=0o600), first.after[0]),

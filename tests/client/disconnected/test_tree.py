@@ -93,7 +93,7 @@ class Client:
             for one in wanted:
                 number = one.inode.number
                 if self.ask(meta.GetAttributes(number)) is None:
-                    self.tree.give_up(number)
+                    self.tree.cancel_refresh(number)
                     continue
                 if one.names:
                     self.list(number)

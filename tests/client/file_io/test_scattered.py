@@ -7,7 +7,7 @@ import pytest
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.limits import CHUNK_BYTES
-from tidefs.fs.messages.places import ChunkPlace
+from tidefs.fs.messages.places import ChunkLocation
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT
 
 PAGE = 4096
@@ -38,7 +38,7 @@ def steps_to_write_again(pages):
         file.write(start, bytes(PAGE), 0)
         file.changes.take(start, start + PAGE)
         file.changes.arrived(start, start + PAGE)
-        file.unsynced.note(ChunkPlace(0, 7, 1, [], fresh=False), start, start + PAGE)
+        file.unsynced.note(ChunkLocation(0, 7, 1, [], fresh=False), start, start + PAGE)
     file.changes.begin_commit()
     file.changes.commit_done()
     with Steps() as steps:

@@ -8,7 +8,7 @@ import trio
 from tidefs.client.file_io.writeback_errors import WritebackErrors
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import APPEND_TURN_MS, WRITE_BACK_MS
+from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, WRITE_BACK_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT, RW, has_alone, make
@@ -91,7 +91,7 @@ async def test_a_close_says_that_mail_is_lost(autojump_clock, cluster, on, locke
             await mount.setlk(opened.handle, 1, whole, wait=False, flock=False)
         cluster.weather.call_failures[meta.Commit] = [FULL]
         await mount.write(opened.handle, 0, b"mail")
-        await trio.sleep(4 * APPEND_TURN_MS / 1000)
+        await trio.sleep(4 * APPEND_LOCK_HOLD_MS / 1000)
         assert await refused(mount.flush, opened.handle, 1) is Code.NO_SPACE
         await mount.flush(opened.handle, 1)
         await mount.release(opened.handle)

@@ -13,7 +13,7 @@ from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CLAIM_AGAIN_MS, INLINE_MAX_BYTES, KIB, WRITE_BACK_MS
+from tidefs.fs.limits import INLINE_MAX_BYTES, KIB, WRITE_BACK_MS, WRITE_LEASE_BACKOFF_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.depth import deep
@@ -43,7 +43,7 @@ async def has_alone(mount):
         await mount.unlink(ROOT, b"first")
         await trio.testing.wait_all_tasks_blocked()
         await trio.sleep(0.1)
-    assert mount.vfs.attributes.claimed(ROOT)
+    assert mount.vfs.attributes.has_write_lease(ROOT)
     await mount.vfs.beforehand.flush()
     mount.cluster.calls.clear()
 
@@ -67,7 +67,7 @@ async def make(mount, name=b"file", data=b"bytes", parent=ROOT):
 def compare(cluster, mount):
     """All that is believed here for certain, field by field."""
     for inode in cluster.state.tables.inodes.all():
-        if mount.vfs.attributes.claimed(inode.number):
+        if mount.vfs.attributes.has_write_lease(inode.number):
             assert mount.vfs.attributes.peek(inode.number).attributes == inode.attributes()
 
 
@@ -512,7 +512,7 @@ async def test_a_directory_that_others_look_at_is_left_to_all(autojump_clock, cl
         for number in range(5):
             await maker.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
         assert "Claim" not in calls(cluster)
-        await trio.sleep(CLAIM_AGAIN_MS / 1000)
+        await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await maker.mknod(ROOT, b"later", Kind.FILE, 0o644, 0, ME)
         await trio.sleep(1)
         assert "Claim" in calls(cluster)
@@ -532,7 +532,7 @@ async def test_a_leader_knows_of_each_session_that_has_something_to_tell(
     """Else a new one would answer others before it has heard of it."""
     async with on_alone() as mount:
         mount.meta.lose_session()
-        await trio.sleep(CLAIM_AGAIN_MS / 1000)
+        await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await make(mount)
         assert mount.vfs.beforehand.is_any

@@ -5,7 +5,7 @@ import os
 import pytest
 from tidefs.client.fuse import attach as module
 from tidefs.client.fuse import mountinfo
-from tidefs.client.fuse.attach import attach, flags_of, words_of
+from tidefs.client.fuse.attach import attach, flags_of, fuse_options
 from tidefs.client.options import parse_options
 from tidefs.fs.errors import Code, TideError
 
@@ -32,23 +32,23 @@ def test_the_flags_of_mount(words, flags):
 @pytest.mark.parametrize("uid", [0, 1234])
 def test_the_words_for_fusermount(uid, monkeypatch):
     monkeypatch.setattr(module.os, "geteuid", lambda: uid)
-    words = words_of("/a,b\\c", parse_options([""]))
+    words = fuse_options("/a,b\\c", parse_options([""]))
     assert "fsname=tidefs:/a\\,b\\\\\\\\c" in words, "it takes one backslash of each pair away"
     assert "default_permissions" in words
     assert ("allow_other" in words) == (uid == 0)
     assert not {"suid", "dev", "ro", "noexec", "noatime"} & set(words)
-    words = words_of("x", parse_options(["suid,dev,ro,noexec,noatime,allow_self"]))
+    words = fuse_options("x", parse_options(["suid,dev,ro,noexec,noatime,allow_self"]))
     assert {"suid", "dev", "ro", "noexec", "noatime"} < set(words)
     assert "allow_other" not in words
-    assert "allow_other" in words_of("x", parse_options(["allow_other"]))
+    assert "allow_other" in fuse_options("x", parse_options(["allow_other"]))
 
 
 def test_labels_are_for_selinux(monkeypatch, tmp_path):
     options = parse_options(["context=a:b:c,rootcontext=d:e:f"])
     monkeypatch.setattr(module, "SELINUX", str(tmp_path))
-    assert words_of("x", options)[-2:] == ["context=a:b:c", "rootcontext=d:e:f"]
+    assert fuse_options("x", options)[-2:] == ["context=a:b:c", "rootcontext=d:e:f"]
     monkeypatch.setattr(module, "SELINUX", str(tmp_path / "missing"))
-    assert not any("context" in word for word in words_of("x", options))
+    assert not any("context" in word for word in fuse_options("x", options))
 
 
 @pytest.mark.parametrize("word", ["nosymfollow", "context=a:b:c", "defcontext=a:b:c"])
@@ -81,7 +81,7 @@ def test_the_device_does_not_block_and_is_not_inherited(tmp_path):
         assert not os.get_blocking(device)
         assert not os.get_inheritable(device)
         mount = mountinfo.mount_at(str(tmp_path))
-        assert mount.ours
+        assert mount.is_tidefs
         assert mount.source == "tidefs:x"
     finally:
         os.close(device)

@@ -31,7 +31,7 @@ class Leases:
     def forgotten(self, inodes):
         pass
 
-    def doubt(self, names):
+    def expire_names(self, names):
         self.doubted += names
 
 

@@ -13,7 +13,7 @@ from tidefs.client.fuse.directory_modes import DirectoryModes, serve
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.loop import Loop
 from tidefs.client.fuse.nodeids import OTHER_MODES, node_in
-from tidefs.client.fuse.notifications import KernelNotices
+from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.fuse.operations import Operations
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode
@@ -91,7 +91,7 @@ async def kernel(own_mode: str) -> AsyncIterator[Kernel]:
     kernel = Kernel(end)
     operations = Operations(kernel.own)
     loop = Loop(Device(ours.fileno()), operations)
-    notices = KernelNotices(ours.fileno())
+    notices = KernelNotifier(ours.fileno())
     own = serve(mode_named(own_mode), 0, operations, notices, loop.dispatcher)
     kernel.coherence = own.coherence
     kernel.modes = DirectoryModes(own, loop.dispatcher, ours.fileno(), kernel.open_mode)

@@ -13,7 +13,7 @@ from tidefs.client.fuse.protocol import notices
 from tidefs.client.vfs.interface import MIXED, Known
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import KERNEL_DOOR_TIMEOUT_MS, KERNEL_NAMES_ASKED_MIN
+from tidefs.fs.limits import KERNEL_BARRIER_TIMEOUT_MS, KERNEL_UNCACHED_LOOKUPS_MIN
 
 ROOT, DIRECTORY, FILE = 1, 7, 8
 ONE, OTHER = 101, 102
@@ -23,8 +23,8 @@ ONE, OTHER = 101, 102
 class Kernel:
     """Notes what it is told; a notice about a name waits until the directory is free."""
 
-    can_doubt = True
-    is_hasty = False
+    can_expire = True
+    notifies_unordered = False
 
     def __init__(self) -> None:
         self.told: list[bytes] = []
@@ -37,8 +37,8 @@ class Kernel:
         self.told.append(notice)
         return self.has_inode
 
-    async def forget_inode(self, inode) -> None:
-        await self.send_from_thread([notices.forget_pages(inode)])
+    async def invalidate_inode_and_wait(self, inode) -> None:
+        await self.send_from_thread([notices.invalidate_pages(inode)])
 
     async def send_from_thread(self, wanted) -> None:
         await self.free.wait()
@@ -66,19 +66,22 @@ async def leases(kernel, nursery):
 async def test_who_enters_waits_until_names_are_in_doubt(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     assert leases.forget([DIRECTORY, FILE]) is None
-    assert kernel.told == [notices.forget_attributes(DIRECTORY), notices.forget_attributes(FILE)]
-    assert not leases.may_believe_attributes(DIRECTORY, 1)
+    assert kernel.told == [
+        notices.invalidate_attributes(DIRECTORY),
+        notices.invalidate_attributes(FILE),
+    ]
+    assert not leases.may_cache_attributes(DIRECTORY, 1)
     with trio.move_on_after(0.01) as waited:
         await leases.enter(DIRECTORY, ONE)
     assert waited.cancelled_caught
     kernel.free.set()
     await leases.enter(DIRECTORY, ONE)
-    assert kernel.told[2:] == [notices.doubt_name(DIRECTORY, b"file")]
-    assert leases.may_believe_attributes(DIRECTORY, 1)
-    for _ in range(KERNEL_NAMES_ASKED_MIN):
-        assert leases.may_believe_names(DIRECTORY, listed=True)
-        assert not leases.may_believe_names(DIRECTORY)
-    assert leases.may_believe_names(DIRECTORY)
+    assert kernel.told[2:] == [notices.expire_name(DIRECTORY, b"file")]
+    assert leases.may_cache_attributes(DIRECTORY, 1)
+    for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN):
+        assert leases.may_cache_names(DIRECTORY, listed=True)
+        assert not leases.may_cache_names(DIRECTORY)
+    assert leases.may_cache_names(DIRECTORY)
 
 
 async def test_a_name_is_doubted_when_all_have_heard_who_looked_again(kernel, leases, monkeypatch):
@@ -87,16 +90,16 @@ async def test_a_name_is_doubted_when_all_have_heard_who_looked_again(kernel, le
     monkeypatch.setattr(
         "tidefs.client.fuse.late_replies.wait_processed", lambda thread: hears.wait()
     )
-    assert leases.looked_up(0, DIRECTORY, b"file", known(FILE)).entry_trust_ms == 0
+    assert leases.looked_up(0, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
     assert leases.looked_up(OTHER, DIRECTORY, b"file", known(FILE)) == known(FILE)
     leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])()
     leases.forget([ROOT])
     leases.nursery.start_soon(leases.enter, ROOT, ONE)
     await trio.testing.wait_all_tasks_blocked()
-    assert notices.doubt_name(ROOT, b"moved") not in kernel.told
+    assert notices.expire_name(ROOT, b"moved") not in kernel.told
     hears.set()
     await trio.testing.wait_all_tasks_blocked()
-    assert notices.doubt_name(ROOT, b"moved") in kernel.told
+    assert notices.expire_name(ROOT, b"moved") in kernel.told
 
 
 async def test_where_notices_wait_for_nobody_all_have_heard_before_a_name_is_doubted(
@@ -109,7 +112,7 @@ async def test_where_notices_wait_for_nobody_all_have_heard_before_a_name_is_dou
     leases.looked_up(ONE, ROOT, b"new", known(20))
     leases.forget([ROOT])
     assert await leases.enter(ROOT, ONE), "he holds the directory until then"
-    kernel.is_hasty = True
+    kernel.notifies_unordered = True
     acts = [
         lambda: leases.looked_up(ONE, ROOT, b"found", known(21)),
         lambda: leases.created(ONE, ROOT, b"made", known(22)),
@@ -126,7 +129,7 @@ async def test_where_notices_wait_for_nobody_all_have_heard_before_a_name_is_dou
         hears.set()
         await trio.testing.wait_all_tasks_blocked()
         assert len(kernel.told) == 1
-    assert leases.created(0, ROOT, b"unseen", known(24)).entry_trust_ms == 0
+    assert leases.created(0, ROOT, b"unseen", known(24)).entry_ttl_ms == 0
 
 
 def test_the_version_of_a_kernel():
@@ -135,8 +138,8 @@ def test_the_version_of_a_kernel():
 
 
 async def test_who_may_wait_for_bytes_is_told_to_believe_no_name(leases):
-    leases.keeps_bytes(FILE, 2)
-    assert leases.looked_up(ONE, DIRECTORY, b"file", known(FILE)).entry_trust_ms == 0
+    leases.note_pages(FILE, 2)
+    assert leases.looked_up(ONE, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
 
 
 async def test_who_may_hold_the_directory_is_sent_back_once(kernel, leases, autojump_clock):
@@ -161,7 +164,7 @@ async def test_who_was_sent_back_may_be_again_in_his_next_call(kernel, leases, a
         began_s = trio.current_time()
         with pytest.raises(TideError):
             await leases.enter(DIRECTORY, ONE)
-        assert trio.current_time() - began_s < 2 * KERNEL_DOOR_TIMEOUT_MS / 1000
+        assert trio.current_time() - began_s < 2 * KERNEL_BARRIER_TIMEOUT_MS / 1000
         leases.lookups_done(ONE)
 
 
@@ -194,7 +197,7 @@ async def test_who_is_seen_to_hold_the_directory_keeps_nobody_waiting(
     assert not came.is_set()
     kernel.free.set()
     await came.wait()
-    assert notices.doubt_name(DIRECTORY, b"file") in kernel.told
+    assert notices.expire_name(DIRECTORY, b"file") in kernel.told
 
 
 async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
@@ -204,7 +207,7 @@ async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
 
     async def slowly(wanted):
         for notice in wanted:
-            await trio.sleep(KERNEL_DOOR_TIMEOUT_MS / 2000)
+            await trio.sleep(KERNEL_BARRIER_TIMEOUT_MS / 2000)
             kernel.told.append(notice)
 
     monkeypatch.setattr(kernel, "send_from_thread", slowly)
@@ -218,7 +221,7 @@ async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
 async def test_a_name_that_goes_is_not_believed_before_who_took_it_has_heard(kernel, leases):
     thread = threading.get_native_id()
     answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
-    assert kernel.told == [notices.forget_attributes(DIRECTORY)]
+    assert kernel.told == [notices.invalidate_attributes(DIRECTORY)]
     assert leases.is_closed(DIRECTORY, OTHER)
     assert not leases.is_closed(DIRECTORY, thread), "who comes again has heard"
     answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
@@ -245,7 +248,7 @@ async def test_who_changes_a_name_forgets_the_times_of_the_directory_by_himself(
     thread, forget = leases.implied[DIRECTORY]
     assert thread == ONE
     forget((DIRECTORY,))
-    assert kernel.told == [notices.forget_attributes(DIRECTORY)]
+    assert kernel.told == [notices.invalidate_attributes(DIRECTORY)]
     leases.cached.add_attributes(DIRECTORY)
     leases.changing_thread = 0
     leases.names_changed(DIRECTORY)
@@ -258,7 +261,7 @@ async def test_what_moves_is_believed_where_it_goes(kernel, leases, autojump_clo
     await leases.enter(ROOT, ONE)
     leases.forget([ROOT])
     await leases.enter(ROOT, ONE)
-    doubted = {notices.doubt_name(ROOT, name) for name in (b"folder", b"moved")}
+    doubted = {notices.expire_name(ROOT, name) for name in (b"folder", b"moved")}
     assert doubted <= set(kernel.told)
 
 
@@ -282,18 +285,18 @@ async def test_a_reply_that_is_on_its_way_is_waited_for(kernel, leases, autojump
 
 
 async def test_attributes_wait_for_old_bytes(kernel, leases, autojump_clock):
-    leases.keeps_bytes(FILE, 5)
-    assert leases.may_believe_attributes(FILE, 5)
-    assert not leases.may_believe_attributes(FILE, 6)
+    leases.note_pages(FILE, 5)
+    assert leases.may_cache_attributes(FILE, 5)
+    assert not leases.may_cache_attributes(FILE, 6)
     kernel.free = trio.Event()
     began_s = trio.current_time()
     await leases.forget([FILE])
     assert trio.current_time() - began_s < 1, "a recall does not wait for who waits for it"
-    assert not leases.may_believe_attributes(FILE, 6)
-    leases.keeps_bytes(FILE, 6)
+    assert not leases.may_cache_attributes(FILE, 6)
+    leases.note_pages(FILE, 6)
     kernel.free.set()
-    await leases.bytes_forgotten(FILE)
-    assert kernel.told[-1] == notices.forget_pages(FILE)
-    assert leases.may_believe_attributes(FILE, 6)
-    leases.keeps_bytes(FILE, 7)
-    assert leases.bytes_version(FILE) == MIXED
+    await leases.wait_pages_invalidated(FILE)
+    assert kernel.told[-1] == notices.invalidate_pages(FILE)
+    assert leases.may_cache_attributes(FILE, 6)
+    leases.note_pages(FILE, 7)
+    assert leases.pages_version(FILE) == MIXED

@@ -16,7 +16,7 @@ def test_an_inode_is_there_until_all_looks_at_it_are_forgotten() -> None:
     cached = KernelCache()
     assert cached.looked_up(ROOT, b"file", known(7)) == known(7)
     assert cached.has_name(ROOT, b"file")
-    cached.looked_up(ROOT, b"other", known(7)._replace(entry_trust_ms=0))
+    cached.looked_up(ROOT, b"other", known(7)._replace(entry_ttl_ms=0))
     assert not cached.has_name(ROOT, b"other")
     cached.forgotten([(7, 1)])
     assert cached.may_have(7)
@@ -27,7 +27,7 @@ def test_an_inode_is_there_until_all_looks_at_it_are_forgotten() -> None:
 
 def test_attributes_of_what_was_just_made_are_not_believed() -> None:
     cached = KernelCache()
-    assert cached.created(ROOT, b"new", known(7)) == known(7)._replace(attributes_trust_ms=0)
+    assert cached.created(ROOT, b"new", known(7)) == known(7)._replace(attributes_ttl_ms=0)
     assert cached.has_name(ROOT, b"new")
     assert not cached.drop_attributes(7)
     cached.add_attributes(7)

@@ -5,7 +5,7 @@ import threading
 import trio
 from tidefs.client.fuse import late_replies
 from tidefs.client.fuse.late_replies import (
-    CREATE_TRUST_MS,
+    CREATE_TTL_MS,
     LOOKUPS_MAX,
     CreatedFiles,
     RepeatedLookups,
@@ -28,7 +28,7 @@ async def test_who_has_heard_is_not_waited_for(autojump_clock):
     thread.start()
     try:
         told.wait()
-        assert made.note(FILE, numbers[0]) == CREATE_TRUST_MS
+        assert made.note(FILE, numbers[0]) == CREATE_TTL_MS
         assert made.creator_of(FILE) == numbers[0]
         assert made.has_any([OTHER, FILE])
         await made.wait_processed(OTHER)
@@ -56,7 +56,7 @@ async def test_a_thread_that_runs_is_waited_for(monkeypatch):
 def test_one_file_for_each_thread():
     made = CreatedFiles()
     made.note(FILE, 5)
-    assert made.note(OTHER, 5) == CREATE_TRUST_MS
+    assert made.note(OTHER, 5) == CREATE_TTL_MS
     assert (made.creator_of(FILE), made.creator_of(OTHER)) == (0, 5)
 
 

@@ -37,9 +37,9 @@ class Kernel(MemoryFileSystem):
         self.file.data = bytearray(b"." * 4 * PAGESIZE)
         self.table = Operations(self)
         caches = SimpleNamespace(
-            send_from_thread=self.forget_pages,
+            send_from_thread=self.invalidate_pages,
             invalidate_inode=lambda inode, *, attributes_only: self.told.append("all"),
-            leases=SimpleNamespace(keeps_bytes=lambda *kept: self.kept.append(kept)),
+            leases=SimpleNamespace(note_pages=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
         self.mappings = Mappings(self.table, caches)
@@ -49,7 +49,7 @@ class Kernel(MemoryFileSystem):
         header = (0, opcode, 0, self.file.inode, 0, 0, 0, 0, 0)
         return self.table.by_opcode[opcode].call(header, arguments)
 
-    async def forget_pages(self, wanted):
+    async def invalidate_pages(self, wanted):
         self.told += wanted
         await trio.lowlevel.checkpoint()
         for meanwhile in self.while_forgetting:
@@ -97,7 +97,7 @@ async def test_older_pages_are_forgotten_before_the_write():
 
     kernel.while_forgetting.append(written_back)
     assert await kernel.write_past(PAGESIZE + 10, b"written") == 7
-    assert kernel.told == [notices.forget_pages(kernel.file.inode, PAGESIZE, PAGESIZE)]
+    assert kernel.told == [notices.invalidate_pages(kernel.file.inode, PAGESIZE, PAGESIZE)]
     assert kernel.file.data[PAGESIZE:][:60] == b"." * 10 + b"written" + b"." * 33 + b"mapping..."
     assert kernel.write_past(PAGESIZE + 10, b"again") == 5, "at once: there are none"
     assert len(kernel.told) == 1

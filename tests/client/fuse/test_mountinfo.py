@@ -29,9 +29,9 @@ def test_the_kernels_list_is_read(listed):
     assert listed[0] == Mount("/", "ext4", "/dev/root", "259:1")
     tide = ("/mnt/with space", "fuse.tidefs", "tidefs:/data/t\xefde", "0:48")
     assert listed[1] == Mount(*tide, owner=10, group=20)
-    assert listed[1].ours
+    assert listed[1].is_tidefs
     assert listed[2].point == "/mnt/\xe9"
-    assert not listed[2].ours
+    assert not listed[2].is_tidefs
     assert listed[4].point == "/mnt/\r\v\f\x85\u2028\udcff", "none of these ends a line"
     assert len(listed) == 5
 

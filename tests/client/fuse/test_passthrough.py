@@ -15,8 +15,8 @@ HEADER = (0, 0, 0, 5, 0, 0, 77, 0, 0)
 class Local:
     """A file of a local disk, open for reading."""
 
-    is_lent = False
-    file_shown = None
+    is_passthrough = False
+    backing_file = None
 
     def descriptor(self):
         return 0
@@ -37,7 +37,7 @@ def test_a_kernel_that_refuses_is_asked_once(passthrough):
         opened = Opened(handle, keep_cache=False, direct_io=True, local=Local())
         assert passthrough.opened(HEADER, opened) == opened
         assert not passthrough.enabled
-        assert not opened.local.is_lent
+        assert not opened.local.is_passthrough
     passthrough.refuse_other(HEADER)
     for handle in (1, 2, 3):
         passthrough.released(handle)

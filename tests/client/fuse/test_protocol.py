@@ -8,9 +8,9 @@ from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.listing import Listing
 from tidefs.client.fuse.protocol.negotiation import (
     NEEDED,
-    DisagreementError,
-    agree,
+    NegotiationError,
     init_reply,
+    negotiate,
 )
 from tidefs.client.fuse.protocol.opcodes import InitFlag
 from tidefs.client.vfs.interface import Known, LockRange, Opened, OpenedDirectory
@@ -115,21 +115,21 @@ def _names(payload, plus):
 
 @pytest.mark.parametrize(("page_bytes", "pages"), [(4 << 10, 256), (64 << 10, 16)])
 def test_a_request_carries_a_mebibyte_whatever_a_page_is(page_bytes, pages):
-    reply = init_reply(1, agree(7, 45, 131072, 0xFFFFFFFF, 0xFFFF), page_bytes)
+    reply = init_reply(1, negotiate(7, 45, 131072, 0xFFFFFFFF, 0xFFFF), page_bytes)
     assert struct.unpack_from("=IIIIHHIIHHI", reply, 16)[6:9] == (1 << 20, 1, pages)
 
 
 def test_an_agreement_takes_what_is_offered():
-    agreement = agree(7, 45, 131072, 0xFFFFFFFF, 0xFFFF)
-    assert agreement.flags & InitFlag.DIRECT_IO_ALLOW_MMAP
-    assert not agreement.flags & InitFlag.WRITEBACK_CACHE
-    told = struct.unpack_from("=IIIIHHIIHHI", init_reply(1, agreement), 16)
+    negotiated = negotiate(7, 45, 131072, 0xFFFFFFFF, 0xFFFF)
+    assert negotiated.flags & InitFlag.DIRECT_IO_ALLOW_MMAP
+    assert not negotiated.flags & InitFlag.WRITEBACK_CACHE
+    told = struct.unpack_from("=IIIIHHIIHHI", init_reply(1, negotiated), 16)
     assert told[:3] == (7, 45, 131072)
-    assert told[3] | told[10] << 32 == agreement.flags
+    assert told[3] | told[10] << 32 == negotiated.flags
     assert told[6:9] == (1 << 20, 1, 256)
-    old = agree(7, 33, 131072, int(NEEDED), 0xFFFF)
+    old = negotiate(7, 33, 131072, int(NEEDED), 0xFFFF)
     assert old.flags == NEEDED, "flags2 counts only with INIT_EXT"
-    assert agree(7, 99, 131072, 0xFFFFFFFF, 0).minor == 99
+    assert negotiate(7, 99, 131072, 0xFFFFFFFF, 0).minor == 99
 
 
 @pytest.mark.parametrize(
@@ -141,21 +141,21 @@ def test_an_agreement_takes_what_is_offered():
     ],
 )
 def test_a_kernel_that_is_too_old_is_told_apart_in_words(major, minor, flags, said):
-    with pytest.raises(DisagreementError, match=said) as caught:
-        agree(major, minor, 131072, flags, 0)
+    with pytest.raises(NegotiationError, match=said) as caught:
+        negotiate(major, minor, 131072, flags, 0)
     assert "driver=pyfuse3" in str(caught.value)
 
 
 def test_a_kernel_whose_root_is_another_inode():
     """It is told of 1."""
-    assert notices.for_root(notices.forget_pages(7), 7) == notices.forget_pages(1)
-    assert notices.for_root(notices.forget_pages(8), 7) == notices.forget_pages(8)
-    assert notices.for_root(notices.doubt_name(7, b"a"), 7) == notices.doubt_name(1, b"a")
+    assert notices.for_root(notices.invalidate_pages(7), 7) == notices.invalidate_pages(1)
+    assert notices.for_root(notices.invalidate_pages(8), 7) == notices.invalidate_pages(8)
+    assert notices.for_root(notices.expire_name(7, b"a"), 7) == notices.expire_name(1, b"a")
 
 
 def test_notices():
-    assert struct.unpack("=IiQQqq", notices.forget_attributes(7)) == (40, 2, 0, 7, -1, 0)
-    assert struct.unpack("=IiQQqq", notices.forget_pages(7)) == (40, 2, 0, 7, 0, 0)
-    told = notices.forget_name(1, b"name")
+    assert struct.unpack("=IiQQqq", notices.invalidate_attributes(7)) == (40, 2, 0, 7, -1, 0)
+    assert struct.unpack("=IiQQqq", notices.invalidate_pages(7)) == (40, 2, 0, 7, 0, 0)
+    told = notices.invalidate_name(1, b"name")
     assert struct.unpack_from("=IiQQII", told) == (37, 3, 0, 1, 4, 0)
     assert told[32:] == b"name\0"

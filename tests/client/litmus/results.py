@@ -15,7 +15,7 @@ STALE = Run(
         Event(0, "closes x", "", 2_800, 9_000, {"Commit": 1}),
         Event(None, "the leader is killed", "", 9_100, 9_900),
         Event(1, "reads x", "old", 10_000, 10_100, {}),
-        Event(1, "reads x repeatedly", "new", 10_200, 3_010_200, {"GetContent": 1}, looks=560),
+        Event(1, "reads x repeatedly", "new", 10_200, 3_010_200, {"GetContent": 1}, attempts=560),
     ],
     stale_us=3_000_123,
 )

@@ -9,7 +9,7 @@ from tidefs.deploy.semantics.guarantees import MODES, SENTENCES
 from tidefs.deploy.semantics.model import ERROR_PREFIX, FAILED, UNFORESEEN, Result, Run, outcome_of
 from tidefs.deploy.semantics.steps import (
     NAMES,
-    CutOff,
+    Disconnect,
     KillLeader,
     Race,
     Reconnect,
@@ -67,7 +67,9 @@ def test_a_failed_call_and_the_unforeseen_are_never_allowed(test):
 def test_each_test_is_whole(test):
     names = [outcome.name for outcome in test.outcomes]
     assert len(set(names)) == len(names)
-    cuts = any(isinstance(part, Step) and isinstance(part.action, CutOff) for part in test.program)
+    cuts = any(
+        isinstance(part, Step) and isinstance(part.action, Disconnect) for part in test.program
+    )
     assert set(test.guarantees) == ({"coda"} if cuts else set(MODES))
     for guarantee in test.guarantees.values():
         assert guarantee.allowed
@@ -78,7 +80,7 @@ def test_each_test_is_whole(test):
     assert test.mounts <= len(NAMES)
     assert test.question.endswith("?")
     assert test.source
-    assert bool(test.before) == bool(test.before_words)
+    assert bool(test.before) == bool(test.setup_description)
     assert test.kills == any(isinstance(part, KillLeader) for part in test.program)
     assert (test.repeats > 1) == any(isinstance(part, Race) for part in test.program)
 
@@ -100,7 +102,7 @@ def test_who_is_cut_off_is_back_in_the_end():
     """Otherwise the next test would find a mount without servers."""
     for test in TESTS:
         actions = [(type(part.action), part.who) for part in test.program if isinstance(part, Step)]
-        away = [who for kind, who in actions if kind is CutOff]
+        away = [who for kind, who in actions if kind is Disconnect]
         assert away == [who for kind, who in actions if kind is Reconnect]
 
 

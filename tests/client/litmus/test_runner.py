@@ -10,7 +10,7 @@ from tidefs.deploy.semantics.model import FAILED, Result
 from tidefs.deploy.semantics.run import LEADER_DIES, head_start_ms
 from tidefs.deploy.semantics.runner import Mounts, Runner
 from tidefs.deploy.semantics.stats import between
-from tidefs.deploy.semantics.steps import A, B, KillLeader, Look, Open, Race, Read, Step, Until
+from tidefs.deploy.semantics.steps import A, B, KillLeader, Lookup, Open, Race, Read, Step, Until
 from tidefs.fs.ports.clock import RealClock
 
 LOCAL_DISKS_MAY = {"rewrite-in-place": {"split"}, "rewrite-read-whole": {"split"}}
@@ -27,7 +27,7 @@ class Deaths:
     def kill_leader(self):
         self.count += 1
 
-    def now_and_then(self):
+    def maybe_inject(self):
         self.count += self.often
         return self.often
 
@@ -78,7 +78,7 @@ def test_a_local_disk_is_sequential(name, on_local_disk):
 
 def test_steps_are_noted_in_their_order(on_local_disk):
     run = on_local_disk().run(CATALOGUE["read-after-close"], 0, measure=False)
-    assert [event.words for event in run.events] == [
+    assert [event.description for event in run.events] == [
         "opens, reads x",
         "opens x to write",
         "writes new to x",
@@ -97,7 +97,7 @@ def test_a_mount_is_cut_off_and_connected_again(on_local_disk):
     link = NoLink()
     run = on_local_disk(link=link).run(CATALOGUE["slow-link"], 0, measure=False)
     assert link.log == ["weak", "join"]
-    words = [event.words for event in run.events]
+    words = [event.description for event in run.events]
     assert words[0] == "has a slow link"
     assert words[-2] == "reconnects, sends its changes"
 
@@ -105,7 +105,7 @@ def test_a_mount_is_cut_off_and_connected_again(on_local_disk):
 def test_what_is_not_measured_takes_no_time(on_local_disk):
     run = on_local_disk().run(CATALOGUE["create-seen"], 0, measure=False)
     assert run.stale_us is None
-    assert not any(event.looks for event in run.events)
+    assert not any(event.attempts for event in run.events)
 
 
 def test_a_failed_call_is_an_outcome(on_local_disk):
@@ -117,18 +117,22 @@ def test_a_failed_call_is_an_outcome(on_local_disk):
 
 def test_how_long_something_old_is_shown(on_local_disk, tmp_path, monkeypatch):
     """A name that appears late: somebody else makes it, when it has been looked for three times."""
-    looks = []
+    attempts = []
 
     def stat(path, *arguments, **options):
         if path == "late":
-            looks.append(path)
-            if len(looks) == 4:
+            attempts.append(path)
+            if len(attempts) == 4:
                 (tmp_path / "here" / "create-seen-1" / "late").touch()
         return found(path, *arguments, **options)
 
     found = os.stat
     monkeypatch.setattr(os, "stat", stat)
-    program = (Step(A, Look("other")), Step(B, Look("late"), "r"), Until(B, Look("late"), "there"))
+    program = (
+        Step(A, Lookup("other")),
+        Step(B, Lookup("late"), "r"),
+        Until(B, Lookup("late"), "there"),
+    )
     test = CATALOGUE["create-seen"]._replace(program=program)
     run = on_local_disk().run(test, 0, measure=True)
     *_, late, until = run.events
@@ -180,7 +184,7 @@ def test_who_is_killed_is_noted(on_local_disk):
     program = (Step(A, Open("x")), KillLeader(), Race((Step(A, Read("x"), "r"),)))
     test = CATALOGUE["own-write"]._replace(program=program)
     run = on_local_disk(only).run(test, 0, measure=False)
-    assert [event.words for event in run.events] == ["opens x", LEADER_DIES, "reads x"]
+    assert [event.description for event in run.events] == ["opens x", LEADER_DIES, "reads x"]
     assert only.count == 1
 
 

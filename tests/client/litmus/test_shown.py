@@ -114,9 +114,9 @@ def test_what_is_measured_afterwards_is_no_part_of_the_cost():
 
 
 def test_the_picture_is_of_the_run_that_tells_the_most():
-    assert ALL[1].telling is STALE, "what is forbidden, and measured"
-    assert ALL[3].telling.outcome == "none sees", "the farthest from a local disk"
-    assert Result(BUFFERING, "uncached", "uncached", [RACE]).telling is RACE
+    assert ALL[1].representative is STALE, "what is forbidden, and measured"
+    assert ALL[3].representative.outcome == "none sees", "the farthest from a local disk"
+    assert Result(BUFFERING, "uncached", "uncached", [RACE]).representative is RACE
 
 
 def test_the_page_needs_no_other_file(read):

@@ -6,7 +6,7 @@ from xml.etree import ElementTree
 import pytest
 from hypothesis import given
 from tidefs.deploy.semantics.model import Event, Run
-from tidefs.deploy.semantics.steps import CutOff, Reconnect
+from tidefs.deploy.semantics.steps import Disconnect, Reconnect
 from tidefs.deploy.semantics.svg import drawn
 from tidefs.deploy.semantics.timeline import (
     GAP,
@@ -46,7 +46,7 @@ def test_nothing_lies_over_something_else(run):
     for event, bar in steps:
         assert bar.x == timeline.lines[event.who].x
         assert bar.bottom - bar.top >= LINE * len(bar.texts)
-        assert all(len(text.words + text.value) <= LABEL_CHARACTERS for text in bar.texts)
+        assert all(len(text.description + text.value) <= LABEL_CHARACTERS for text in bar.texts)
     by_x = sorted(line.x for line in timeline.lines if line.name != "servers")
     left = [x for x in by_x if x < timeline.lines[-1].x]
     for one, other in combinations(left, 2):
@@ -64,9 +64,9 @@ def test_everything_is_inside(run):
         assert LABEL_WIDTH <= bar.label_x <= timeline.width
         assert bar.label_left or bar.label_x + LABEL_WIDTH <= timeline.width
         assert 0 < bar.top < bar.bottom < timeline.height
-    for question in timeline.questions:
-        assert 0 < question.top < question.bottom < timeline.height
-        assert question.to_x == timeline.lines[-1].x
+    for exchange in timeline.round_trips:
+        assert 0 < exchange.top < exchange.bottom < timeline.height
+        assert exchange.to_x == timeline.lines[-1].x
     for top, bottom in timeline.bands:
         assert 0 < top < bottom < timeline.height
     ys = [moment.y for moment in timeline.moments]
@@ -75,18 +75,18 @@ def test_everything_is_inside(run):
 
 def test_who_asks_the_servers():
     timeline, steps = placed(STALE, 2)
-    asked = {(question.x, question.top): question.trips for question in timeline.questions}
+    asked = {(exchange.x, exchange.top): exchange.trips for exchange in timeline.round_trips}
     for event, bar in steps:
         assert asked.get((bar.x, bar.top), 0) == sum(event.trips.values())
-    assert [mark.words for mark in timeline.marks] == ["the leader is killed"]
+    assert [mark.description for mark in timeline.marks] == ["the leader is killed"]
     assert [bar.measured for bar in timeline.bars] == [False] * 6 + [True]
-    assert timeline.bars[-1].texts[-1].words == "560 times in 3,000 ms"
+    assert timeline.bars[-1].texts[-1].description == "560 times in 3,000 ms"
 
 
 def test_what_is_read_is_a_value_of_its_own():
     timeline = lay_out(STALE, 2)
     assert [text.value for text in timeline.bars[1].texts] == ["old", ""]
-    assert [text.words for text in timeline.bars[1].texts] == ["reads x: ", "0.1 ms"]
+    assert [text.description for text in timeline.bars[1].texts] == ["reads x: ", "0.1 ms"]
 
 
 def test_a_race_has_a_ground_and_its_questions_are_of_all_steps():
@@ -94,15 +94,21 @@ def test_a_race_has_a_ground_and_its_questions_are_of_all_steps():
     ((top, bottom),) = timeline.bands
     for _, bar in steps:
         assert top < bar.top < bar.bottom < bottom
-    for question in timeline.questions:
-        bars = [bar for bar in timeline.bars if bar.x == question.x]
-        assert (question.top, question.bottom) == (bars[0].top, bars[-1].bottom)
-        assert question.words == "2 trips"
+    for exchange in timeline.round_trips:
+        bars = [bar for bar in timeline.bars if bar.x == exchange.x]
+        assert (exchange.top, exchange.bottom) == (bars[0].top, bars[-1].bottom)
+        assert exchange.description == "2 trips"
     assert not lay_out(STALE, 2).bands
 
 
 def test_who_is_cut_off_has_another_line_until_it_is_back():
-    words = ["opens x", CutOff().words, "writes B to x", Reconnect().words, "reads x"]
+    words = [
+        "opens x",
+        Disconnect().description,
+        "writes B to x",
+        Reconnect().description,
+        "reads x",
+    ]
     events = [Event(1, text, "", at * 10, at * 10 + 5) for at, text in enumerate(words)]
     timeline = lay_out(Run("old", {}, events), 2)
     (absence,) = timeline.absences
@@ -117,7 +123,7 @@ def test_who_is_cut_off_has_another_line_until_it_is_back():
 def test_times_count_from_the_first_step(mounts):
     later = [event._replace(began_us=event.began_us + 5_000) for event in FRESH.events]
     timeline = lay_out(FRESH._replace(events=later), mounts)
-    assert [moment.words for moment in timeline.moments] == ["0.0 ms"]
+    assert [moment.description for moment in timeline.moments] == ["0.0 ms"]
 
 
 @given(runs())
@@ -127,4 +133,4 @@ def test_the_drawing_is_a_document(run):
     told = ["".join(text.itertext()) for text in root.iter("text")]
     assert {"A", "B", "C", "D", "servers"} <= set(told)
     for event in run.events:
-        assert any(event.words.split()[-1] in text for text in told)
+        assert any(event.description.split()[-1] in text for text in told)

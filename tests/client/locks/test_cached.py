@@ -5,7 +5,7 @@ import trio
 import trio.testing
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from tidefs.client.locks.manager import KEPT_S
+from tidefs.client.locks.manager import RELEASE_DELAY_S
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
@@ -101,7 +101,7 @@ async def test_the_servers_hear_of_it_soon(autojump_clock, cluster, pair):
         await fcntl(first, one, A)
         await fcntl(first, one, A, "u")
         assert held(cluster, inode)
-        await trio.sleep(KEPT_S + 0.1)
+        await trio.sleep(RELEASE_DELAY_S + 0.1)
         assert not held(cluster, inode)
 
 
@@ -113,10 +113,10 @@ async def test_what_cannot_be_told_is_told_later(autojump_clock, cluster, pair):
         await fcntl(first, one, A)
         await fcntl(first, one, A, "u")
         cluster.weather.call_failures[locks.Unlock] = [TideError(Code.NO_LOCKS)]
-        await trio.sleep(KEPT_S + 0.1)
+        await trio.sleep(RELEASE_DELAY_S + 0.1)
         assert held(cluster, inode)
-        assert inode in first.vfs.core.locks.kept_claims()
-        await trio.sleep(KEPT_S + 0.1)
+        assert inode in first.vfs.core.locks.retained_write_leases()
+        await trio.sleep(RELEASE_DELAY_S + 0.1)
         assert not held(cluster, inode)
 
 
@@ -136,7 +136,7 @@ async def test_a_new_connection_changes_nothing(autojump_clock, cluster, pair):
         await have_it_alone(first, one)
         await fcntl(first, one, A)
         await fcntl(first, one, A, "u")
-        assert inode in first.vfs.claims()
+        assert inode in first.vfs.leases_to_reclaim()
         first.vfs.linked()
         await fcntl(second, two, B)
 
@@ -193,7 +193,7 @@ async def follow(steps):
             if kind == "write":
                 await mount.write(handle, start, b"x")
             elif kind == "sleep":
-                await trio.sleep(KEPT_S / 2)
+                await trio.sleep(RELEASE_DELAY_S / 2)
             elif kind == "close":
                 await mount.flush(handle, owner)
                 table.set(who, None, 0, SIZE)

@@ -8,7 +8,7 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import Caller, LockRange
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import LOCK_ASK_AGAIN_MS, LOCK_END
+from tidefs.fs.limits import LOCK_END, LOCK_POLL_MS
 from tidefs.fs.messages import locks, meta
 
 ME = Caller(1000, 1000, 1, 0o022)
@@ -193,7 +193,7 @@ async def test_who_waits_gets_it_in_order(autojump_clock, cluster, on):
             began = trio.current_time()
             await flock(first, one, A, "u")
         assert order == [1, 2, 3, 4, 5, 6]
-        assert trio.current_time() - began < LOCK_ASK_AGAIN_MS / 1000, "they were told"
+        assert trio.current_time() - began < LOCK_POLL_MS / 1000, "they were told"
 
 
 async def test_a_notice_that_is_lost_is_made_up_for(autojump_clock, cluster, on):

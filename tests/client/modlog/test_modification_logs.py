@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CLAIM_AGAIN_MS
+from tidefs.fs.limits import WRITE_LEASE_BACKOFF_MS
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.file_io.test_written_back import (
@@ -28,7 +28,7 @@ __all__ = ["on_alone"]
 
 def forget_logs(cluster):
     """As metaservers do with those that were not used for a day."""
-    logs = cluster.state.tables.modlogs
+    logs = cluster.state.tables.write_back_logs
     for log in list(logs.all()):
         logs.drop(log.number)
 
@@ -86,7 +86,7 @@ async def test_what_is_in_a_log_that_the_servers_forgot_is_told_in_another_one(
             await mount.release(handle)
         assert cluster.content(moved) == b"later"
         assert cluster.content(large) == b"later" + LARGE[5:]
-        await trio.sleep(CLAIM_AGAIN_MS / 1000)
+        await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await make(mount, b"another")
         await mount.vfs.beforehand.flush()

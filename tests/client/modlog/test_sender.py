@@ -4,9 +4,9 @@ import pytest
 from tidefs.client.modlog.sender import BatchSender
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
-from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.meta import MakeDirectory
-from tidefs.fs.messages.modlog import BeginLog, Made
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog
 from tidefs.fs.replicated_limits import LOG_INODES_MIN
 from tidefs.tests.client.conftest import FakeMeta
 
@@ -19,7 +19,7 @@ def meta(cluster):
 async def mkdir_batch(sender, name):
     (inode,) = await sender.reserve(1)
     request = MakeDirectory(ROOT, name, 0o755, 0, 0, 0)
-    return sender.request([Made(request.METHOD, list(as_sent(request)), 1, inode=inode)])
+    return sender.request([BatchedChange(request.METHOD, list(to_wire(request)), 1, inode=inode)])
 
 
 def names(cluster):

@@ -36,7 +36,7 @@ def conflict(path, kind=Kind.UPDATE_UPDATE):
 
 
 def start(nursery, local, *command):
-    made = notices.Notices("/mnt", ROOT, command)
+    made = notices.ConflictNotifier("/mnt", ROOT, command)
     made.watch(local)
     nursery.start_soon(made.run)
 

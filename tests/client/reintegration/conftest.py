@@ -8,16 +8,16 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
-from tidefs.client.client import COURIER_MODE, new_vfs
+from tidefs.client.client import REINTEGRATION_MODE, new_vfs
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.reintegration.reintegration import Reintegration
-from tidefs.client.coda.restart import open_here, verify
+from tidefs.client.coda.restart import open_cache, verify
 from tidefs.client.modes import MODES
 from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import CONTAINERS_BYTES
+from tidefs.fs.limits import FILE_CACHE_BYTES
 from tidefs.fs.ports import Ports
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.tests.client.conftest import FakeCluster, FakeMeta, Kernel, TrioClock
@@ -39,7 +39,7 @@ class Link(FakeMeta):
     async def probe(self, timeout_ms):
         await self.cluster.weather.delay()
 
-    def set_cut_off(self, is_cut_off):
+    def set_offline(self, is_cut_off):
         self.is_cut_off = is_cut_off
         if is_cut_off:
             self.forget_leases()
@@ -71,7 +71,7 @@ class Laptop:
         self._life = nursery.cancel_scope
         self.remote = Link(self.cluster, leased=True)
         ports = Ports(TrioClock(), SimulatedRandomness(self.name), self.disk, None)
-        self.local, self.containers = await open_here(ports, "test", CONTAINERS_BYTES)
+        self.local, self.containers = await open_cache(ports, "test", FILE_CACHE_BYTES)
         self.servers = self.local.servers(ports, self.remote)
         self.vfs = self._vfs("coda", self.servers, nursery, self.containers, self.servers)
         self.reintegration = Reintegration(
@@ -108,7 +108,7 @@ class Laptop:
     async def _courier(self):
         nursery = await self._tasks.start(_hold_tasks)
         link = Link(self.cluster, leased=True)
-        vfs = self._vfs(COURIER_MODE, link, nursery)
+        vfs = self._vfs(REINTEGRATION_MODE, link, nursery)
         try:
             yield vfs.core
         finally:

@@ -50,7 +50,7 @@ async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way,
         await anna.put(F, b"1\n2\n")
         del anna.servers.store
         ((_, change),) = anna.local.log.all()
-        assert change.is_unclear
+        assert change.is_in_doubt
         await bert.remote.call(request_of(change), [b"1\n2\n"])
         await save(bert, others_way, b"1\n2\n3\n")
         await save(anna, way, b"1\n2\n4\n")
@@ -94,7 +94,7 @@ async def test_the_servers_have_forgotten_the_batch(autojump_clock, two, monkeyp
             await bert.put(F, b"1\n2\n3\n")
         reply = await exchange(self, request, payload, session=session)
         if isinstance(request, Reintegrate) and request.changes:
-            self.cluster.state.tables.modlogs.drop(request.log)
+            self.cluster.state.tables.write_back_logs.drop(request.log)
             raise TideError(Code.NOT_CACHED, "the answer is lost")
         return reply
 
@@ -144,13 +144,13 @@ async def test_others_append_between_two_changes_that_bring_the_same_bytes(
         return 0
 
     monkeypatch.setattr(Batches, "send", nothing)
-    carry_out, changes = Merger.carry_out, []
+    carry_out, changes = Merger.apply, []
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
         await anna.leave()
         emulator = anna.servers._emulator
         store = emulator.store
-        emulator.store = lambda *args, **more: store(*args, **(more | {"is_unclear": True}))
+        emulator.store = lambda *args, **more: store(*args, **(more | {"is_in_doubt": True}))
         await anna.put(F, b"1\n2\n")
         await anna.put(F, b"1\n2\n3\n")
         del emulator.store
@@ -162,7 +162,7 @@ async def test_others_append_between_two_changes_that_bring_the_same_bytes(
             changes.append(change)
             return is_done
 
-        monkeypatch.setattr(Merger, "carry_out", carried_out)
+        monkeypatch.setattr(Merger, "apply", carried_out)
         await anna.come_back()
         assert len(changes) == 2
         assert await anna.tree() == await bert.tree() == {F: b"1\n2\n3\n4\n"}
@@ -195,7 +195,7 @@ async def test_what_was_merged_is_read_whole_before_all_is_sent(autojump_clock, 
         return 0
 
     monkeypatch.setattr(Batches, "send", nothing)
-    found, carry_out = [], Merger.carry_out
+    found, carry_out = [], Merger.apply
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
         await anna.leave()
@@ -208,7 +208,7 @@ async def test_what_was_merged_is_read_whole_before_all_is_sent(autojump_clock, 
             found.append(await anna.get(F))
             return await carry_out(self, change)
 
-        monkeypatch.setattr(Merger, "carry_out", looked)
+        monkeypatch.setattr(Merger, "apply", looked)
         await anna.come_back()
         assert found == [b"1\n2\n", b"1\n3\n2\n"]
 
@@ -226,7 +226,7 @@ async def test_two_answers_are_lost_one_after_the_other(autojump_clock, two, los
         await anna.leave()
         emulator = anna.servers._emulator
         store = emulator.store
-        emulator.store = lambda *args, **more: store(*args, **(more | {"is_unclear": True}))
+        emulator.store = lambda *args, **more: store(*args, **(more | {"is_in_doubt": True}))
         await anna.put(F, b"1\n2\n")
         del emulator.store
         await anna.put(F, b"1\n2\n3\n")

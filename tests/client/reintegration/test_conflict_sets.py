@@ -1,7 +1,7 @@
 """The record of a conflict between file sets, and what an inspection finds later."""
 
 import pytest
-from tidefs.client.coda.reintegration.places import Places
+from tidefs.client.coda.reintegration.places import RemoteNamespace
 from tidefs.client.coda.resolution.inspection import Inspector
 from tidefs.client.coda.resolution.locator import Locator
 from tidefs.fs.ids import ROOT
@@ -15,12 +15,12 @@ async def inspected(laptop):
 
 @pytest.mark.parametrize("change", ["write", "remove", "create", "create ours"])
 async def test_a_changed_companion_is_noticed(autojump_clock, two, monkeypatch, change):
-    report = Places.report
+    report = RemoteNamespace.report
 
     def with_companions(self, *arguments, **options):
         report(self, *arguments, **options | {"companions": [b".x", b".y"]})
 
-    monkeypatch.setattr(Places, "report", with_companions)
+    monkeypatch.setattr(RemoteNamespace, "report", with_companions)
     async with two() as (anna, bert):
         await anna.put("/db", b"old")
         await anna.leave()

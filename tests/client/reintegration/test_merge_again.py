@@ -25,7 +25,7 @@ class Interruption:
     def __init__(self, monkeypatch):
         self.left = 0
         self.is_there = trio.Event()
-        carry_out = Merger.carry_out
+        carry_out = Merger.apply
 
         async def interrupted(merger, change):
             await carry_out(merger, change)
@@ -34,7 +34,7 @@ class Interruption:
                 self.is_there.set()
                 await trio.sleep_forever()
 
-        monkeypatch.setattr(Merger, "carry_out", interrupted)
+        monkeypatch.setattr(Merger, "apply", interrupted)
 
 
 CASES = [(row.cases[at], at) for row in ROWS for at in {0, len(row.cases) - 1}]

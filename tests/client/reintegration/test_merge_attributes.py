@@ -78,7 +78,7 @@ async def test_the_time_of_a_directory_stays_though_an_answer_was_lost(autojump_
         await getattr(anna, way)(*arguments.get(way, ("/d/new",)))
         del anna.servers._emulated
         ((_, change),) = anna.local.log.all()
-        assert change.is_unclear
+        assert change.is_in_doubt
         await bert.remote.call(request_of(change))
         await anna.user.change((b"d",), NewAttributes(mtime_ns=YEAR_NS))
         await anna.come_back()

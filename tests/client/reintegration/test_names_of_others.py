@@ -1,6 +1,6 @@
 """Names that others have made, and that this machine did not know when it lost the servers."""
 
-from tidefs.client.cache.listings import NAMES_OF_ONE_LOOKUP
+from tidefs.client.cache.listings import SMALL_DIRECTORY_ENTRIES
 from tidefs.client.coda.disconnected.connectivity import Order
 
 
@@ -8,7 +8,7 @@ async def test_a_name_that_was_not_known_is_not_replaced(two):
     """This machine knew the newest version of the directory, but not all names in it."""
     async with two() as (anna, bert):
         await anna.mkdir("/d")
-        for number in range(NAMES_OF_ONE_LOOKUP):  # else she lists it when she looks one up
+        for number in range(SMALL_DIRECTORY_ENTRIES):  # else she lists it when she looks one up
             await anna.mkdir(f"/d/{number}")
         await anna.tree()
         await bert.put("/d/report", b"by bert")

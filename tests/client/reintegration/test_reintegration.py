@@ -60,7 +60,7 @@ async def test_a_file_that_was_written_again_while_it_was_sent_in_vain(autojump_
         await anna.leave()
         await anna.put("/f", b"12")
         log = anna.local.log
-        log.hand_out([number for number, _ in log.all()])
+        log.freeze([number for number, _ in log.all()])
         await anna.put("/f", b"123")
         await anna.chmod("/f", 0o600)
         log.sent()

@@ -23,7 +23,7 @@ from tidefs.fs.messages.chunk import (
 )
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.meta import ReportFailure
-from tidefs.fs.messages.places import ChunkPlace, ServerPlace
+from tidefs.fs.messages.places import ChunkLocation, ServerAddress
 from tidefs.tests.client.fake_servers import CLUSTER, CUT, SILENCE, Fake, World, always, once
 
 DATA = b"0123456789"
@@ -54,8 +54,8 @@ class Cluster:
         self.connections = Connections(ports, host, CLUSTER, world.nursery)
         self.client = ChunkClient(ports, self.reports, self.connections, host)
 
-    def place(self, *, handle: int = 9, fresh: bool = False) -> ChunkPlace:
-        return ChunkPlace(0, handle, 3, [server.place for server in self.servers], fresh)
+    def place(self, *, handle: int = 9, fresh: bool = False) -> ChunkLocation:
+        return ChunkLocation(0, handle, 3, [server.place for server in self.servers], fresh)
 
     async def read(self, **more: Any) -> bytes:
         return b"".join(await self.client.read(self.place(**more), 0, len(DATA)))
@@ -296,8 +296,8 @@ async def test_a_sync_tells_when_every_replica_lost_bytes_and_only_then(autojump
         assert c.reports.reports == [ReportFailure(9, 3, [0xABC00])]
 
 
-def source_on(c: Cluster) -> ChunkPlace:
-    return ChunkPlace(5, 7, 2, [c.servers[0].place], fresh=False)
+def source_on(c: Cluster) -> ChunkLocation:
+    return ChunkLocation(5, 7, 2, [c.servers[0].place], fresh=False)
 
 
 async def test_a_clone_is_made_by_every_replica(autojump_clock):
@@ -311,7 +311,7 @@ async def test_a_clone_is_made_by_every_replica(autojump_clock):
         wanted = CloneChunk(9, 3, 7, 2, 1000, [c.servers[0].place])
         assert [server.of(CloneChunk) for server in c.servers] == [[wanted] * 2] * 3
         with pytest.raises(TideError) as failed:
-            await c.client.clone(ChunkPlace(0, 9, 3, [], fresh=True), source_on(c), 1000)
+            await c.client.clone(ChunkLocation(0, 9, 3, [], fresh=True), source_on(c), 1000)
         assert failed.value.code is Code.UNAVAILABLE
 
 
@@ -355,13 +355,15 @@ async def test_one_connection_for_many_callers_made_anew_when_broken(autojump_cl
 async def test_addresses_are_tried_in_turn_and_unix_only_on_this_machine(autojump_clock):
     async with cluster(1) as c:
         server = c.servers[0]
-        there = ServerPlace(server.server, "chunk-0", ["unix:/run/x", "tcp:gone:1", server.address])
+        there = ServerAddress(
+            server.server, "chunk-0", ["unix:/run/x", "tcp:gone:1", server.address]
+        )
         assert not (await c.connections.to(there)).closed
-        elsewhere = ServerPlace(5, "chunk-0", ["unix:/run/x"])
+        elsewhere = ServerAddress(5, "chunk-0", ["unix:/run/x"])
         with pytest.raises(TideError) as failed:
             await c.connections.to(elsewhere)
         assert "/run/x" not in str(failed.value)
-        here = ServerPlace(5, "client", ["unix:/run/x", "tcp:gone:1"])
+        here = ServerAddress(5, "client", ["unix:/run/x", "tcp:gone:1"])
         with pytest.raises(TideError) as failed:
             await c.connections.to(here)
         assert "/run/x" in str(failed.value)
@@ -371,6 +373,6 @@ async def test_addresses_are_tried_in_turn_and_unix_only_on_this_machine(autojum
 async def test_another_server_at_the_address_is_not_taken(autojump_clock):
     async with cluster(1) as c:
         with pytest.raises(TideError) as failed:
-            await c.connections.to(ServerPlace(0xDEF, "h", [c.servers[0].address]))
+            await c.connections.to(ServerAddress(0xDEF, "h", [c.servers[0].address]))
         assert failed.value.code is Code.DISCONNECTED
         assert "00000000000abc00" in str(failed.value)

@@ -10,7 +10,7 @@ from tidefs.client.servers.direct_write import Serials
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CALL_TIMEOUT_MS, DIRECT_MAX_BYTES
 from tidefs.fs.messages.chunk import WriteChunk, Written
-from tidefs.fs.messages.places import ChunkPlace
+from tidefs.fs.messages.places import ChunkLocation
 from tidefs.tests.client.fake_servers import CUT, SILENCE, always, once
 
 from .test_chunkserver import DATA, cluster
@@ -143,7 +143,7 @@ async def test_a_lost_lock_is_no_failure_of_replicas(autojump_clock):
 
 
 def place(handle=1, version=5):
-    return ChunkPlace(0, handle, version, [], fresh=False)
+    return ChunkLocation(0, handle, version, [], fresh=False)
 
 
 def test_a_number_is_guessed_after_two_in_a_row_at_one_version():

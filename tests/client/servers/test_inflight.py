@@ -9,7 +9,7 @@ import trio.testing
 from tidefs.client.servers.future import Future, then
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
-from tidefs.client.servers.retryable_errors import MAYBE_DONE, REPEATED
+from tidefs.client.servers.retryable_errors import IN_DOUBT, REPEATED
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CALL_TIMEOUT_MS
 from tidefs.fs.messages.locks import LocksGranted
@@ -116,7 +116,7 @@ async def test_who_was_refused_with_the_session_goes_out_in_the_next(autojump_cl
         assert [m.session for m in meta.mutations_of(Unlink)] == [100, 101]
 
 
-@pytest.mark.parametrize("code", sorted(MAYBE_DONE))
+@pytest.mark.parametrize("code", sorted(IN_DOUBT))
 async def test_what_may_have_happened_in_a_session_that_ended_is_not_done_again(
     autojump_clock, code
 ):
@@ -393,7 +393,7 @@ async def test_a_reply_and_a_notice_are_understood_in_the_order_they_were_sent(
         question, change = meta.held
         if is_first:
             question.reply(NODE)
-        question.peer.tell(LocksGranted(100, []), more=True)  # all in one pass
+        question.peer.notify(LocksGranted(100, []), more=True)  # all in one pass
         change.reply(REMOVED)
         question.reply(NODE)
         await until(lambda: len(order) == 3)

@@ -395,7 +395,7 @@ class Letting:
     def expired(self, session: int) -> None:
         self.expired_sessions.append(session)
 
-    def claims(self) -> list[int]:
+    def leases_to_reclaim(self) -> list[int]:
         self.forgot_s.append(trio.current_time())
         return []
 

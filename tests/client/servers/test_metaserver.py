@@ -9,7 +9,7 @@ from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import FIRST_LINK_TIMEOUT_MS
+from tidefs.fs.limits import MOUNT_CONNECT_TIMEOUT_MS
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.meta import (
     CloseSession,
@@ -437,7 +437,7 @@ async def test_no_server_at_the_beginning_is_said_for_each_address(autojump_cloc
         start = trio.current_time()
         with pytest.raises(TideError) as failed:
             await client.wait_linked()
-        assert trio.current_time() - start <= FIRST_LINK_TIMEOUT_MS / 1000 + 0.1
+        assert trio.current_time() - start <= MOUNT_CONNECT_TIMEOUT_MS / 1000 + 0.1
         assert failed.value.code is Code.DISCONNECTED
         assert "tcp:nowhere:1" in str(failed.value)
         assert "not the leader" in str(failed.value)

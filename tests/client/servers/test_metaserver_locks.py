@@ -39,7 +39,7 @@ class Events:
     def expired(self, session):
         self.over.append(session)
 
-    def claims(self):
+    def leases_to_reclaim(self):
         return []
 
     def granted(self, notice):
@@ -100,7 +100,7 @@ async def test_notices_and_new_links_are_told(autojump_clock):
             before = events.links
             notice = LocksGranted(100, [(7, 8)])
             for peer in meta._peers:
-                peer.tell(notice)
+                peer.notify(notice)
             await until(lambda: events.grants)
             assert set(map(repr, events.grants)) == {repr(notice)}
             meta.cut()

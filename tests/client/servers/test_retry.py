@@ -4,7 +4,7 @@ from itertools import pairwise
 
 import pytest
 import trio
-from tidefs.client.servers.retry import Retry, ask_until, time_limit
+from tidefs.client.servers.retry import Retry, request_until, time_limit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
 
@@ -66,7 +66,7 @@ async def test_a_promise_is_asked_for_until_there_is_one(autojump_clock):
     async def ask():
         asked.append(trio.current_time())
 
-    await ask_until(lambda: len(asked) >= 30, ask)
+    await request_until(lambda: len(asked) >= 30, ask)
     pauses_ms = [round(1000 * (after - before)) for before, after in pairwise(asked)]
     assert len(asked) == 30
     assert pauses_ms == sorted(pauses_ms), (

@@ -8,7 +8,7 @@ def test_a_slot_is_used_by_one_mutation_at_a_time_with_rising_sequences():
     first, second = session.take(), session.take()
     assert {first.slot, second.slot} == {0, 1}
     assert session.take() is None
-    session.give_back(first)
+    session.release(first)
     again = session.take()
     assert again == first._replace(sequence=first.sequence + 1)
 

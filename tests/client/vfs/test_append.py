@@ -8,7 +8,7 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import APPEND_TURN_MS, KIB
+from tidefs.fs.limits import APPEND_LOCK_HOLD_MS, KIB
 from tidefs.fs.messages import locks, meta
 from tidefs.tests.client.locks.test_manager import ME, names, refused
 
@@ -99,8 +99,10 @@ async def test_who_is_alone_keeps_its_turn_for_a_moment_only(autojump_clock, clu
         await first.write(one.handle, 0, b"a")
         began = trio.current_time()
         await second.write(two.handle, 0, b"b")
-        assert trio.current_time() - began < APPEND_TURN_MS / 1000 + 0.2
-        assert not first.vfs.appender.has_turn(first.vfs.open_files.handles.get(one.handle).file)
+        assert trio.current_time() - began < APPEND_LOCK_HOLD_MS / 1000 + 0.2
+        assert not first.vfs.appender.has_append_lock(
+            first.vfs.open_files.handles.get(one.handle).file
+        )
 
 
 async def test_who_had_to_wait_gives_it_back_at_once(autojump_clock, cluster, on):

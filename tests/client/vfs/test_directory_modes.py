@@ -36,7 +36,7 @@ async def test_its_owner_and_root_may(autojump_clock, cluster, on):
 
 
 async def test_the_kernel_looks_at_the_name_again(autojump_clock, cluster, on, monkeypatch):
-    monkeypatch.setattr("tidefs.client.vfs.directory_modes.NAMES_LOOKED_AT_MAX", 2)
+    monkeypatch.setattr("tidefs.client.vfs.directory_modes.NAMES_SCANNED_MAX", 2)
     async with on("nfs") as mount:
         parent = await make(mount, 1, b"parent")
         directories = [await make(mount, parent, b"%d" % number) for number in range(6)]

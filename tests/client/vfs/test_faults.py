@@ -417,7 +417,7 @@ async def test_who_opens_a_file_while_its_last_changes_are_dropped_loses_nothing
         await mount.write(handle, 0, b"a" * MIB)
         file = mount.vfs.files.peek(inode)
         async with trio.open_nursery() as nursery, file.lock:
-            nursery.start_soon(mount.vfs.writer.give_up_last, file)
+            nursery.start_soon(mount.vfs.writer.discard_at_last_close, file)
             await trio.testing.wait_all_tasks_blocked()
             other = (await mount.open(inode, RW)).handle
             await mount.write(other, MIB, b"b" * MIB)
@@ -463,7 +463,7 @@ async def test_what_went_to_a_chunk_that_is_no_more_goes_to_its_successor(
         await trio.sleep(1)
         assert len(cluster.writes) == 2, "pushed again, and not committed"
         await second.setattr(inode, NewAttributes(size=0), None)
-        first.vfs.attributes.distrust(inode)
+        first.vfs.attributes.invalidate(inode)
         await first.getattr(inode, None)
         await first.write(handle, MIB, b"c" * MIB)
         await trio.sleep(1)
@@ -488,7 +488,7 @@ async def test_a_push_in_flight_to_a_chunk_that_is_no_more(autojump_clock, clust
         await trio.sleep(1)
         first.chunks.write = write
         await second.setattr(inode, NewAttributes(size=0), None)
-        first.vfs.attributes.distrust(inode)
+        first.vfs.attributes.invalidate(inode)
         await first.getattr(inode, None)
         await first.write(handle, MIB, b"c" * MIB)
         await trio.sleep(1)

@@ -4,7 +4,7 @@ import os
 
 import pytest
 from tidefs.client.vfs.interface import Caller, NewAttributes
-from tidefs.fs.limits import KERNEL_LEASE_MARGIN_MS, KERNEL_NAMES_MS, SESSION_LEASE_MS
+from tidefs.fs.limits import KERNEL_ENTRY_TTL_MS, KERNEL_LEASE_MARGIN_MS, SESSION_LEASE_MS
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1
@@ -18,23 +18,23 @@ class Leased:
         self.closed = set()
         self.bytes = {}
 
-    def may_believe_attributes(self, inode, version):
+    def may_cache_attributes(self, inode, version):
         return inode not in self.closed
 
-    def bytes_version(self, inode):
+    def pages_version(self, inode):
         return self.bytes.get(inode)
 
-    def keeps_bytes(self, inode, version):
+    def note_pages(self, inode, version):
         self.bytes[inode] = version
 
-    def forget_bytes(self, inode):
+    def invalidate_pages(self, inode):
         self.told.append(("forget bytes", inode))
         del self.bytes[inode]
 
-    async def bytes_forgotten(self, inode):
+    async def wait_pages_invalidated(self, inode):
         assert inode not in self.bytes
 
-    def may_believe_names(self, directory, *, listed=False):
+    def may_cache_names(self, directory, *, listed=False):
         return directory not in self.closed
 
     def forget(self, inodes):
@@ -43,7 +43,7 @@ class Leased:
     def forget_all(self):
         self.told.append("forget all")
 
-    def doubt(self, names):
+    def expire_names(self, names):
         self.told += [("doubt", *name) for name in names]
 
     def changing(self, inodes):
@@ -68,13 +68,13 @@ async def test_the_kernel_believes_within_the_lease(mount):
     made = await mount.mkdir(ROOT, b"folder", 0o755, ME)
     inode = made.attributes.inode
     known = await mount.lookup(ROOT, b"folder")
-    assert known.entry_trust_ms == KERNEL_NAMES_MS
+    assert known.entry_ttl_ms == KERNEL_ENTRY_TTL_MS
     mount.meta.lease_until_ns = mount.vfs.clock.monotonic_ns() + SESSION_LEASE_MS * 10**6
     known = await mount.getattr(inode, None)
     left_ms = lease_ms(mount) - KERNEL_LEASE_MARGIN_MS
-    assert 0 < known.attributes_trust_ms <= left_ms < SESSION_LEASE_MS
+    assert 0 < known.attributes_ttl_ms <= left_ms < SESSION_LEASE_MS
     mount.kernel.leases.closed.add(inode)
-    assert (await mount.getattr(inode, None)).attributes_trust_ms == 0
+    assert (await mount.getattr(inode, None)).attributes_ttl_ms == 0
     mount.vfs.recalled([inode, ROOT])
     assert mount.cluster.calls[-1] == ("forget", inode, ROOT)
 
@@ -91,7 +91,7 @@ async def test_the_kernel_forgets_before_a_change_goes_out(mount):
 
 
 async def test_the_kernel_forgets_when_the_connection_is_lost(mount):
-    mount.vfs.claims()
+    mount.vfs.leases_to_reclaim()
     assert mount.cluster.calls[-1] == "forget all"
 
 

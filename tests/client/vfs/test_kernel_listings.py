@@ -198,7 +198,7 @@ async def test_it_is_not_kept_when_the_kernel_trusts_no_names(autojump_clock, cl
         await mount.readdir((await mount.opendir(directory)).handle, 0)
         for at in range(ENTRIES):
             inode = (await mount.lookup(directory, b"%d" % at)).attributes.inode
-            mount.vfs.attributes.distrust(inode)
+            mount.vfs.attributes.invalidate(inode)
             await mount.getattr(inode, None)
         await trio.sleep(15)
         asked(cluster)
@@ -314,7 +314,7 @@ async def test_a_moved_directory_is_below_another_one(autojump_clock, cluster, o
         await touch(mount, inner, b"file")
         await listed(mount, inner)
         await mount.rename(directory, b"inner", 1, b"inner", 0)
-        mount.vfs.attributes.distrust(inner)
+        mount.vfs.attributes.invalidate(inner)
         await mount.getattr(inner, None)
         assert not await kept(mount, inner), "the kernel keeps .. as well"
         assert await kept(mount, inner)

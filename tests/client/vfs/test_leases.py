@@ -52,7 +52,7 @@ async def test_what_is_promised_is_not_asked_again(autojump_clock, cluster, on):
         for _ in range(3):
             known = second.known_to_answer("getattr", inode, None)
             assert known.attributes.size == 5
-            assert known.attributes_trust_ms == known.entry_trust_ms == 0, "the kernel asks"
+            assert known.attributes_ttl_ms == known.entry_ttl_ms == 0, "the kernel asks"
             second.known_to_answer("lookup", ROOT, b"file")
             with pytest.raises(TideError) as caught:
                 second.known_to_answer("lookup", ROOT, b"absent")
@@ -228,7 +228,9 @@ async def test_a_claim_comes_before_the_bytes(autojump_clock, cluster, on):
         inode, theirs = await open_file(second)
         await second.read(theirs, 0, 100_000)
         leased = []
-        first.chunks.before_write = lambda: leased.append(first.vfs.attributes.claimed(inode))
+        first.chunks.before_write = lambda: leased.append(
+            first.vfs.attributes.has_write_lease(inode)
+        )
         await first.write(mine, 0, b"y" * 100_000)
         assert leased
         assert all(leased)
@@ -269,7 +271,7 @@ async def test_a_recall_waits_for_a_write_under_way(autojump_clock, cluster, on)
             assert recall is not None
             await recall
             assert cluster.content(inode) == b"y" * 100_000
-        assert not first.vfs.attributes.claimed(inode)
+        assert not first.vfs.attributes.has_write_lease(inode)
 
 
 async def test_a_recall_of_what_nobody_uses_is_answered_at_once(autojump_clock, cluster, on):
@@ -310,19 +312,19 @@ async def test_what_is_being_written_stays_claimed_on_a_new_connection(autojump_
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x" * 100_000)
         other, _ = await new_file(mount, b"x", name=b"other")
-        claimed = mount.vfs.attributes.claimed
+        claimed = mount.vfs.attributes.has_write_lease
         assert claimed(inode)
         assert claimed(other)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount.write, handle, 0, b"y" * 100_000)
             await trio.testing.wait_all_tasks_blocked()
-            assert mount.vfs.claims() == [inode], "the other one is not being written"
+            assert mount.vfs.leases_to_reclaim() == [inode], "the other one is not being written"
             mount.vfs.linked()
             assert claimed(inode)
             assert not claimed(other)
         mount.vfs.expired(mount.meta.session)
         assert not claimed(inode)
-        assert mount.vfs.claims() == []
+        assert mount.vfs.leases_to_reclaim() == []
 
 
 async def test_who_loses_a_claim_gets_it_again_before_it_writes_again(autojump_clock, cluster, on):
@@ -331,7 +333,9 @@ async def test_who_loses_a_claim_gets_it_again_before_it_writes_again(autojump_c
         failure = TideError(Code.LAYOUT_CHANGED, "for once")
         cluster.weather.call_failures[meta.Commit] = [failure]
         claimed = []
-        mount.chunks.before_write = lambda: claimed.append(mount.vfs.attributes.claimed(inode))
+        mount.chunks.before_write = lambda: claimed.append(
+            mount.vfs.attributes.has_write_lease(inode)
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount.write, handle, 0, b"y" * 100_000)
             await trio.testing.wait_all_tasks_blocked()

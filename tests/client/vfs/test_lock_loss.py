@@ -148,13 +148,13 @@ async def test_the_token_alone_refuses_a_late_write(autojump_clock, cluster, on)
         inode, one, two = await open_both(first, second, bytes(100_000))
         await flock(first, one, A)
         await first.write(one, 0, b"1" * 100_000)
-        place = first.vfs.files.peek(inode).layout.writable(0).place
+        place = first.vfs.files.peek(inode).layout.writable(0).location
         fence = first.vfs.files.peek(inode).fence
         first.meta.expire_session()
         await flock(second, two, A)
         await second.write(two, 0, b"2" * 100_000)
         await flock(second, two, A, "u")
-        newer = second.vfs.files.peek(inode).layout.writable(0).place
+        newer = second.vfs.files.peek(inode).layout.writable(0).location
         assert newer.version > place.version, "after a loss all chunks are granted anew"
         assert await refused(first.chunks.write, place, 0, [b"3"], fence) is Code.STALE_VERSION
         assert await refused(first.chunks.write, newer, 0, [b"3"], fence) is Code.FENCED

@@ -5,7 +5,7 @@ from contextlib import suppress
 
 import pytest
 import trio
-from tidefs.client.modes import MODES, Ground
+from tidefs.client.modes import MODES, ValidityBasis
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
@@ -61,8 +61,8 @@ async def test_lookups_are_answered_from_the_cache_for_a_while(autojump_clock, c
         inode = await touch(first, 1, b"file")
         known = await second.lookup(1, b"file")
         assert known.attributes.inode == inode
-        assert 0 < known.attributes_trust_ms <= 3000
-        assert 0 < known.entry_trust_ms <= 3000
+        assert 0 < known.attributes_ttl_ms <= 3000
+        assert 0 < known.entry_ttl_ms <= 3000
         second.known_to_answer("lookup", 1, b"file")
         second.known_to_answer("getattr", inode, None)
         assert await refused(second.lookup(1, b"other")) is Code.NO_ENTRY
@@ -74,7 +74,7 @@ async def test_lookups_are_answered_from_the_cache_for_a_while(autojump_clock, c
         assert names(cluster) == ["Lookup"]
         await trio.sleep(100)
         known = await second.lookup(1, b"file")
-        assert known.attributes_trust_ms == 60_000, "what is old is trusted longer"
+        assert known.attributes_ttl_ms == 60_000, "what is old is trusted longer"
 
 
 async def test_what_others_did_is_seen_when_the_directory_is_looked_at_again(
@@ -100,7 +100,7 @@ async def test_uncached_trusts_nothing(autojump_clock, cluster, on):
     async with on("uncached", "uncached") as (first, second):
         inode = await touch(first, 1, b"file")
         known = await second.lookup(1, b"file")
-        assert known.attributes_trust_ms == known.entry_trust_ms == 0
+        assert known.attributes_ttl_ms == known.entry_ttl_ms == 0
         await first.setattr(inode, NewAttributes(mode=0o600), None)
         assert (await second.getattr(inode, None)).attributes.mode == 0o600
         await first.rename(1, b"file", 1, b"moved", 0)
@@ -283,7 +283,7 @@ async def test_a_reply_that_was_overtaken_is_not_believed(autojump_clock, cluste
     async with on("nfs") as mount:
         inode = await touch(mount, 1, b"file")
         for mode in range(0o600, 0o640):
-            mount.vfs.attributes.distrust(inode)
+            mount.vfs.attributes.invalidate(inode)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(mount.getattr, inode, None)
                 nursery.start_soon(mount.setattr, inode, NewAttributes(mode=mode), None)
@@ -297,7 +297,7 @@ async def test_a_lookup_that_was_overtaken_by_an_unlink(autojump_clock, cluster,
             name = b"%d" % at
             await touch(other, 1, name)
             mount.vfs.names.forget(1)
-            mount.vfs.attributes.distrust(1)
+            mount.vfs.attributes.invalidate(1)
 
             async def look(name=name):
                 with suppress(TideError):
@@ -384,13 +384,13 @@ async def test_a_directory_that_is_removed_elsewhere_while_it_is_open(
         known = await first.getattr(directory, None)
         assert known.attributes.kind is Kind.DIRECTORY
         assert known.attributes.links == 0
-        assert known.attributes_trust_ms == 0
+        assert known.attributes_ttl_ms == 0
         assert await first.readdir(handle, 0) == []
         first.vfs.releasedir(handle)
         if MODES[mode].leases:  # who asks has got there by a name that was right
             assert (await first.getattr(directory, None)).attributes.links == 0
         else:  # the kernel is to look the name up again
             assert await refused(first.getattr(directory, None)) is Code.STALE_HANDLE
-        believed = MODES[mode].entries.ground is Ground.UNTIL  # then it may have a new one
+        believed = MODES[mode].entries.basis is ValidityBasis.UNTIL  # then it may have a new one
         expected = Code.STALE_HANDLE if believed else Code.NO_ENTRY
         assert await refused(first.lookup(directory, b"name")) is expected

@@ -58,7 +58,7 @@ async def test_the_kernel_alone_caches_what_it_asked_for(mount, inode):
 async def ask(reader, file):
     """Ask the chunkserver; the fake one does not always answer without a wait."""
     while True:
-        answer = reader.ask(file, 0, PIECE, PIECE, keep=False)
+        answer = reader.start_read(file, 0, PIECE, PIECE, keep=False)
         if answer is not None:
             return answer
 
@@ -77,7 +77,7 @@ async def test_a_reply_does_not_hide_what_was_written_here(mount, inode, meanwhi
 async def test_a_reply_is_not_longer_than_the_file(mount, inode):
     file = mount.vfs.files.peek(inode)
     answer = await ask(mount.vfs.reader, file)
-    file.cut(100)
+    file.truncate(100)
     assert bytes(await settled(answer)) == CONTENT[:100]
 
 

@@ -4,14 +4,14 @@ import os
 
 import pytest
 import trio
-from tidefs.client.cache.atimes import DAY_NS, Readings
+from tidefs.client.cache.atimes import DAY_NS, AtimeUpdates
 from tidefs.client.options import AccessTimes
 from tidefs.client.vfs.interface import Caller, NewAttributes
 from tidefs.fs import acl
 from tidefs.fs.acl import AclEntry, Tag
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import READINGS_BATCH_MS, READINGS_MAX
+from tidefs.fs.limits import ATIME_BATCH_MS, ATIME_UPDATES_MAX
 from tidefs.fs.messages.meta import NoteReadings, RenameFlags, SetAttributes
 from tidefs.tests.client.conftest import settled
 
@@ -297,12 +297,12 @@ async def test_readings_are_seen_here_at_once_and_told_later(autojump_clock, clu
         atime_ns = await read_again(second, made.inode)
         assert atime_ns > before.ctime_ns
         assert cluster.state.attributes(made.inode) == before, "nobody waits for that"
-        await trio.sleep(2 * READINGS_BATCH_MS / 1000)
+        await trio.sleep(2 * ATIME_BATCH_MS / 1000)
         assert cluster.state.attributes(made.inode).atime_ns == atime_ns
         assert cluster.state.attributes(made.inode).ctime_ns == before.ctime_ns
         for _ in range(3):
             assert await read_again(second, made.inode) == atime_ns, "it says all already"
-            await trio.sleep(2 * READINGS_BATCH_MS / 1000)
+            await trio.sleep(2 * ATIME_BATCH_MS / 1000)
         assert len(told(cluster)) == 1
         await first.setattr(made.inode, NewAttributes(mode=0o600), None)
         assert await read_again(second, made.inode) > atime_ns
@@ -393,24 +393,24 @@ def known_file(inode=2, atime_ns=0, mtime_ns=0, ctime_ns=0, change=1, kind=Kind.
     ],
 )
 def test_relatime(atime_ns, mtime_ns, ctime_ns, now_ns, changes):
-    readings = Readings(AccessTimes.RELATIVE)
+    readings = AtimeUpdates(AccessTimes.RELATIVE)
     file = known_file(2, atime_ns, mtime_ns, ctime_ns)
     assert readings.note(file, now_ns) is changes
     assert readings.atime_ns(2) == (now_ns if changes else None)
-    assert Readings(AccessTimes.ALWAYS).note(file, now_ns)
-    assert not Readings(AccessTimes.NEVER).note(file, now_ns)
+    assert AtimeUpdates(AccessTimes.ALWAYS).note(file, now_ns)
+    assert not AtimeUpdates(AccessTimes.NEVER).note(file, now_ns)
 
 
 def test_batches():
-    readings = Readings(AccessTimes.RELATIVE)
-    files = {at: known_file(at, change=at) for at in range(1, READINGS_MAX + 10)}
+    readings = AtimeUpdates(AccessTimes.RELATIVE)
+    files = {at: known_file(at, change=at) for at in range(1, ATIME_UPDATES_MAX + 10)}
     for file in files.values():
         readings.note(file, 100)
     del files[5]
     batches = []
-    while batch := readings.take(READINGS_MAX, files.get):
+    while batch := readings.take(ATIME_UPDATES_MAX, files.get):
         batches.append(batch)
-    assert [len(batch) for batch in batches] == [READINGS_MAX, 8]
+    assert [len(batch) for batch in batches] == [ATIME_UPDATES_MAX, 8]
     assert sorted(reading.inode for batch in batches for reading in batch) == sorted(files)
     assert all(reading.change == reading.inode for reading in batches[0])
 

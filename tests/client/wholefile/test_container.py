@@ -69,7 +69,7 @@ async def test_bytes(disk):
 
 async def test_a_file_that_is_closed_while_it_is_synced_stays_open_here(disk, monkeypatch):
     containers, sync, found = await opened(disk), Container.sync, []
-    containers.is_cut_off = lambda: True
+    containers.is_offline = lambda: True
     container = containers.make(7, 1)
     container.write(0, b"bytes", NOW)
 
@@ -346,8 +346,8 @@ async def test_what_only_this_machine_has_outlives_it_once_it_was_synced(crashin
     assert len(crashing.names("c")) == 2, "the log on the disk may still name the old one"
     crashing.crash(SimulatedRandomness("crash"))
     again = await opened(crashing)
-    assert [one.version - LOCAL_VERSIONS for one in again.only_here()] == [1, 2]
-    assert [await again.verify(one) for one in again.only_here()] == [True, True]
+    assert [one.version - LOCAL_VERSIONS for one in again.local_only()] == [1, 2]
+    assert [await again.verify(one) for one in again.local_only()] == [True, True]
     synced()
     assert len(crashing.names("c")) == 1
 
@@ -362,7 +362,7 @@ async def test_bytes_whose_sync_has_failed_are_written_again(crashing):
     crashing.failing.clear()
     await containers.sync()
     crashing.crash(SimulatedRandomness("crash"))
-    (found,) = (await opened(crashing)).only_here()
+    (found,) = (await opened(crashing)).local_only()
     assert await read(found) == b"work"
 
 

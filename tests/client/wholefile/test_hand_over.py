@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import TideError
-from tidefs.fs.limits import CLAIM_AGAIN_MS, KIB
+from tidefs.fs.limits import KIB, WRITE_LEASE_BACKOFF_MS
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, State, on_a_link
 
 LARGE = b"0123456789" * 5 * KIB
@@ -33,7 +33,7 @@ async def has_alone(mount):
         await mount.unlink(ROOT, b"try%d" % number)
         if log.is_any:
             await mount.vfs.core.directories.fetch_names(ROOT)
-            await trio.sleep(CLAIM_AGAIN_MS / 1000)
+            await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
             for name in (b"old", b"moved"):  # then all that is in it, too
                 with suppress(TideError):
                     await mount.rename(ROOT, name, ROOT, b"other", 0)
@@ -261,7 +261,7 @@ async def test_what_others_did_before_is_no_surprise(autojump_clock, cluster, ca
         await other.unlink(ROOT, b"again")
         await other.unlink(directory, b"in it")
         theirs = await other.write_file(ROOT, b"theirs", b"theirs")
-        await trio.sleep(CLAIM_AGAIN_MS / 1000)
+        await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
         await has_alone(mount)
         await mount.write_file(ROOT, b"again", b"new")
         await mount.rename(ROOT, b"theirs", ROOT, b"moved", 0)

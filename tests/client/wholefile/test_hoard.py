@@ -11,7 +11,7 @@ from tidefs.client.coda.hoard.hoard import open_hoard
 from tidefs.client.wholefile import store
 from tidefs.client.wholefile.transfer import Transfers
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, MIB, USED_SOON_MS
+from tidefs.fs.limits import HOARD_CHANGED_MS, HOARD_WALK_MS, KIB, MIB, OFFLINE_PREFETCH_DELAY_MS
 from tidefs.tests.client.disconnected import cut_link
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, on_a_link
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -19,7 +19,7 @@ from tidefs.tests.sim.ports import SimulatedRandomness
 from trio.testing import wait_all_tasks_blocked
 
 SMALL, LARGE = b"small" * 100, b"large" * 10 * KIB
-SOON = 3 * USED_SOON_MS / 1000
+SOON = 3 * OFFLINE_PREFETCH_DELAY_MS / 1000
 
 
 @asynccontextmanager
@@ -222,7 +222,7 @@ async def test_what_is_known_has_a_limit(autojump_clock, cluster, monkeypatch):
         await mount.hoard.walk()
         await trio.sleep(SOON)
         assert mount.local.tree.count == 111
-        monkeypatch.setattr(used_inodes, "KNOWN_INODES_MAX", 50)
+        monkeypatch.setattr(used_inodes, "OFFLINE_INODES_MAX", 50)
         monkeypatch.setattr("tidefs.client.coda.hoard.refresh.RECENT", 0)
         await trio.sleep(SOON)
         assert mount.local.tree.count <= 50
@@ -305,7 +305,7 @@ async def test_the_hoard_is_kept_before_the_first_walk(autojump_clock, cluster, 
         await other.write_file(ROOT, b"other", 9 * LARGE)
         await read(mount, "/other")
         await mount.local.journal.close()
-    monkeypatch.setattr(cut_link, "CONTAINERS_BYTES", 8 * len(LARGE))
+    monkeypatch.setattr(cut_link, "FILE_CACHE_BYTES", 8 * len(LARGE))
     async with hoarding(cluster, disk=disk, linked=False) as (mount, _):
         await check_hoard_offline(mount)
         await mount.come_back()

@@ -125,7 +125,7 @@ class Run:
 
 async def has_alone(mount):
     """Who changes a directory again and again has it alone soon, and makes files there first."""
-    while not mount.vfs.attributes.claimed(ROOT):
+    while not mount.vfs.attributes.has_write_lease(ROOT):
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(ROOT, b"first")
         await trio.sleep(0.1)

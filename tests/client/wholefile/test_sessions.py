@@ -497,13 +497,13 @@ async def test_times_and_sizes(autojump_clock, cluster, on):
         assert await read_file(first) == b"12"
 
 
-@pytest.mark.parametrize("is_lent", [False, True])
-async def test_an_open_version_has_its_own_size(autojump_clock, cluster, on, is_lent):
-    """``is_lent``: the kernel has a node for each version."""
+@pytest.mark.parametrize("is_passthrough", [False, True])
+async def test_an_open_version_has_its_own_size(autojump_clock, cluster, on, is_passthrough):
+    """``is_passthrough``: the kernel has a node for each version."""
     async with on("nfs", "afs") as (first, second):
         inode = await put(first, b"old")
         opened = await second.open(inode, os.O_RDONLY)
-        opened.local.is_lent = is_lent
+        opened.local.is_passthrough = is_passthrough
         before = (await second.getattr(inode, opened.handle)).attributes
         await trio.sleep(1)
         log = await open_file(first)
@@ -513,11 +513,11 @@ async def test_an_open_version_has_its_own_size(autojump_clock, cluster, on, is_
             old = (await second.getattr(inode, opened.handle)).attributes
             assert (old.size, old.mtime_ns) == (3, before.mtime_ns)
             new = await second.getattr(inode, None)
-            assert (new.attributes.size, new.attributes_trust_ms) == (11, 0)
+            assert (new.attributes.size, new.attributes_ttl_ms) == (11, 0)
             assert new.attributes.mtime_ns > before.mtime_ns
             newest = await open_file(second, flags=os.O_RDONLY)
             old = (await second.getattr(inode, opened.handle)).attributes
-            assert old.size == (3 if is_lent else 11)
+            assert old.size == (3 if is_passthrough else 11)
             assert await read(second, newest) == b"old and new"
             await close(second, newest)
         await close(second, opened.handle)
@@ -589,7 +589,7 @@ async def test_writes_that_wait_for_a_publication_are_done_in_order(autojump_clo
     async with on("afs") as mount:
         _, handle = await new_file(mount, b"......")
         container = mount.vfs.open_files.handles.get(handle).container
-        async with trio.open_nursery() as nursery, container.still:
+        async with trio.open_nursery() as nursery, container.write_lock:
             for number in range(3):
                 nursery.start_soon(mount.write, handle, number, b"%d--" % number)
                 await trio.testing.wait_all_tasks_blocked()

@@ -27,7 +27,7 @@ def calls(cluster):
 
 async def has_alone(mount):
     """Who changes a directory again and again has it alone soon."""
-    while not mount.vfs.attributes.claimed(ROOT):
+    while not mount.vfs.attributes.has_write_lease(ROOT):
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(ROOT, b"first")
         await trio.sleep(0.1)

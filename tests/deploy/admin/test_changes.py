@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.deploy.admin import paths
-from tidefs.deploy.admin.changes import What, find_changes
+from tidefs.deploy.admin.changes import ChangeKind, find_changes
 from tidefs.deploy.admin.paths import Directories
 from tidefs.fs.codec import convert, pack, unpack
 from tidefs.fs.errors import Code, TideError
@@ -27,7 +27,7 @@ class Leader:
         self._state = cluster.state
         self._after = after
 
-    async def ask(self, request):
+    async def call(self, request):
         self.names.append(0)
         if isinstance(request, Compound):
             reply = Execution(parse(request), self._read).start().message
@@ -61,7 +61,7 @@ def snapshot(cluster, name):
 
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
 def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
-    monkeypatch.setattr(paths, "NAMES_LOOKED_AT_MAX", 50)
+    monkeypatch.setattr(paths, "NAMES_SCANNED_MAX", 50)
     cluster = Cluster(BACK_REFERENCES - 1)
     leaves = grow(cluster, widths)
     directories = cluster.state.totals.inodes
@@ -71,7 +71,7 @@ def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
     leader = Leader(cluster)
     found = trio.run(find_changes, leader, 1, since, snapshot(cluster, b"until"))
     assert [(one.path, one.what) for one in found] == sorted(
-        (path + b"/new", What.MADE) for path in leaves
+        (path + b"/new", ChangeKind.MADE) for path in leaves
     )
     assert len(leader.names) < directories / 5
     assert sum(leader.names) < 2 * directories
@@ -89,7 +89,7 @@ def test_what_was_read_or_changed_back_between_other_snapshots_is_no_change():
     cluster.do(SetAttributes(back, mode=0o644))
     cluster.do(SetAttributes(changed, atime_ns=5))
     found = trio.run(find_changes, Leader(cluster), 1, since, snapshot(cluster, b"until"))
-    assert [(one.path, one.what) for one in found] == [(b"/changed", What.CHANGED)]
+    assert [(one.path, one.what) for one in found] == [(b"/changed", ChangeKind.CHANGED)]
 
 
 def test_directories_that_are_gone_or_elsewhere_have_no_path():
@@ -183,7 +183,7 @@ def test_changes_outside_the_directory_do_not_leave_the_leader():
     for parent in (top, beside, volume):
         cluster.file(b"new", parent)
     until = cluster.do(CreateSnapshot(top, b"until")).number
-    changes = trio.run(Leader(cluster).ask, ListChanges(since, until))
+    changes = trio.run(Leader(cluster).call, ListChanges(since, until))
     assert changes.inodes == [inside, linked]
     assert [(one.directory, one.name) for one in changes.names] == [(top, b"new")]
 
@@ -222,5 +222,5 @@ def test_names_are_searched_for_where_there_are_no_back_references(stage):
         cluster.do(Migrate())
     leader = Leader(cluster, as_release_02) if stage == "release 0.2" else Leader(cluster)
     found = trio.run(find_changes, leader, 1, since, until)
-    assert [(one.path, one.what) for one in found] == [(b"/dir/file", What.CHANGED)]
+    assert [(one.path, one.what) for one in found] == [(b"/dir/file", ChangeKind.CHANGED)]
     assert trio.run(paths.paths_of, leader, [file]) == {file: ["/dir/file"]}

@@ -104,10 +104,10 @@ def test_it_goes_on_telling(embedded):
 def test_what_is_no_mount(tmp_path, tidefs_command):
     for command in ("stats", "why"):
         done = tidefs_command(command, tmp_path, check=False)
-        assert done.returncode == Exit.WRONG
+        assert done.returncode == Exit.FAILURE
         assert f"{tmp_path} is not in a TideFS mount" in done.stderr
         gone = tidefs_command(command, tmp_path / "none", check=False)
-        assert gone.returncode == Exit.WRONG
+        assert gone.returncode == Exit.FAILURE
         assert "No such file" in gone.stderr
     done = tidefs_command("stats", tmp_path, "--watch", "soon", check=False)
     assert done.returncode == Exit.USAGE

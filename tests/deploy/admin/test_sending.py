@@ -29,7 +29,7 @@ class Mount:
         client = SimpleNamespace(disconnection=self.parts, meta=SimpleNamespace(relay=None))
         self._control = Control(SimpleNamespace(own=client, disconnectable=client))
 
-    async def ask(self, request):
+    async def call(self, request):
         replies = []
         later = self._control.handle(SimpleNamespace(request=request, reply=replies.append))
         if later is not None:

@@ -3,7 +3,7 @@
 import pytest
 from tidefs.deploy.admin.server_names import ServerNames
 from tidefs.deploy.exits import Failure
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 
 SERVERS = [
     ("alpha", "10.0.0.1", "chunk-1"),
@@ -21,7 +21,7 @@ IDS = [number << 56 for number in range(1, len(SERVERS) + 1)]
 def names():
     made = ServerNames("chunkserver", {IDS[0]: "chunk-1"})
     made.learn(
-        ServerPlace(server, host, [f"unix:/srv/run/{name}.sock", f"tcp:{address}:1"])
+        ServerAddress(server, host, [f"unix:/srv/run/{name}.sock", f"tcp:{address}:1"])
         for server, (host, address, name) in zip(IDS, SERVERS, strict=True)
     )
     return made

@@ -28,7 +28,7 @@ def run(*words, code=Exit.OK):
 
 def test_a_machine_is_let_in_for_some_time_and_removed(directory):
     assert "anyone who can reach the ports" in run("list", directory)
-    assert "secure it first" in run("add", directory, "laptop", code=Exit.WRONG)
+    assert "secure it first" in run("add", directory, "laptop", code=Exit.FAILURE)
     assert "--address HOST" in run("enable", directory)
     said = run("enable", directory, "--address", "127.0.0.5")
     assert f"tidefs access add {directory} NAME" in said
@@ -45,7 +45,7 @@ def test_a_machine_is_let_in_for_some_time_and_removed(directory):
     assert re.search(r"laptop +has not used its token; until 20\d\d-", run("list", directory))
     assert "until it is removed" in run("list", directory)
     assert "1 machine has no access any more" in run("remove", directory, "laptop")
-    said = run("remove", directory, "laptop", code=Exit.WRONG)
+    said = run("remove", directory, "laptop", code=Exit.FAILURE)
     assert "laptop: no such machine; there are: office" in said
 
 
@@ -67,7 +67,7 @@ def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
     directory = make_directory(tmp_path / "cluster")
     open_or_create(directory, EMBEDDED)
     run("enable", directory)
-    assert "has no ports" in run("add", directory, "laptop", code=Exit.WRONG)
+    assert "has no ports" in run("add", directory, "laptop", code=Exit.FAILURE)
     assert "no other machine" in run("list", directory)
 
 

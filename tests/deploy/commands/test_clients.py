@@ -65,7 +65,7 @@ def test_an_evicted_mount_loses_its_lock_reports_it_and_comes_back(make_cluster,
         os.write(file, b"unsynced")
         os.write(unlocked, b"new" * 20_000)
         assert "--yes" in run("evict", cluster.directory, holder["session"], code=Exit.USAGE)
-        run("evict", cluster.directory, "nobody", "--yes", code=Exit.WRONG)
+        run("evict", cluster.directory, "nobody", "--yes", code=Exit.FAILURE)
         assert "access remove" in run("evict", cluster.directory, holder["session"], "--yes")
         assert is_free(bob / "file")
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):  # noqa: PT012

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 from tidefs.deploy.admin import group_view, membership, rpc_client, target
 from tidefs.deploy.admin.group_view import GroupObserver
-from tidefs.deploy.admin.rpc_client import Way, run_with_client
+from tidefs.deploy.admin.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
@@ -20,7 +20,7 @@ from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.meta import GetStatus
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.tests import patient_clock
 from tidefs.tests.deploy.fake_group import CLUSTER, FakeGroup
@@ -92,7 +92,7 @@ class TestStatus:
         group = group_of(3)
         group.members[2].stop()
         report, exit_code = report_of(group)
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         down = next(one for one in report["members"] if one["id"] == group.members[2].id)
         assert (down["role"], down["pid"]) == ("down", 0)
         assert group.members[2].id in report["problems"][0]
@@ -102,7 +102,7 @@ class TestStatus:
         group = group_of(3)
         group.members[2].rules[GetMember] = lambda member, request: None
         report, exit_code = report_of(group)
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert "does not answer" in report["problems"][0]
 
     def test_no_leader_and_no_majority(self, group_of):
@@ -111,7 +111,7 @@ class TestStatus:
         group.members[1].stop()
         group.members[2].stop()
         report, exit_code = report_of(group)
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert report["leader"] == ""
         assert "1 of 3 answer, and a majority is 2" in report["problems"][0]
 
@@ -164,16 +164,16 @@ class TestStatus:
         assert [one["role"] for one in report["members"] if one["in_maintenance"]] == ["down"]
         assert "is in maintenance and does not answer" in run("status", group).output
         group.members[3].stop()
-        assert report_of(group)[1] == Exit.WRONG
+        assert report_of(group)[1] == Exit.FAILURE
 
     def test_one_whose_disk_is_full(self, group_of):
         group = group_of(3)
         group.members[2].spare_bytes = -5 * 2**20 - 1
         report, exit_code = report_of(group)
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert f"of {group.members[2].id} is full: free 6 MiB" in report["problems"][0]
         result = CliRunner().invoke(tidefs, ["status", group.members[0].address])
-        assert result.exit_code == Exit.WRONG
+        assert result.exit_code == Exit.FAILURE
         assert f"of metaserver {group.members[2].id} is full: free 6 MiB" in result.output
 
     def test_nobody_there(self, group_of):
@@ -188,7 +188,7 @@ class TestStatus:
         group.members[0].claims, group.members[0].term = "leader", 3
         group.elect(2)
         report, exit_code = report_of(group)
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert report["leader"] == group.members[1].id
         assert "still acts as the leader of term 3" in report["problems"][0]
 
@@ -196,19 +196,19 @@ class TestStatus:
         group = group_of(1, joining=1)
         source = ",".join(one.address for one in group.members)
         result = CliRunner().invoke(tidefs, ["cluster", "status", source])
-        assert result.exit_code == Exit.WRONG
+        assert result.exit_code == Exit.FAILURE
         assert "is not a member of the group" in result.output
 
 
 def test_whose_address_is_anothers_now_is_down(group_of):
     """A new member has taken the place of one that is lost, and its port."""
     group = group_of(3)
-    lost = ServerPlace(9, "here", [group.members[2].address])
+    lost = ServerAddress(9, "here", [group.members[2].address])
 
     async def look(client):
         return await GroupObserver(client, [lost, group.members[0].place], []).observe()
 
-    view = run_with_client(Way(CLUSTER), look)
+    view = run_with_client(ConnectionSettings(CLUSTER), look)
     assert view.find(9).status is None
     assert f"is now the address of server {group.members[2].id}" in view.find(9).why
     assert view.up() == {1, 2, 3}
@@ -222,11 +222,13 @@ def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeyp
     (first,) = [one for one in cluster.file.of("metaserver") if not one.joining]
     group.members[0].server = first.server
     group.voters, group.leader = [first.server], first.server
-    observer = [ServerPlace(first.server, "here", [group.members[0].address])]
+    observer = [ServerAddress(first.server, "here", [group.members[0].address])]
     monkeypatch.setattr(
         target, "observer_of", lambda cluster, client: GroupObserver(client, observer, [])
     )
-    monkeypatch.setattr(target, "way_to", lambda cluster: Way(CLUSTER))
+    monkeypatch.setattr(
+        target, "connection_settings_of", lambda cluster: ConnectionSettings(CLUSTER)
+    )
     words = ["cluster", "remove", str(cluster.directory), *(one.name for one in new)]
     result = CliRunner().invoke(tidefs, words)
     assert result.exit_code == 0, result.output
@@ -247,7 +249,7 @@ class TestVerify:
         group = group_of(3)
         group.members[2].digest = 8
         report, exit_code = report_of(group, "--verify")
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert report["verification"]["agree"] is False
         assert "the states differ after log entry 100" in report["problems"][0]
 
@@ -256,7 +258,7 @@ class TestVerify:
         group = group_of(3)
         group.members[2].applied = 99
         report, exit_code = report_of(group, "--verify")
-        assert exit_code == Exit.WRONG
+        assert exit_code == Exit.FAILURE
         assert report["verification"]["agree"] is None
         assert "could not be compared" in report["problems"][0]
 
@@ -512,7 +514,7 @@ class TestTransfer:
         assert group.term == 3
 
     def test_to_nobody(self, group_of):
-        assert "no other metaserver" in refused(Exit.WRONG, "transfer", group_of(1))
+        assert "no other metaserver" in refused(Exit.FAILURE, "transfer", group_of(1))
 
     def test_to_one_that_is_down(self, group_of):
         group = group_of(3)

@@ -4,11 +4,11 @@ import json
 
 import pytest
 import trio
-from tidefs.deploy.admin.rpc_client import Way, run_with_client
+from tidefs.deploy.admin.rpc_client import ConnectionSettings, run_with_client
 from tidefs.deploy.commands.locks import lock_reports
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Kind
-from tidefs.fs.limits import LOCK_END, NAMES_LOOKED_AT_MAX
+from tidefs.fs.limits import LOCK_END, NAMES_SCANNED_MAX
 from tidefs.fs.messages.locks import Lock, LockKind, SetLock
 from tidefs.fs.messages.meta import (
     Change,
@@ -40,7 +40,7 @@ class Session:
 
     async def open(self):
         nonce = self._host.encode().ljust(16, b"-")
-        opened = await self._client.ask(self._addresses, OpenSession(nonce, self._host, 42))
+        opened = await self._client.call(self._addresses, OpenSession(nonce, self._host, 42))
         self.id = opened.session
         return self
 
@@ -86,7 +86,7 @@ def group(stage):
             two = await Session(client, addresses, "beta").open()
             return await work(one, two)
 
-        return run_with_client(Way(), with_sessions)
+        return run_with_client(ConnectionSettings(), with_sessions)
 
     cluster.run = run
     return cluster
@@ -101,7 +101,7 @@ async def set_up(one, two):
     """Locks of both sessions on three files, of which one has two names and one has none."""
     directory = await one.directory(await one.directory(1, b"a"), "\xfcber".encode())
     many = await one.directory(1, b"many")
-    await one.files(many, [b"%d" % number for number in range(NAMES_LOOKED_AT_MAX + 1)])
+    await one.files(many, [b"%d" % number for number in range(NAMES_SCANNED_MAX + 1)])
     shared = await one.file(directory, b"shared")
     await one.do(Link(shared, 1, b"other name"))
     last = await one.file(many, b"last")
@@ -161,7 +161,7 @@ def test_addresses_will_do_and_a_path_that_is_not_there_is_said(group, tidefs_co
     assert "all" in done.stdout
     for path in ("/d/f", "e/f/g", "x" * 300):
         done = tidefs_command("locks", address, path, check=False)
-        assert done.returncode == Exit.WRONG
+        assert done.returncode == Exit.FAILURE
         assert path in done.stderr
         assert "Traceback" not in done.stderr
 

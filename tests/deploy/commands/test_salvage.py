@@ -60,7 +60,7 @@ FILES = {
 
 @pytest.fixture
 def cache(tmp_path):
-    with cache_directory(str(tmp_path / "elsewhere"), POINT, works_alone=True) as directory:
+    with cache_directory(str(tmp_path / "elsewhere"), POINT, works_offline=True) as directory:
         trio.run(work, directory)
     return Path(directory)
 
@@ -97,31 +97,31 @@ def test_nothing_is_overwritten_and_nothing_is_written_into_the_cache(cache, tmp
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "changes.txt").write_text("mine")
     (tmp_path / "link").symlink_to(cache)
-    assert salvage(cache, tmp_path / "out").exit_code == Exit.WRONG
+    assert salvage(cache, tmp_path / "out").exit_code == Exit.FAILURE
     assert files_in(tmp_path / "out") == {"changes.txt": b"mine"}
     assert salvage(cache, tmp_path / "link" / "out").exit_code == Exit.USAGE
-    assert salvage(cache, tmp_path / "out" / "changes.txt").exit_code == Exit.LACKING
-    assert salvage(tmp_path / "out", tmp_path / "new").exit_code == Exit.WRONG
+    assert salvage(cache, tmp_path / "out" / "changes.txt").exit_code == Exit.MISSING_PREREQUISITE
+    assert salvage(tmp_path / "out", tmp_path / "new").exit_code == Exit.FAILURE
 
 
 def test_changes_behind_damage_keep_their_paths(cache, tmp_path):
     with (cache / "journal").open("r+b") as journal:
         journal.write(b"\xff" * 40)
     done = salvage(cache, tmp_path / "out")
-    assert (done.exit_code, "journal is damaged" in done.output) == (Exit.PARTLY, True)
+    assert (done.exit_code, "journal is damaged" in done.output) == (Exit.PARTIAL, True)
     assert files_in(tmp_path / "out" / "files") == FILES
 
 
 def test_without_a_journal_files_are_exported_by_number(cache, tmp_path):
     (cache / "journal").unlink()
-    assert salvage(cache, tmp_path / "out").exit_code == Exit.PARTLY
+    assert salvage(cache, tmp_path / "out").exit_code == Exit.PARTIAL
     assert {*files_in(tmp_path / "out" / "unnamed").values()} >= {*FILES.values()} - {b""}
 
 
 def test_lost_content_is_named(cache, tmp_path):
     shutil.rmtree(cache / "c")
     done = salvage(cache, tmp_path / "out")
-    assert done.exit_code == Exit.PARTLY
+    assert done.exit_code == Exit.PARTIAL
     assert "files/d/edited: its content is not in the cache" in done.output
 
 

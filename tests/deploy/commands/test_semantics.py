@@ -102,7 +102,7 @@ def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_comma
         *("--modes", "nfs", "--rounds", "3", "--as-if", "strict"),
         check=False,
     )
-    assert done.returncode == Exit.WRONG
+    assert done.returncode == Exit.FAILURE
     for name in ("already-open", "store-buffering"):
         assert f"FORBIDDEN: nfs, {name}: " in done.stdout
     assert "Guaranteed by strict" in " ".join(done.stdout.split())
@@ -191,7 +191,7 @@ def test_mistakes(tmp_path):
     for limited in (["--modes", "nfs,strict"], ["--as-if", "afs"]):
         assert "only mode coda can do that" in refused(Exit.USAGE, address, *cut_off, *limited)
     missing = tmp_path / "none" / "report.html"
-    assert "create it first" in refused(Exit.LACKING, address, "--report", missing)
+    assert "create it first" in refused(Exit.MISSING_PREREQUISITE, address, "--report", missing)
     result = CliRunner().invoke(tidefs, ["semantics", address, "--only", "telepathy"])
     assert result.exit_code == Exit.USAGE
     assert "read-after-close" in result.output, "it says what there is"
@@ -199,7 +199,7 @@ def test_mistakes(tmp_path):
 
 def test_a_machine_without_fuse(tmp_path, monkeypatch):
     monkeypatch.setattr(point_module, "FUSE_DEVICE", str(tmp_path / "fuse"))
-    assert "modprobe fuse" in refused(Exit.LACKING, "127.0.0.1:1")
+    assert "modprobe fuse" in refused(Exit.MISSING_PREREQUISITE, "127.0.0.1:1")
 
 
 @pytest.mark.mount

@@ -184,11 +184,11 @@ def test_the_lock_keeps_others_off(tmp_path):
     waiting = threading.Event()
 
     def second():
-        def say(text):
+        def echo(text):
             assert "another tidefs command" in text
             waiting.set()
 
-        with locked(tmp_path, say):
+        with locked(tmp_path, echo):
             order.append("second")
 
     with locked(tmp_path, say_nothing):
@@ -235,7 +235,7 @@ def test_write_safely_replaces(tmp_path):
 
 
 def test_read_of_a_missing_file_names_it(tmp_path):
-    assert "cluster.toml" in fails(Exit.LACKING, read, tmp_path)
+    assert "cluster.toml" in fails(Exit.MISSING_PREREQUISITE, read, tmp_path)
 
 
 @pytest.mark.parametrize(

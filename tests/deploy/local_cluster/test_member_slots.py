@@ -42,7 +42,7 @@ def founded(cluster, member):
     """The configuration that a member's directory says it begins with."""
     data = str(cluster.member_directory(member) / "data")
     identity = Identity(cluster.file.cluster, METASERVER, member.server)
-    place = cluster.place(member)
+    place = cluster.address_of(member)
     return trio.run(open_directory, RealDisk(data), identity, data, place)
 
 
@@ -83,12 +83,12 @@ class TestCreation:
 
     def test_interrupted_before_the_directories_are_in_place(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_directories, "move_into_place", crash)
+            patch.setattr(data_directories, "rename_new", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
         cluster, made = open_or_create(tmp_path, THREE)
         assert not made
-        data_directories.move_into_place(tmp_path, cluster.file.of(METASERVER))
+        data_directories.rename_new(tmp_path, cluster.file.of(METASERVER))
         assert names(tmp_path) == {"cluster.toml", "meta-1", "meta-2", "meta-3"}
         for member in cluster.file.of(METASERVER):
             assert founded(cluster, member).voters
@@ -159,14 +159,14 @@ class TestNewOnes:
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
         assert [one.port for one in member_slots.add_members(cluster, 2)] == [0, 0]
 
-    @pytest.mark.parametrize("step", ["format_new", "set_aside", "move_into_place"])
+    @pytest.mark.parametrize("step", ["format_new", "retire", "rename_new"])
     def test_interrupted(self, step, cluster, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(data_directories, step, crash)
             with pytest.raises(CrashError):
                 member_slots.add_members(cluster, 2)
         cluster = open_cluster(cluster.directory)
-        data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))
+        data_directories.rename_new(cluster.directory, cluster.file.of(METASERVER))
         new = [one for one in cluster.file.of(METASERVER) if one.joining]
         new = new or member_slots.add_members(cluster, 2)
         for one in new:
@@ -213,7 +213,7 @@ class TestPassedOn:
         (cluster.directory / "meta-2").rename(cluster.directory.parent / "elsewhere")
         assert member_slots.replace_member(cluster, meta(cluster, 1), [])[1] is None
 
-    @pytest.mark.parametrize("step", ["set_aside", "format_new", "move_into_place"])
+    @pytest.mark.parametrize("step", ["retire", "format_new", "rename_new"])
     def test_interrupted(self, step, cluster, monkeypatch):
         old = meta(cluster, 1)
         with monkeypatch.context() as patch:
@@ -221,9 +221,9 @@ class TestPassedOn:
             with pytest.raises(CrashError):
                 member_slots.replace_member(cluster, old, [old.server])
         cluster = open_cluster(cluster.directory)
-        data_directories.move_into_place(cluster.directory, cluster.file.of(METASERVER))
+        data_directories.rename_new(cluster.directory, cluster.file.of(METASERVER))
         found = meta(cluster, 1)
-        if step == "set_aside":
+        if step == "retire":
             assert founded(cluster, old).voters, "nothing has happened"
         elif step == "format_new":
             assert data_directories.is_lost(cluster.member_directory(old)), (
@@ -247,7 +247,7 @@ class TestGivenUp:
 
     def test_interrupted_it_is_not_started_again(self, cluster, monkeypatch):
         with monkeypatch.context() as patch:
-            patch.setattr(data_directories, "set_aside", crash)
+            patch.setattr(data_directories, "retire", crash)
             with pytest.raises(CrashError):
                 member_slots.remove_members(cluster, [meta(cluster, 2).server], say_nothing)
         cluster = open_cluster(cluster.directory)

@@ -22,11 +22,11 @@ def acts(monkeypatch):
     """What was done to clusters, instead of doing it."""
     done = []
 
-    def start(self, say):
+    def start(self, echo):
         done.append("start")
         return Started([], {})
 
-    def stop(self, say, *, kill=False):
+    def stop(self, echo, *, kill=False):
         done.append("stop")
         return []
 
@@ -91,7 +91,7 @@ def test_it_is_stopped_also_when_its_use_failed(tmp_path, acts):
 
 
 def test_what_came_up_is_stopped_when_the_rest_did_not(tmp_path, acts, monkeypatch):
-    def start(self, say):
+    def start(self, echo):
         raise OSError("a port in use")
 
     monkeypatch.setattr(Cluster, "start", start)

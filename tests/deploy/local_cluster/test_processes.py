@@ -84,7 +84,7 @@ def test_pid_files_that_lead_nowhere(text, tmp_path):
 
 
 def test_end_waits_for_the_end(python, monkeypatch):
-    monkeypatch.setattr(processes, "SAY_AFTER_MS", processes.STOP_TIMEOUT_MS)
+    monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", processes.STOP_TIMEOUT_MS)
     one, two = python(OBEDIENT), python(OBEDIENT)
     stop_processes({"one": one.pid, "two": two.pid}, say_nothing)
     assert one.poll() is not None
@@ -98,7 +98,7 @@ def test_end_leaves_others_alone(python):
 
 
 def test_end_says_whom_it_waits_for_and_gives_up(python, monkeypatch):
-    monkeypatch.setattr(processes, "SAY_AFTER_MS", 20)
+    monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", 20)
     monkeypatch.setattr(processes, "STOP_TIMEOUT_MS", 100)
     stubborn = python(STUBBORN)
     said = []
@@ -107,11 +107,11 @@ def test_end_says_whom_it_waits_for_and_gives_up(python, monkeypatch):
     assert caught.value.exit_code == Exit.BUSY
     assert said == ["waiting for one to stop ..."]
 
-    def say(text):
+    def echo(text):
         if "killing" in text:  # which works, and may take a while
             monkeypatch.setattr(processes, "STOP_TIMEOUT_MS", 60_000)
 
-    stop_processes({"one": stubborn.pid}, say, kill=True)
+    stop_processes({"one": stubborn.pid}, echo, kill=True)
     assert stubborn.wait() == -9
 
 
@@ -134,18 +134,18 @@ def test_one_that_dies_does_not_keep_the_others_from_being_ready(tmp_path, pytho
     ready = tmp_path / "ready"
     second = Spawned("meta-2", python(OBEDIENT), ready, log, 0)
 
-    def say(text):
+    def echo(text):
         ready.write_text("")
 
     first = Spawned("meta-1", process, tmp_path / "never", log, 0)
     process.wait()
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(processes, "SAY_AFTER_MS", 0)
-        assert list(processes.wait_ready([first, second], say)) == ["meta-1"]
+        patch.setattr(processes, "PROGRESS_AFTER_MS", 0)
+        assert list(processes.wait_ready([first, second], echo)) == ["meta-1"]
 
 
 def test_a_server_that_is_never_ready_is_given_up(python, tmp_path, monkeypatch):
-    monkeypatch.setattr(processes, "SAY_AFTER_MS", 20)
+    monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", 20)
     monkeypatch.setattr(processes, "START_TIMEOUT_MS", 100)
     said = []
     slow = Spawned("meta-1", python(OBEDIENT), tmp_path / "ready", tmp_path / "log", 0)

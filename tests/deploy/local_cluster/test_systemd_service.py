@@ -72,7 +72,7 @@ def test_the_service_runs_as_the_owner_of_the_directory(tmp_path, units):
     install(directory, units)
     assert "\nUser=nobody\n" in (units / unit_name(directory)).read_text()
     os.chown(directory, 1234567, 0)
-    assert "useradd" in install(directory, units, code=Exit.LACKING)
+    assert "useradd" in install(directory, units, code=Exit.MISSING_PREREQUISITE)
 
 
 def test_undo_removes_only_the_own_unit(tmp_path, units):

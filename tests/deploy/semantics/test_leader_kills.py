@@ -38,10 +38,10 @@ def kills(monkeypatch, victim):
     made = LeaderKills(NoCluster(), Clock(), lambda text: None)
     made.started = []
     monkeypatch.setattr(made, "_leader", lambda: ("meta-1", victim.pid))
-    monkeypatch.setattr(leader_kills, "locked", lambda directory, say: contextlib.nullcontext())
+    monkeypatch.setattr(leader_kills, "locked", lambda directory, echo: contextlib.nullcontext())
 
     class Opened:
-        def start(self, say, only):
+        def start(self, echo, only):
             made.started += only
 
     monkeypatch.setattr(leader_kills, "open_cluster", lambda directory: Opened())
@@ -57,19 +57,19 @@ def test_killed_and_brought_back(kills, victim):
 
 
 def test_now_and_then(kills, victim):
-    assert not kills.now_and_then()
+    assert not kills.maybe_inject()
     kills._clock.now_ms = KILL_EVERY_MS
-    assert kills.now_and_then()
-    assert not kills.now_and_then(), "not soon again"
+    assert kills.maybe_inject()
+    assert not kills.maybe_inject(), "not soon again"
     kills._clock.now_ms = 2 * KILL_EVERY_MS
-    assert kills.now_and_then()
+    assert kills.maybe_inject()
     kills.wait()
     assert kills.count == 2
 
 
 def test_one_that_does_not_come_back_is_told_of(kills, monkeypatch):
     def fail(directory):
-        raise Failure(Exit.WRONG, "meta-1 did not start")
+        raise Failure(Exit.FAILURE, "meta-1 did not start")
 
     monkeypatch.setattr(leader_kills, "open_cluster", fail)
     kills.kill_leader()

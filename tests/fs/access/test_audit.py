@@ -28,7 +28,7 @@ def audit(clock, caplog):
 
 
 def test_a_line_says_who_where_and_what_without_secrets(audit, caplog):
-    audit.asked(PEER, "laptop", Enrol(b"the secret", b"a key"))
+    audit.requested(PEER, "laptop", Enrol(b"the secret", b"a key"))
     audit.refused(PEER, "laptop", RemoveAccess("a\nb"), "not allowed")
     assert caplog.messages == [
         "audit: laptop, client at tcp:10.0.0.7:5: asks for Enrol()",

@@ -8,11 +8,11 @@ import pytest
 from tidefs.fs import messages
 from tidefs.fs.access.guard import Guard
 from tidefs.fs.access.rights import (
-    OF_CHUNKSERVERS,
-    OF_CLIENTS,
-    OF_OWNERS,
-    OF_STRANGERS,
-    OF_THE_UNLIMITED,
+    CHUNKSERVER_REQUESTS,
+    CLIENT_REQUESTS,
+    OWNER_ONLY_REQUESTS,
+    UNAUTHENTICATED_REQUESTS,
+    UNLIMITED_ONLY_REQUESTS,
 )
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import (
@@ -28,7 +28,7 @@ from tidefs.fs.messages import (
 )
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.ports.network import STRANGER, Speaker
+from tidefs.fs.ports.network import UNAUTHENTICATED, Principal
 from tidefs.metaserver.state import entries
 
 BETWEEN_SERVERS = {
@@ -54,8 +54,8 @@ def all_messages():
 
 
 def test_each_message_was_thought_of():
-    reserved = BETWEEN_SERVERS | IN_THE_LOG | TO_CLIENTS | OF_OWNERS
-    assert {*all_messages()} == OF_CLIENTS | OF_STRANGERS | reserved
+    reserved = BETWEEN_SERVERS | IN_THE_LOG | TO_CLIENTS | OWNER_ONLY_REQUESTS
+    assert {*all_messages()} == CLIENT_REQUESTS | UNAUTHENTICATED_REQUESTS | reserved
 
 
 class Clock:
@@ -72,13 +72,13 @@ READER = access.Access(4, "reader", read_only=True)
 OFFICE = access.Access(5, "office", servers=[(CHUNKSERVER, 7)])
 
 
-def admission(speaker):
+def admission(principal):
     """As a metaserver has it."""
     found = {one.number: one for one in (LAPTOP, READER, OFFICE)}
-    if speaker.role == CLIENT:
-        return found.get(speaker.number)
-    machine = found.get(speaker.machine)
-    return machine if machine and (speaker.role, speaker.number) in machine.servers else None
+    if principal.role == CLIENT:
+        return found.get(principal.number)
+    machine = found.get(principal.machine)
+    return machine if machine and (principal.role, principal.number) in machine.servers else None
 
 
 @pytest.fixture
@@ -97,21 +97,21 @@ class Peer:
     closed = False
     name = "client at tcp:10.0.0.7:5"
 
-    def __init__(self, speaker, role, server=0):
-        self.speaker = speaker
+    def __init__(self, principal, role, server=0):
+        self.principal = principal
         self.remote = SimpleNamespace(role=role, server=server)
 
 
-def asked(guard, speaker, request):
+def asked(guard, principal, request):
     """What becomes of a request: it is served, or the code of the error."""
     served = []
-    peer = Peer(speaker, speaker.role or CLIENT if speaker else CLIENT)
-    if speaker is not None:
-        peer.remote.server = speaker.number
-    guard.opening()(peer)
+    peer = Peer(principal, principal.role or CLIENT if principal else CLIENT)
+    if principal is not None:
+        peer.remote.server = principal.number
+    guard.wrap_on_open()(peer)
     incoming = SimpleNamespace(request=request, peer=peer)
     try:
-        guard.handling(served.append)(incoming)
+        guard.wrap_handler(served.append)(incoming)
     except TideError as error:
         return error.code
     assert served == [incoming]
@@ -122,62 +122,62 @@ def asked(guard, speaker, request):
 def test_who_may_send_it(guard, kind):
     request = kind(*[()] * len(kind.__struct_fields__))
     assert asked(guard, None, request) == "served", "a local process"
-    assert asked(guard, Speaker("test", METASERVER, 1), request) == "served"
-    of_chunkserver = "served" if kind in OF_CHUNKSERVERS else Code.WRONG_ROLE
-    assert asked(guard, Speaker("test", CHUNKSERVER, 2), request) == of_chunkserver
-    of_stranger = "served" if kind in OF_STRANGERS else Code.ACCESS_DENIED
-    assert asked(guard, STRANGER, request) == of_stranger
-    of_client = "served" if kind in OF_CLIENTS else Code.WRONG_ROLE
-    assert asked(guard, Speaker("test", CLIENT, 3), request) == of_client
+    assert asked(guard, Principal("test", METASERVER, 1), request) == "served"
+    of_chunkserver = "served" if kind in CHUNKSERVER_REQUESTS else Code.WRONG_ROLE
+    assert asked(guard, Principal("test", CHUNKSERVER, 2), request) == of_chunkserver
+    of_stranger = "served" if kind in UNAUTHENTICATED_REQUESTS else Code.ACCESS_DENIED
+    assert asked(guard, UNAUTHENTICATED, request) == of_stranger
+    of_client = "served" if kind in CLIENT_REQUESTS else Code.WRONG_ROLE
+    assert asked(guard, Principal("test", CLIENT, 3), request) == of_client
     in_compound = meta.Compound([meta.Step(meta.GetStatus.METHOD, []), meta.Step(kind.METHOD, [])])
-    assert asked(guard, Speaker("test", CLIENT, 3), in_compound) == of_client
-    of_owner = "served" if kind in OF_CLIENTS | OF_OWNERS else Code.WRONG_ROLE
-    assert asked(guard, Speaker("test", CLIENT, access.OWNER), request) == of_owner
-    of_limited = "served" if kind in OF_CLIENTS - OF_THE_UNLIMITED else Code.WRONG_ROLE
-    assert asked(guard, Speaker("test", CLIENT, 4), request) == of_limited
+    assert asked(guard, Principal("test", CLIENT, 3), in_compound) == of_client
+    of_owner = "served" if kind in CLIENT_REQUESTS | OWNER_ONLY_REQUESTS else Code.WRONG_ROLE
+    assert asked(guard, Principal("test", CLIENT, access.OWNER), request) == of_owner
+    of_limited = "served" if kind in CLIENT_REQUESTS - UNLIMITED_ONLY_REQUESTS else Code.WRONG_ROLE
+    assert asked(guard, Principal("test", CLIENT, 4), request) == of_limited
 
 
 def test_an_unknown_step_is_for_the_server_to_refuse(guard):
     unknown = meta.Compound([meta.Step(0xFFFF, [])])
-    assert asked(guard, Speaker("test", CLIENT, 3), unknown) == "served"
+    assert asked(guard, Principal("test", CLIENT, 3), unknown) == "served"
 
 
 @pytest.mark.parametrize(
-    ("speaker", "role", "server", "code"),
+    ("principal", "role", "server", "code"),
     [
         (None, METASERVER, 1, None),
-        (Speaker("test", CHUNKSERVER, 7), CHUNKSERVER, 7, None),
-        (Speaker("test", CHUNKSERVER, 7), CHUNKSERVER, 8, Code.WRONG_ROLE),
-        (Speaker("test", CHUNKSERVER, 7), METASERVER, 7, Code.WRONG_ROLE),
-        (Speaker("test", CLIENT, 7), METASERVER, 7, Code.WRONG_ROLE),
-        (Speaker("other", CHUNKSERVER, 7), CHUNKSERVER, 7, Code.WRONG_ROLE),
-        (Speaker("test", CLIENT, 7), CLIENT, 0, Code.ACCESS_DENIED),
-        (Speaker("test", CHUNKSERVER, 7, machine=5), CHUNKSERVER, 7, None),
-        (Speaker("test", METASERVER, 7, machine=6), METASERVER, 7, None),
-        (Speaker("test", CHUNKSERVER, 8, machine=5), CHUNKSERVER, 8, Code.ACCESS_DENIED),
-        (Speaker("test", CHUNKSERVER, 7, machine=6), CHUNKSERVER, 7, Code.ACCESS_DENIED),
-        (STRANGER, CLIENT, 0, None),
-        (STRANGER, CHUNKSERVER, 7, Code.ACCESS_DENIED),
+        (Principal("test", CHUNKSERVER, 7), CHUNKSERVER, 7, None),
+        (Principal("test", CHUNKSERVER, 7), CHUNKSERVER, 8, Code.WRONG_ROLE),
+        (Principal("test", CHUNKSERVER, 7), METASERVER, 7, Code.WRONG_ROLE),
+        (Principal("test", CLIENT, 7), METASERVER, 7, Code.WRONG_ROLE),
+        (Principal("other", CHUNKSERVER, 7), CHUNKSERVER, 7, Code.WRONG_ROLE),
+        (Principal("test", CLIENT, 7), CLIENT, 0, Code.ACCESS_DENIED),
+        (Principal("test", CHUNKSERVER, 7, machine=5), CHUNKSERVER, 7, None),
+        (Principal("test", METASERVER, 7, machine=6), METASERVER, 7, None),
+        (Principal("test", CHUNKSERVER, 8, machine=5), CHUNKSERVER, 8, Code.ACCESS_DENIED),
+        (Principal("test", CHUNKSERVER, 7, machine=6), CHUNKSERVER, 7, Code.ACCESS_DENIED),
+        (UNAUTHENTICATED, CLIENT, 0, None),
+        (UNAUTHENTICATED, CHUNKSERVER, 7, Code.ACCESS_DENIED),
     ],
 )
-def test_who_may_connect(guard, speaker, role, server, code):
+def test_who_may_connect(guard, principal, role, server, code):
     opened = []
-    peer = Peer(speaker, role, server)
+    peer = Peer(principal, role, server)
     if code is None:
-        guard.opening(opened.append)(peer)
-        assert opened == ([] if speaker is STRANGER else [peer])
+        guard.wrap_on_open(opened.append)(peer)
+        assert opened == ([] if principal is UNAUTHENTICATED else [peer])
         return
     with pytest.raises(TideError) as caught:
-        guard.opening(opened.append)(peer)
+        guard.wrap_on_open(opened.append)(peer)
     assert caught.value.code is code
     assert not opened
 
 
 def test_a_client_may_connect_until_its_access_is_over(guard, clock):
     opened = []
-    peer = Peer(Speaker("test", CLIENT, LAPTOP.number), CLIENT)
-    guard.opening(opened.append)(peer)
+    peer = Peer(Principal("test", CLIENT, LAPTOP.number), CLIENT)
+    guard.wrap_on_open(opened.append)(peer)
     assert opened == [peer]
     clock.now_s = LAPTOP.until_s
     with pytest.raises(TideError, match="no access any more"):
-        guard.opening(opened.append)(peer)
+        guard.wrap_on_open(opened.append)(peer)

@@ -4,22 +4,22 @@ import pytest
 from msgspec.structs import replace
 from tidefs.fs.access import identity_files
 from tidefs.fs.access.identity_files import IdentityFiles
-from tidefs.fs.access.trust import Standing, succession_statement, trust_statement, wanted_stage
+from tidefs.fs.access.trust import TrustState, succession_statement, trust_statement, wanted_stage
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.authority import Phase, Renewal, Succession, Trust
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.ports.network import Speaker
-from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_half
+from tidefs.fs.ports.network import Principal
+from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_key_of
 from tidefs.fs.tls.signatures import examine, key_id, sign
 
 OLD, NEW, FOREIGN = (new_authority(name) for name in ("old", "new", "foreign"))
 KEY, SERVER_KEY = new_key(), new_key()
-LAPTOP, SERVER = Speaker("c", CLIENT, 7), Speaker("c", CHUNKSERVER, 9)
-PINS = [key_id(SERVER, public_half(SERVER_KEY))]
+LAPTOP, SERVER = Principal("c", CLIENT, 7), Principal("c", CHUNKSERVER, 9)
+PINS = [key_id(SERVER, public_key_of(SERVER_KEY))]
 
 
-def certificate(authority, speaker=LAPTOP, key=KEY):
-    return issue(authority, speaker, public_half(key))
+def certificate(authority, principal=LAPTOP, key=KEY):
+    return issue(authority, principal, public_key_of(key))
 
 
 def reply(phase, *authorities, issuer=None, vouching=OLD):
@@ -34,7 +34,7 @@ def reply(phase, *authorities, issuer=None, vouching=OLD):
     )
 
 
-START = Standing(certificate(OLD), [OLD.certificate], [])
+START = TrustState(certificate(OLD), [OLD.certificate], [])
 STEPS = [
     reply(Phase.PINNING, OLD),
     reply(Phase.TRUSTING, OLD, NEW),

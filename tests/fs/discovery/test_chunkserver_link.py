@@ -8,7 +8,7 @@ from tidefs.fs.discovery.chunkserver_link import reach_chunkserver
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONNECT_TIMEOUT_MS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork
@@ -43,15 +43,15 @@ async def test_the_address_that_answers_is_taken(ports, silent, nursery):
         listeners.append(listener)
     hello = Identity("cluster", CLIENT, 0).hello()
     began = trio.current_time()
-    place = ServerPlace(7, "there", [silent, *addresses])
+    place = ServerAddress(7, "there", [silent, *addresses])
     peer = await reach_chunkserver(ports, place, hello, "here", nursery)
     assert peer.remote.server == 7
     assert trio.current_time() - began < CONNECT_TIMEOUT_MS / 1000
     with pytest.raises(TideError) as caught:
-        await reach_chunkserver(ports, ServerPlace(7, "", addresses[:2]), hello, "here", nursery)
+        await reach_chunkserver(ports, ServerAddress(7, "", addresses[:2]), hello, "here", nursery)
     assert caught.value.code is Code.DISCONNECTED
     assert f"{addresses[1]}: that is chunkserver" in caught.value.detail
     with pytest.raises(TideError, match="no address that can be reached from this machine"):
-        await reach_chunkserver(ports, ServerPlace(7, "", addresses[:1]), hello, "here", nursery)
+        await reach_chunkserver(ports, ServerAddress(7, "", addresses[:1]), hello, "here", nursery)
     for listener in listeners:
         listener.close()

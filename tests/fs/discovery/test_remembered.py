@@ -4,22 +4,22 @@ import pytest
 import trio
 from tidefs.fs.access.keyring import Keyring
 from tidefs.fs.discovery.members import Contact, Members
-from tidefs.fs.discovery.remembered import MemberMemory, remembered_in
+from tidefs.fs.discovery.remembered import MembersFile, read_known_members
 from tidefs.fs.messages.access import Enrolled
-from tidefs.fs.messages.places import ServerPlace
-from tidefs.fs.messages.remembered import FILE, Remembered
+from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.remembered import FILE, KnownMembers
 from tidefs.fs.ports.disk_real import RealDisk
 
 
 def view(*servers, removed=(), moved=None, port=1):
-    places = [ServerPlace(one, f"host{one}", ["unix:/s", f"tcp:{one}:{port}"]) for one in servers]
-    return Remembered(places, list(removed), moved or {})
+    places = [ServerAddress(one, f"host{one}", ["unix:/s", f"tcp:{one}:{port}"]) for one in servers]
+    return KnownMembers(places, list(removed), moved or {})
 
 
 def store(directory, *views, configured=()):
     for writer, one in enumerate(views):
-        trio.run(MemberMemory(RealDisk(str(directory)), writer, configured).add, one)
-    return remembered_in([directory])
+        trio.run(MembersFile(RealDisk(str(directory)), writer, configured).add, one)
+    return read_known_members([directory])
 
 
 def test_an_outdated_writer_neither_drops_nor_revives_a_member(tmp_path):
@@ -39,7 +39,7 @@ def test_a_new_address_is_kept_until_the_group_reports_it(tmp_path):
 )
 def test_a_damaged_file_is_empty_and_is_replaced(tmp_path, content):
     (tmp_path / FILE).write_bytes(content)
-    assert remembered_in([tmp_path, tmp_path / "missing"]) == Remembered()
+    assert read_known_members([tmp_path, tmp_path / "missing"]) == KnownMembers()
     assert store(tmp_path, view(1)) == view(1)
 
 
@@ -50,7 +50,7 @@ def test_nothing_is_written_while_the_configuration_lists_all_members(tmp_path):
 
 
 def test_a_file_that_cannot_be_written_is_only_logged(tmp_path, caplog):
-    assert not trio.run(MemberMemory(RealDisk(str(tmp_path / "missing")), 1).save, view(1))
+    assert not trio.run(MembersFile(RealDisk(str(tmp_path / "missing")), 1).save, view(1))
     assert "cannot be remembered" in caplog.text
 
 
@@ -63,8 +63,8 @@ def test_remembered_addresses_are_asked_but_are_not_configured():
 
 def test_a_learned_address_selects_an_identity_unless_a_token_of_another_cluster_had_it(tmp_path):
     keyring = Keyring(tmp_path)
-    keyring.keep(Enrolled("other", b""), b"", b"", ["tcp:3:1"])
-    keyring.keep(Enrolled("own", b""), b"", b"", ["tcp:1:1"])
+    keyring.store(Enrolled("other", b""), b"", b"", ["tcp:3:1"])
+    keyring.store(Enrolled("own", b""), b"", b"", ["tcp:1:1"])
     store(tmp_path / "own", view(1, 2, 3))
     assert keyring.directory_for(["tcp:9:1", "tcp:2:1"]) == tmp_path / "own"
     assert keyring.directory_for(["tcp:3:1"]) == tmp_path / "other"

@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ports import disk_real
-from tidefs.fs.ports.disk_real import Pace, RealDisk
+from tidefs.fs.ports.disk_real import LatencyTracker, RealDisk
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ class Syncs:
     """Syncs that last as long as they are told to, by a clock that they move."""
 
     def __init__(self, monkeypatch) -> None:
-        self.pace = Pace()
+        self.pace = LatencyTracker()
         self.now_us = self.waited_us = 0
         monkeypatch.setattr(disk_real.time, "perf_counter_ns", lambda: self.now_us * 1000)
         monkeypatch.setattr(disk_real, "waited_for_cpu_ns", lambda: self.waited_us * 1000)
@@ -154,7 +154,7 @@ class Syncs:
             self.now_us += device_us + cpu_us
             self.waited_us += cpu_us
 
-        for _ in range(disk_real.CALLS_REMEMBERED + 1):
+        for _ in range(disk_real.CALLS_TRACKED + 1):
             self.pace.measure(sync)
 
 
@@ -185,7 +185,7 @@ def test_a_busy_machine_is_not_asked_at_each_sync(monkeypatch):
     )
     syncs.take(300, cpu_us=4000)
     assert syncs.pace.inline(0)
-    assert len(asked) < disk_real.CALLS_REMEMBERED / 2
+    assert len(asked) < disk_real.CALLS_TRACKED / 2
 
 
 def test_short_reads_wait_in_place_only_while_the_disk_is_fast(disk, monkeypatch):

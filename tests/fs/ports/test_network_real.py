@@ -328,7 +328,7 @@ CUT = """if True:
             print(error.detail)
 
     loopback("up")
-    network_real.UNHEARD_MAX_MS = 500
+    network_real.UNACKNOWLEDGED_MAX_MS = 500
     trio.run(main)
 """
 

@@ -5,7 +5,7 @@ from tidefs.fs.attributes import Attributes
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import WAITING_CALLS_MAX
-from tidefs.fs.messages.base import Done, as_sent
+from tidefs.fs.messages.base import Done, to_wire
 from tidefs.fs.messages.chunk import ChunkData, Heartbeat, ReadChunk
 from tidefs.fs.messages.hello import ANY_CLUSTER, Hello
 from tidefs.fs.messages.meta import Layout
@@ -455,14 +455,14 @@ def test_a_field_that_the_other_side_does_not_know(rate):
     ends.ask(Grown(10, 5, rate=rate))
     ends.flow()
     assert [asked.request for asked in ends.asked] == [BEAT]
-    assert as_sent(Grown(10, 5, rate=rate)) == ((10, 5) if rate == 0 else (10, 5, 0, 5))
+    assert to_wire(Grown(10, 5, rate=rate)) == ((10, 5) if rate == 0 else (10, 5, 0, 5))
 
 
 def test_a_last_list_is_not_sent_while_it_is_empty():
     """A release without the field would refuse it."""
     attributes = Attributes(*range(1, 15))
-    assert len(as_sent(Layout(attributes, []))) == 2
-    assert len(as_sent(Layout(attributes, [], [b"capability"]))) == 3
+    assert len(to_wire(Layout(attributes, []))) == 2
+    assert len(to_wire(Layout(attributes, [], [b"capability"]))) == 3
 
 
 def test_a_timeout_restarts_when_an_earlier_transfer_ends_and_not_for_a_later_one():

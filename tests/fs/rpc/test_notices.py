@@ -58,7 +58,7 @@ def frame_of(*header):
 def test_a_notice_arrives_with_its_payload_in_both_directions():
     near, far = ends()
     for sender, receiver in ((near, far), (far, near)):
-        assert sender.tell(APPEND, [b"he", b"llo"])
+        assert sender.notify(APPEND, [b"he", b"llo"])
         (frame,) = taken(sender)
         assert frame.header[0] == NOTICE
         told = receiver.received(frame)
@@ -68,7 +68,7 @@ def test_a_notice_arrives_with_its_payload_in_both_directions():
 def test_a_notice_takes_no_credit_and_leaves_nothing_to_answer():
     near, far = ends()
     for _ in range(10):
-        near.tell(PULSE)
+        near.notify(PULSE)
     told = [far.received(frame) for frame in taken(near)]
     assert len(told) == 10
     assert near.calling == far.serving == 0
@@ -80,7 +80,7 @@ def test_a_notice_takes_no_credit_and_leaves_nothing_to_answer():
 
 def test_a_notice_may_arrive_twice():
     near, far = ends()
-    near.tell(PULSE)
+    near.notify(PULSE)
     (frame,) = taken(near)
     assert far.received(frame).request == far.received(frame).request == PULSE
 
@@ -88,25 +88,25 @@ def test_a_notice_may_arrive_twice():
 def test_notices_are_dropped_while_too_much_is_unsent(monkeypatch):
     monkeypatch.setattr(connection_module, "NOTICE_BACKLOG_MAX_BYTES", 1000)
     near, _ = ends()
-    assert near.tell(APPEND, [bytes(2000)])
+    assert near.notify(APPEND, [bytes(2000)])
     unsent_bytes = near.unsent_bytes
-    assert not near.tell(PULSE)
+    assert not near.notify(PULSE)
     assert near.unsent_bytes == unsent_bytes
     near.sent(1500)
-    assert near.tell(PULSE)
+    assert near.notify(PULSE)
 
 
 def test_notices_to_a_closed_connection_are_dropped():
     near, _ = ends()
     near.close("the cable is cut")
-    assert not near.tell(PULSE)
-    assert not Connection("x", hello=NEAR.hello()).tell(PULSE)
+    assert not near.notify(PULSE)
+    assert not Connection("x", hello=NEAR.hello()).notify(PULSE)
 
 
 def test_a_notice_that_fits_no_frame_leaves_no_trace():
     near, _ = ends()
     with pytest.raises(TideError) as caught:
-        near.tell(APPEND, [bytes(5 << 20)])
+        near.notify(APPEND, [bytes(5 << 20)])
     assert caught.value.code is Code.TOO_LARGE
     assert not near.out
 
@@ -127,7 +127,7 @@ def test_a_bad_notice_is_refused_and_the_connection_goes_on(header, code, words)
     assert caught.value.code is code
     assert words in caught.value.detail
     assert not far.out
-    near.tell(PULSE)
+    near.notify(PULSE)
     assert far.received(taken(near)[0]).request == PULSE
 
 
@@ -151,7 +151,7 @@ def test_a_notice_in_place_of_a_welcome_that_was_lost_is_lost_as_well():
     far = Connection("unix:/x#1", identity=FAR)
     far.received(taken(near)[0])
     (welcome,) = taken(far)
-    assert far.tell(PULSE)
+    assert far.notify(PULSE)
     (notice,) = taken(far)
     assert near.received(notice) is None
     near.received(welcome)
@@ -216,8 +216,8 @@ async def test_notices_both_ways(address):
 
     async with joined(address, takes, lambda incoming: near_got.append(incoming.request)) as peers:
         near, far = peers
-        assert near.tell(APPEND, [b"hello"])
-        assert far.tell(PULSE)
+        assert near.notify(APPEND, [b"hello"])
+        assert far.notify(PULSE)
         await until(lambda: far_got and near_got)
         assert await near.call(Beat(1, 2)) == Done()
     assert far_got[0] == (APPEND, b"hello", True)
@@ -230,7 +230,7 @@ async def test_a_notice_has_left_when_tell_returns(address, sends):
     got = []
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
         del sends[:]
-        assert near.tell(APPEND, [b"hello"])
+        assert near.notify(APPEND, [b"hello"])
         assert near._connection.unsent_bytes == 0
         assert len(sends) == 1
         await until(lambda: got)
@@ -241,9 +241,9 @@ async def test_notices_that_are_told_together_share_a_system_call(address, sends
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
         del sends[:]
         for _ in range(4):
-            assert near.tell(PULSE, more=True)
+            assert near.notify(PULSE, more=True)
         assert not sends
-        assert near.tell(PULSE)
+        assert near.notify(PULSE)
         assert len(sends) == 1
         await until(lambda: len(got) == 5)
         assert len(sends) == 1
@@ -252,7 +252,7 @@ async def test_notices_that_are_told_together_share_a_system_call(address, sends
 async def test_a_notice_of_which_more_were_to_follow_leaves_anyway(address):
     got = []
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
-        near.tell(PULSE, more=True)
+        near.notify(PULSE, more=True)
         await until(lambda: got)
 
 
@@ -260,13 +260,13 @@ async def test_notices_that_a_handler_tells_go_with_the_answers_of_its_pass(addr
     answers = []
 
     def tells_back(incoming):
-        incoming.peer.tell(TimeoutNow(term=incoming.request.term))
+        incoming.peer.notify(TimeoutNow(term=incoming.request.term))
 
     async with joined(address, tells_back, answers.append) as peers:
         near, _ = peers
         del sends[:]
         for term in range(6):
-            near.tell(TimeoutNow(term=term), more=term < 5)
+            near.notify(TimeoutNow(term=term), more=term < 5)
         await until(lambda: len(answers) == 6)
         assert len(sends) == 2
     assert [incoming.request.term for incoming in answers] == list(range(6))
@@ -281,16 +281,17 @@ async def test_notices_to_one_that_does_not_read_are_dropped_and_those_after_it_
         real, body = far._receive, bytes(1 << 20)
         far._receive = lambda: gate.is_set() and real()
         told = [
-            near.tell(Append(1, index, 1, 0, 1, [(1, 0, len(body))]), [body]) for index in range(64)
+            near.notify(Append(1, index, 1, 0, 1, [(1, 0, len(body))]), [body])
+            for index in range(64)
         ]
         assert 8 <= sum(told) < 64
         assert near._connection.unsent_bytes <= NOTICE_BACKLOG_MAX_BYTES + 2 * len(body)
-        assert not near.tell(PULSE)
+        assert not near.notify(PULSE)
         gate.set()
         far._read()
         await until(lambda: len(got) == sum(told))
         assert [append.previous_index for append in got] == [n for n in range(64) if told[n]]
-        assert near.tell(PULSE)
+        assert near.notify(PULSE)
 
 
 async def test_an_error_about_a_notice_is_logged_once_and_answered_never(address, caplog):
@@ -302,11 +303,11 @@ async def test_an_error_about_a_notice_is_logged_once_and_answered_never(address
 
     async with joined(address, refuses) as (near, far):
         for term in range(5):
-            near.tell(TimeoutNow(term=term))
+            near.notify(TimeoutNow(term=term))
         await until(lambda: len(served) == 5)
         near._connection._put(encode((NOTICE, 0xFFFF, [])))
         near._connection._put(encode((NOTICE, 0xFFFE, [])))
-        near.tell(TimeoutNow(term=9))
+        near.notify(TimeoutNow(term=9))
         await until(lambda: len(served) == 6)
         assert not far._connection.unsent_bytes
         assert not near.closed
@@ -331,7 +332,7 @@ async def test_what_is_wrong_with_a_peer_is_not_said_again_when_it_comes_back(ad
             hello = NEAR._replace(server=server).hello()
             near = await connect(PORTS, listener.address, hello, no_requests, nursery)
             served.clear()
-            near.tell(PULSE)
+            near.notify(PULSE)
             await until(lambda: served)
             near.close("done")
         nursery.cancel_scope.cancel()
@@ -347,8 +348,8 @@ async def test_a_handler_of_a_notice_that_breaks_hurts_nobody(address, caplog):
         raise KeyError("oops")
 
     async with joined(address, breaks_later) as (near, _):
-        near.tell(PULSE)
-        near.tell(PULSE)
+        near.notify(PULSE)
+        near.notify(PULSE)
         await until(lambda: len(served) == 2)
         assert not near.closed
     assert "Heartbeat from metaserver 0000000000000001" in caplog.text
@@ -359,6 +360,6 @@ async def test_tell_on_a_connection_that_just_broke_says_nothing_and_ends_it(add
     async with joined(address, no_requests) as (near, far):
         far._stream.close()
         with trio.fail_after(10):
-            while near.tell(PULSE):
+            while near.notify(PULSE):
                 await trio.lowlevel.checkpoint()
             await near.wait_closed()

@@ -490,7 +490,7 @@ class Broken:
     """A stream that takes nothing any more, but still has something to read."""
 
     remote = "x"
-    speaker = None
+    principal = None
 
     def __init__(self, *pieces):
         self._pieces = [b"".join(encode((0, CLIENT.hello()))), *pieces]

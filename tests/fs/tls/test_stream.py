@@ -7,13 +7,13 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.ports.network import STRANGER, Speaker
+from tidefs.fs.ports.network import UNAUTHENTICATED, Principal
 from tidefs.fs.ports.network_real import RealNetwork
-from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_half
+from tidefs.fs.tls.certificates import issue, new_authority, new_key, public_key_of
 from tidefs.fs.tls.network import Credentials, TlsNetwork
 
-SERVER = Speaker("test", CHUNKSERVER, 7)
-LAPTOP = Speaker("test", CLIENT, 9)
+SERVER = Principal("test", CHUNKSERVER, 7)
+LAPTOP = Principal("test", CLIENT, 9)
 
 
 class Narrow:
@@ -47,13 +47,13 @@ class NarrowNetwork(RealNetwork):
         return stream if self._chance is None else Narrow(stream, self._chance)
 
 
-def credentials(directory, authority, speaker):
+def credentials(directory, authority, principal):
     key = new_key()
-    (directory / f"{speaker.role}.key").write_bytes(key)
-    certificate = directory / f"{speaker.role}.pem"
-    certificate.write_bytes(issue(authority, speaker, public_half(key)))
+    (directory / f"{principal.role}.key").write_bytes(key)
+    certificate = directory / f"{principal.role}.pem"
+    certificate.write_bytes(issue(authority, principal, public_key_of(key)))
     trusted = authority.certificate.decode()
-    return Credentials(str(certificate), str(directory / f"{speaker.role}.key"), trusted)
+    return Credentials(str(certificate), str(directory / f"{principal.role}.key"), trusted)
 
 
 @pytest.fixture
@@ -99,7 +99,7 @@ async def test_all_bytes_arrive_in_order(tmp_path, authority, seed):
     chance, speakers = random.Random(seed), []
 
     async def echo(stream):
-        speakers.append(stream.speaker)
+        speakers.append(stream.principal)
         await send(stream, await receive(stream, len(data)), chance)
 
     data = chance.randbytes(chance.choice([1, 16_384, 700_000]))
@@ -110,7 +110,7 @@ async def test_all_bytes_arrive_in_order(tmp_path, authority, seed):
         stream = await client.connect(address)
         nursery.start_soon(send, stream, data, chance)
         assert await receive(stream, len(data)) == data
-        assert (stream.speaker, speakers) == (SERVER, [LAPTOP])
+        assert (stream.principal, speakers) == (SERVER, [LAPTOP])
         stream.close()
         nursery.cancel_scope.cancel()
 
@@ -119,7 +119,7 @@ async def test_who_proves_nothing_is_a_stranger(tmp_path, authority):
     met = []
 
     async def meet(stream):
-        met.append(stream.speaker)
+        met.append(stream.principal)
 
     server = TlsNetwork(RealNetwork(), credentials(tmp_path, authority, SERVER))
     nobody = Credentials("", "", authority.certificate.decode())
@@ -127,7 +127,7 @@ async def test_who_proves_nothing_is_a_stranger(tmp_path, authority):
         address = await nursery.start(serve, server, meet)
         stream = await TlsNetwork(RealNetwork(), nobody).connect(address)
         assert await receive(stream, 1) == b""
-        assert met == [STRANGER]
+        assert met == [UNAUTHENTICATED]
         stream.close()
         nursery.cancel_scope.cancel()
 

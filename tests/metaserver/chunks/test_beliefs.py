@@ -111,10 +111,10 @@ class Asker:
 
     async def ask(self, request, mutation=None):
         """Until it is answered, on whatever connection."""
-        while not await self.ask_once(request, mutation):
+        while not await self.request_once(request, mutation):
             await self.who.is_back.wait()
 
-    async def ask_once(self, request, mutation):
+    async def request_once(self, request, mutation):
         answered = trio.Event()
         outcome = []
 

@@ -8,7 +8,7 @@ from tidefs.fs.access.capabilities import TO_READ, Right, allows
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access
 from tidefs.fs.messages.hello import CHUNKSERVER
-from tidefs.metaserver.chunks.capabilities import CHANGED_EACH_S, Capabilities
+from tidefs.metaserver.chunks.capabilities import ROTATION_INTERVAL_S, Capabilities
 from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
 
 PLACE = SimpleNamespace(handle=5)
@@ -70,19 +70,19 @@ def is_valid(given, keys):
 async def test_a_capability_outlives_one_change_of_keys(make, autojump_clock):
     capabilities, servers, _ = make(State())
     assert capabilities.keys.servers == [7]
-    (given,) = capabilities.give([PLACE], Right.READ)
-    await trio.sleep(CHANGED_EACH_S * 1.5)
+    (given,) = capabilities.issue([PLACE], Right.READ)
+    await trio.sleep(ROTATION_INTERVAL_S * 1.5)
     (first,) = servers.told
     assert is_valid(given, first)
-    await trio.sleep(CHANGED_EACH_S)
+    await trio.sleep(ROTATION_INTERVAL_S)
     assert not is_valid(given, servers.told[1])
-    assert is_valid(*capabilities.give([PLACE], Right.READ), capabilities.keys)
+    assert is_valid(*capabilities.issue([PLACE], Right.READ), capabilities.keys)
 
 
 async def test_all_end_when_a_machine_loses_access(make, autojump_clock):
     state = State()
     capabilities, servers, _ = make(state)
-    (given,) = capabilities.give([PLACE], Right.READ_WRITE)
+    (given,) = capabilities.issue([PLACE], Right.READ_WRITE)
     state.machines.pop()
     capabilities.access_changed()
     await trio.sleep(1)
@@ -116,9 +116,9 @@ async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump
     state.secured = False
     capabilities, servers, _ = make(state)
     assert capabilities.keys is None
-    assert capabilities.give([PLACE], Right.READ_WRITE) == []
+    assert capabilities.issue([PLACE], Right.READ_WRITE) == []
     capabilities.check(PLACE.handle, b"")
-    await trio.sleep(2 * CHANGED_EACH_S)
+    await trio.sleep(2 * ROTATION_INTERVAL_S)
     assert servers.told == []
     state.secured = True
     capabilities.access_changed()
@@ -127,4 +127,4 @@ async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump
     with pytest.raises(TideError) as caught:
         capabilities.check(PLACE.handle, b"")
     assert caught.value.code is Code.NO_CAPABILITY
-    capabilities.check(PLACE.handle, *capabilities.give([PLACE], Right.READ_WRITE))
+    capabilities.check(PLACE.handle, *capabilities.issue([PLACE], Right.READ_WRITE))

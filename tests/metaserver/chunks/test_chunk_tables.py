@@ -4,7 +4,7 @@ import random
 
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages.chunk import ChunkReport
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, Garbage, GarbageCollector
 from tidefs.metaserver.chunks.handles import HandleAllocator, VersionCounter
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
@@ -114,7 +114,7 @@ def test_the_same_luck_gives_the_same_place():
 def known(*numbers):
     servers = Chunkservers(dead_ns=100)
     for number in numbers:
-        servers.register(ServerPlace(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
+        servers.register(ServerAddress(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
         servers.report(number, [], last=True)
     return servers
 
@@ -123,7 +123,7 @@ def test_a_report_replaces_the_list_but_not_what_came_meanwhile():
     servers = known(1)
     servers.holds(1, 10, Replica(5, True))
     servers.holds(1, 11, Replica(5, True))
-    servers.register(ServerPlace(1, "h1", []), 1, 0, 0, 0)
+    servers.register(ServerAddress(1, "h1", []), 1, 0, 0, 0)
     assert servers.good(10, 5), "the old list is believed until the new one is whole"
     servers.report(1, [ChunkReport(10, 5, True)], last=False)
     servers.holds(1, 12, Replica(7, True))
@@ -140,7 +140,7 @@ def test_the_best_copies_that_are_up_are_good():
     assert [s.server for s in servers.good(10, 5)] == [3]
     servers.disconnected(3, 50)
     assert [s.server for s in servers.good(10, 5)] == [1], "most of its blocks are right"
-    assert servers.whole(10, 5) == []
+    assert servers.intact(10, 5) == []
 
 
 def test_who_says_nothing_is_silent():
@@ -180,7 +180,7 @@ def test_copies_that_are_stale_or_damaged_are_of_no_use():
     servers = holding({1: 5, 2: 4, 3: 5})
     servers.damaged(3, 10, Damage(5, 0))
     need = need_of(10, 5, servers.holders(10), 3, nobody)
-    assert (need.copies, need.missing, need.useless, need.holders) == (1, 2, (2, 3), (1,))
+    assert (need.available, need.missing, need.unusable, need.holders) == (1, 2, (2, 3), (1,))
 
 
 def test_damaged_copies_are_put_together_where_there_are_no_others():
@@ -188,11 +188,11 @@ def test_damaged_copies_are_put_together_where_there_are_no_others():
     for number in (1, 2, 3):
         servers.damaged(number, 10, Damage(5, number))
     need = need_of(10, 5, servers.holders(10), 3, nobody)
-    assert (need.copies, need.missing, need.useless, need.holders) == (1, 3, (1, 2, 3, 4), ())
+    assert (need.available, need.missing, need.unusable, need.holders) == (1, 3, (1, 2, 3, 4), ())
     assert {order.target for order in orders_for([need], candidates(3))} <= {1, 2, 3}
     for number in (1, 2, 3):
         servers.drops(number, 10)
-    assert need_of(10, 5, servers.holders(10), 3, nobody).copies == 0, "a stale one is no help"
+    assert need_of(10, 5, servers.holders(10), 3, nobody).available == 0, "a stale one is no help"
 
 
 def test_who_is_only_restarted_is_waited_for():
@@ -200,17 +200,17 @@ def test_who_is_only_restarted_is_waited_for():
     servers.disconnected(3, 0)
     assert need_of(10, 5, servers.holders(10), 3, everybody) is None
     need = need_of(10, 5, servers.holders(10), 3, nobody)
-    assert (need.copies, need.missing, need.useless) == (2, 1, ())
+    assert (need.available, need.missing, need.unusable) == (2, 1, ())
 
 
 def test_who_has_not_told_all_it_holds_may_have_a_copy():
     servers = holding({1: 5, 2: 5})
 
     def register(number):
-        servers.register(ServerPlace(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
+        servers.register(ServerAddress(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
 
     def need(is_awaited):
-        return need_of(10, 5, servers.holders(10), 3, is_awaited, servers.listing())
+        return need_of(10, 5, servers.holders(10), 3, is_awaited, servers.with_incomplete_report())
 
     assert need(nobody).missing == 1
     register(3)

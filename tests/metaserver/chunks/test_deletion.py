@@ -7,7 +7,7 @@ import pytest
 import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.chunks.deletion import DELETED_AT_ONCE, Deletion
 from tidefs.metaserver.chunks.locations import Chunkservers, Replica
 
@@ -31,7 +31,7 @@ class Place:
     def __init__(self):
         self.servers = Chunkservers(dead_ns=1)
         for server in SERVERS:
-            self.servers.register(ServerPlace(server, "", []), 1, 1, 1, 0)
+            self.servers.register(ServerAddress(server, "", []), 1, 1, 1, 0)
             for handle in MANY:
                 self.servers.holds(server, handle, Replica(5, clean=True))
         self.peers = {server: Peer() for server in SERVERS}

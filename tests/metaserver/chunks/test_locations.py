@@ -5,7 +5,7 @@ import random
 import pytest
 from tidefs.fs.limits import GIB
 from tidefs.fs.messages.chunk import ChunkReport
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
 
 SERVERS = (1, 2, 3, 4)
@@ -15,7 +15,7 @@ HANDLES = (*range(60, 70), 1 << 40)
 def known():
     servers = Chunkservers(dead_ns=100)
     for number in SERVERS:
-        servers.register(ServerPlace(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
+        servers.register(ServerAddress(number, f"h{number}", []), 1, 20 * GIB, 10 * GIB, 0)
         servers.report(number, [], last=True)
     return servers
 
@@ -54,7 +54,7 @@ def test_whatever_comes_in_a_list_is_known(seed):
     for _ in range(60):
         server = chance.choice(SERVERS)
         if chance.random() < 0.3:
-            servers.register(ServerPlace(server, "", []), 1, 0, 0, 0)
+            servers.register(ServerAddress(server, "", []), 1, 0, 0, 0)
         gone = chance.sample(HANDLES, chance.randrange(5))
         servers.drops_all(server, gone)
         wanted = {
@@ -108,7 +108,7 @@ def test_what_may_have_too_few_or_too_many_copies_is_noted():
     assert changes(servers) == [61]
     servers.disconnected(3, 50)
     assert changes(servers) == [62]
-    servers.register(ServerPlace(2, "h2", []), 1, 0, 0, 60)
+    servers.register(ServerAddress(2, "h2", []), 1, 0, 0, 60)
     assert changes(servers) == [60, 61]
     servers.report(2, [], last=True)
     assert changes(servers) == [60, 61]
@@ -126,15 +126,15 @@ def test_a_chunk_with_all_its_copies_is_recognised():
     servers = known()
     for server in (1, 2, 3):
         servers.holds(server, 60, Replica(5, clean=True))
-    assert servers.has_all_copies(60, 5, 3)
-    assert not servers.has_all_copies(60, 6, 3), "they are stale"
-    assert not servers.has_all_copies(60, 5, 2), "one is too many"
+    assert servers.is_fully_replicated(60, 5, 3)
+    assert not servers.is_fully_replicated(60, 6, 3), "they are stale"
+    assert not servers.is_fully_replicated(60, 5, 2), "one is too many"
     servers.damaged(1, 60, Damage(5, 0))
-    assert not servers.has_all_copies(60, 5, 3)
+    assert not servers.is_fully_replicated(60, 5, 3)
     servers.drops(1, 60)
     servers.holds(1, 60, Replica(5, clean=False))
-    assert not servers.has_all_copies(60, 5, 3)
+    assert not servers.is_fully_replicated(60, 5, 3)
     servers.holds(1, 60, Replica(5, clean=True))
-    assert servers.has_all_copies(60, 5, 3)
+    assert servers.is_fully_replicated(60, 5, 3)
     servers.disconnected(1, 50)
-    assert not servers.has_all_copies(60, 5, 3)
+    assert not servers.is_fully_replicated(60, 5, 3)

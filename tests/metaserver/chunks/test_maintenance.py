@@ -7,12 +7,12 @@ from tidefs.fs.limits import CHUNK_BYTES, GIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.meta import Commit, NewChunk
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks import maintenance
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
-from tidefs.metaserver.chunks.lacking import LackingChunks
+from tidefs.metaserver.chunks.lacking import UnderReplicatedChunks
 from tidefs.metaserver.chunks.maintenance import Maintenance
 from tidefs.metaserver.chunks.rereplication import UnderReplicated
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
@@ -57,7 +57,7 @@ class Leader:
         )
 
     def register(self, server):
-        place = ServerPlace(server, f"h{server}", [])
+        place = ServerAddress(server, f"h{server}", [])
         self.chunks.servers.register(place, 1, 20 * GIB, 10 * GIB, self.now_ns())
         reports = [ChunkReport(handle, VERSION, True) for handle in range(1, CHUNKS + 1)]
         self.chunks.report(server, unpacked(reports), last=True)
@@ -130,7 +130,7 @@ async def test_a_volume_that_wants_another_number_of_copies_is_looked_at(autojum
 
 
 async def test_now_and_then_all_chunks_are_looked_at(autojump_clock, leader, monkeypatch):
-    monkeypatch.setattr(maintenance, "LOOK_AT_ALL_MS", 20 * MINUTE * 1000)
+    monkeypatch.setattr(maintenance, "FULL_SCAN_INTERVAL_MS", 20 * MINUTE * 1000)
     leader.chunks.servers.drops(2, 7)
     leader.chunks.servers.changed.clear()
     await trio.sleep(10 * MINUTE)
@@ -144,26 +144,34 @@ def lack(handle, copies):
     return UnderReplicated(copies, handle, 3 - copies, (), holders)
 
 
-def tried(lacking, servers=3):
+def tried(under_replicated, servers=3):
     found = []
-    while handle := lacking.next(servers):
-        lacking.tried(handle)
+    while handle := under_replicated.next(servers):
+        under_replicated.tried(handle)
         found.append(handle)
     return found
 
 
 def test_the_chunks_with_fewest_copies_are_next_and_each_only_once():
-    lacking = LackingChunks()
+    under_replicated = UnderReplicatedChunks()
     for handle, copies in ((10, 2), (11, 1), (12, 0), (13, 2), (11, 1)):
-        lacking.put(lack(handle, copies), inode=5)
-    assert (len(lacking), lacking.without_any, lacking.nowhere) == (4, 1, {12: 5})
-    assert tried(lacking, servers=2) == [11], "the others have a copy on each server"
-    assert tried(lacking) == [10, 13]
-    lacking.try_again(13)
-    assert tried(lacking) == [13]
-    lacking.discard(13)
-    lacking.try_again(13)
-    lacking.try_all_again()
-    assert tried(lacking) == [11, 10]
-    lacking.discard(12)
-    assert (len(lacking), lacking.without_any, lacking.nowhere) == (2, 0, {})
+        under_replicated.put(lack(handle, copies), inode=5)
+    assert (
+        len(under_replicated),
+        under_replicated.unavailable,
+        under_replicated.without_replicas,
+    ) == (4, 1, {12: 5})
+    assert tried(under_replicated, servers=2) == [11], "the others have a copy on each server"
+    assert tried(under_replicated) == [10, 13]
+    under_replicated.try_again(13)
+    assert tried(under_replicated) == [13]
+    under_replicated.discard(13)
+    under_replicated.try_again(13)
+    under_replicated.try_all_again()
+    assert tried(under_replicated) == [11, 10]
+    under_replicated.discard(12)
+    assert (
+        len(under_replicated),
+        under_replicated.unavailable,
+        under_replicated.without_replicas,
+    ) == (2, 0, {})

@@ -3,11 +3,11 @@
 import random
 
 from tidefs.fs.limits import GIB, MIB
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.chunks.domains import Site, spread_of
-from tidefs.metaserver.chunks.garbage_collection import most_superfluous
+from tidefs.metaserver.chunks.garbage_collection import choose_surplus
 from tidefs.metaserver.chunks.locations import Chunkservers
-from tidefs.metaserver.chunks.moves import levels, move_apart, rank_of, uneven_pairs
+from tidefs.metaserver.chunks.moves import improves_balance, move_apart, rank_of, uneven_pairs
 from tidefs.metaserver.chunks.placement import place
 from tidefs.metaserver.chunks.ranked_chunks import RankedChunks
 from tidefs.metaserver.chunks.write_grants import candidate_of
@@ -22,7 +22,7 @@ def servers(*racks, used=None, hosts=None):
         labels = ("disk=ssd", f"rack={rack}") if rack else ()
         host = hosts[number - 1] if hosts else f"h{number}"
         free = SPACE - (used[number - 1] if used else 10) * GIB
-        known.register(ServerPlace(number, host, []), 1, SPACE, free, 0, labels)
+        known.register(ServerAddress(number, host, []), 1, SPACE, free, 0, labels)
     return known
 
 
@@ -31,7 +31,7 @@ def some(known, *numbers):
 
 
 def candidates(known):
-    return [candidate_of(server) for server in known.staying()]
+    return [candidate_of(server) for server in known.not_draining()]
 
 
 def moved(known, *holders):
@@ -84,24 +84,30 @@ def test_a_server_that_is_to_be_emptied_loses_its_copies_first():
 
 def test_the_copy_that_separates_least_is_superfluous_and_then_the_one_on_the_fullest():
     known = servers("a", "b", "b", "c", used=[90, 10, 20, 50])
-    assert most_superfluous(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 3
-    assert most_superfluous(some(known, 1, 2, 4), some(known, 1, 2, 4)).server == 1
+    assert choose_surplus(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 3
+    assert choose_surplus(some(known, 1, 2, 4), some(known, 1, 2, 4)).server == 1
     known.drain([4])
-    assert most_superfluous(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 4
+    assert choose_surplus(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 4
 
 
 def test_chunks_move_from_the_fullest_server_to_the_emptiest_until_they_are_nearly_equal():
     known = servers("", "", "", used=[50, 47, 20])
-    pairs = [(full.server, empty.server) for full, empty in uneven_pairs(known.staying())]
+    pairs = [(full.server, empty.server) for full, empty in uneven_pairs(known.not_draining())]
     assert pairs == [(1, 3), (2, 3)]
 
 
 def test_levelling_goes_neither_too_far_nor_brings_copies_together():
     known = servers("a", "b", "b", "c", used=[50, 40, 10, 10])
-    assert levels(64 * MIB, some(known, 1, 4), *some(known, 1, 3))
-    assert not levels(64 * MIB, some(known, 1, 2), *some(known, 1, 3)), "rack b would have two"
-    assert not levels(64 * MIB, some(known, 1, 3), *some(known, 1, 3)), "it has one already"
-    assert not levels(21 * GIB, some(known, 1, 4), *some(known, 1, 3)), "it would be the fuller one"
+    assert improves_balance(64 * MIB, some(known, 1, 4), *some(known, 1, 3))
+    assert not improves_balance(64 * MIB, some(known, 1, 2), *some(known, 1, 3)), (
+        "rack b would have two"
+    )
+    assert not improves_balance(64 * MIB, some(known, 1, 3), *some(known, 1, 3)), (
+        "it has one already"
+    )
+    assert not improves_balance(21 * GIB, some(known, 1, 4), *some(known, 1, 3)), (
+        "it would be the fuller one"
+    )
 
 
 def test_the_lowest_rank_is_tried_first_and_each_chunk_once():

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from tidefs.fs.codec import decode
 from tidefs.fs.errors import TideError
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Append, Configuration
 from tidefs.metaserver.raft.contract import (
     Begin,
@@ -57,9 +57,9 @@ class Read(NamedTuple):
     read_index: int | None
 
 
-def places(servers: Iterable[int]) -> list[ServerPlace]:
+def places(servers: Iterable[int]) -> list[ServerAddress]:
     """Places for these servers."""
-    return [ServerPlace(server, f"host{server}", []) for server in sorted(servers)]
+    return [ServerAddress(server, f"host{server}", []) for server in sorted(servers)]
 
 
 def founding(voters: Sequence[int], learners: Sequence[int] = ()) -> Configuration:

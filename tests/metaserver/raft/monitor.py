@@ -69,7 +69,7 @@ def content(record: Record) -> Content:
     return Content(record.term, record.kind, record.body)
 
 
-def lease(held: bool, words: str) -> None:
+def guarantee(held: bool, words: str) -> None:
     """Fail, in words, when an invariant does not hold."""
     if not held:
         raise BrokenLeaseError(words)
@@ -111,15 +111,15 @@ class Monitor:
             return
         self.was[server.server] = now
         if before is not None:
-            lease(now.term >= before.term, f"{server.server}'s term goes back: {before} {now}")
-            lease(now.commit_index >= before.commit_index, f"{server.server}: {before} {now}")
+            guarantee(now.term >= before.term, f"{server.server}'s term goes back: {before} {now}")
+            guarantee(now.commit_index >= before.commit_index, f"{server.server}: {before} {now}")
         if now.role is Role.LEADER:
             self._seen_leading(server, before, now)
         self.commits(server, now.commit_index, core.configuration, core.term)
 
     def _seen_leading(self, server: "Server", before: Seen | None, now: Seen) -> None:
         leader = self.leaders.setdefault(now.term, server.server)
-        lease(
+        guarantee(
             leader == server.server,
             f"Election Safety: {leader} and {server.server} lead in term {now.term}",
         )
@@ -136,7 +136,7 @@ class Monitor:
             return
         newest = max(server.running.term for server in leading)
         for server in leading:
-            lease(
+            guarantee(
                 server.running.term == newest or not server.lease_holds,
                 f"{server.server} holds a lease of term {server.running.term},"
                 f" and somebody leads in term {newest}",
@@ -146,7 +146,7 @@ class Monitor:
         """It takes all up to there for committed, as the leader of a term, in a configuration."""
         if commit_index <= self.committed_index:
             return
-        lease(self.leaders.get(term) == server.server, f"{server.server} commits, not leading")
+        guarantee(self.leaders.get(term) == server.server, f"{server.server} commits, not leading")
         self.happened["committed"] += commit_index - self.committed_index
         for index in range(self.committed_index + 1, commit_index + 1):
             record = server.log_view(index, server.unwritten)
@@ -155,12 +155,12 @@ class Monitor:
             self._on_majorities(by, index, last_term)
             self.committed[index] = Committed(self.contents[index, last_term], term)
         self.committed_index = commit_index
-        lease(last_term == term, f"{commit_index} of {last_term} is committed by counting")
+        guarantee(last_term == term, f"{commit_index} of {last_term} is committed by counting")
 
     def _on_majorities(self, configuration: Configuration, index: int, term: int) -> None:
         for voters in (configuration.voters, configuration.voters_before):
             have = [voter for voter in voters if self._has(voter, index, term)]
-            lease(
+            guarantee(
                 not voters or 2 * len(have) > len(voters),
                 f"{index} of term {term} is committed, and only {have} of {voters} have it",
             )
@@ -186,7 +186,7 @@ class Monitor:
             if committed is None or committed.term >= core.term:
                 continue
             record = server.log_view(index, ready.records)
-            lease(
+            guarantee(
                 record is not None and content(record) == committed.content,
                 f"Leader Completeness: {server.server} leads in {core.term} without {index}:"
                 f" {committed}, but {record}",
@@ -195,8 +195,8 @@ class Monitor:
     def hard_state(self, server: "Server", wanted: HardState) -> None:
         """It is about to be stored."""
         stored = server.disk.hard_state
-        lease(wanted.term >= stored.term, f"{server.server} forgets a term: {stored} {wanted}")
-        lease(
+        guarantee(wanted.term >= stored.term, f"{server.server} forgets a term: {stored} {wanted}")
+        guarantee(
             wanted.term > stored.term or stored.vote in (0, wanted.vote),
             f"{server.server} changes its vote: {stored} {wanted}",
         )
@@ -211,7 +211,7 @@ class Monitor:
             committed = self.committed.get(index)
             place = index - records[0].index
             same = place < len(records) and content(records[place]) == content(old)
-            lease(
+            guarantee(
                 same or committed is None or committed.content != content(old),
                 f"{server.server} removes {index}, which is committed",
             )
@@ -232,7 +232,7 @@ class Monitor:
             return
         for record in records:
             place = record.index - first
-            lease(
+            guarantee(
                 place == len(log) or log[place] == content(record),
                 f"Leader Append-Only: {server.server} replaces {record.index}",
             )
@@ -246,7 +246,7 @@ class Monitor:
             before = server.disk.term_at(record.index - 1)
             assert before is not None, f"a hole before {record.index} at {server.server}"
             here = self.contents.setdefault(key, content(record))
-            lease(
+            guarantee(
                 here == content(record)
                 and self.terms_before.setdefault(key, before) == before
                 and before <= record.term <= server.disk.hard_state.term,
@@ -255,12 +255,12 @@ class Monitor:
 
     def applied(self, server: "Server", record: Record) -> None:
         """A record is applied: State Machine Safety. Its proposer may get a reply."""
-        lease(
+        guarantee(
             self.applied_ever.setdefault(record.index, content(record)) == content(record),
             f"State Machine Safety: {server.server} applies {record} at {record.index},"
             f" somebody {self.applied_ever[record.index]}",
         )
-        lease(
+        guarantee(
             record.index <= self.committed_index
             and self.committed[record.index].content == content(record),
             f"{server.server} applies {record}, which nobody committed",
@@ -281,20 +281,20 @@ class Monitor:
     def sent(self, server: "Server", envelope: Envelope) -> None:
         """It goes out: what it promises is on this disk."""
         self.happened[type(envelope.message).__name__] += 1
-        lease(envelope.sender == server.server, f"{server.server} signs as {envelope.sender}")
-        lease(envelope.receiver != server.server, f"{server.server} writes to itself")
+        guarantee(envelope.sender == server.server, f"{server.server} signs as {envelope.sender}")
+        guarantee(envelope.receiver != server.server, f"{server.server} writes to itself")
         message = envelope.message
         if isinstance(message, VoteReply) and message.granted and not message.pre:
             vote = self.votes.setdefault((server.server, message.term), envelope.receiver)
-            lease(vote == envelope.receiver, f"{server.server} votes twice in {message.term}")
+            guarantee(vote == envelope.receiver, f"{server.server} votes twice in {message.term}")
             self._stored(server, message.term, envelope.receiver)
         elif isinstance(message, RequestVote) and not message.pre:
             vote = self.votes.setdefault((server.server, message.term), server.server)
-            lease(vote == server.server, f"{server.server} votes twice in {message.term}")
+            guarantee(vote == server.server, f"{server.server} votes twice in {message.term}")
             self._stored(server, message.term, server.server)
         elif isinstance(message, Append | Heartbeat):
             leader = self.leaders.get(message.term)
-            lease(leader == server.server, f"{server.server} speaks for the leader {leader}")
+            guarantee(leader == server.server, f"{server.server} speaks for the leader {leader}")
             if isinstance(message, Append):
                 self._append(server, message, envelope.records)
         elif isinstance(message, AppendReply) and message.accepted:
@@ -302,19 +302,19 @@ class Monitor:
 
     def _stored(self, server: "Server", term: int, vote: int) -> None:
         stored = server.disk.hard_state
-        lease(
+        guarantee(
             stored.term > term or stored == (term, vote),
             f"{server.server} promises term {term}, vote {vote}; its disk has {stored}",
         )
 
     def _append(self, server: "Server", message: Append, records: Sequence[Record]) -> None:
-        lease(
+        guarantee(
             server.disk.hard_state.term >= message.term,
             f"{server.server} leads in {message.term}, its disk has {server.disk.hard_state}",
         )
         before = message.previous_term
         for index, record in enumerate(records, message.previous_index + 1):
-            lease(
+            guarantee(
                 record.index == index and before <= record.term <= message.term,
                 f"{server.server} sends {record} in {message}",
             )
@@ -322,11 +322,11 @@ class Monitor:
 
     def _accepted(self, server: "Server", message: AppendReply, leader: int) -> None:
         disk = server.disk
-        lease(
+        guarantee(
             disk.last_index >= message.index,
             f"{server.server} promises {message.index}, its disk ends at {disk.last_index}",
         )
-        lease(
+        guarantee(
             disk.hard_state.term >= message.term,
             f"{server.server} answers in {message.term}, its disk has {disk.hard_state}",
         )
@@ -334,7 +334,7 @@ class Monitor:
         if there.leads and there.running.term == message.term:
             record = there.log_view(message.index, there.unwritten)
             term = disk.term_at(message.index)
-            lease(
+            guarantee(
                 record is None or term is None or record.term == term,
                 f"{server.server} promises {message.index}, of term {term}: {leader} has {record}",
             )
@@ -362,11 +362,11 @@ class Monitor:
     def installed(self, server: "Server", checkpoint: Checkpoint) -> None:
         """A snapshot replaced the log: it must have only committed records."""
         self.happened["installed"] += 1
-        lease(checkpoint.index <= self.committed_index, f"{checkpoint.index} is not committed")
+        guarantee(checkpoint.index <= self.committed_index, f"{checkpoint.index} is not committed")
         found = server.running.configuration
-        lease(found == checkpoint.configuration, f"{server.server} goes on with {found}")
+        guarantee(found == checkpoint.configuration, f"{server.server} goes on with {found}")
         for record in checkpoint.applied:
-            lease(self.applied_ever[record.index] == content(record), f"{record} in a snapshot")
+            guarantee(self.applied_ever[record.index] == content(record), f"{record} in a snapshot")
 
     # --- reads -------------------------------------------------------------------------------
 
@@ -377,11 +377,11 @@ class Monitor:
     def read_done(self, server: "Server", token: int, read_index: int | None) -> None:
         """The read is answered from the present state; None: it is refused."""
         asked = self.asked.pop((server.server, token), None)
-        lease(asked is not None, f"{server.server}: nobody asked for {token}")
+        guarantee(asked is not None, f"{server.server}: nobody asked for {token}")
         if asked is None or read_index is None:
             return
         self.happened["read"] += 1
-        lease(
+        guarantee(
             server.applied_index >= asked,
             f"{server.server} answers a read from {server.applied_index}, {asked} was committed",
         )
@@ -393,8 +393,8 @@ class Monitor:
         for server in self.world.up():
             for index, found in self.acknowledged.items():
                 if index <= server.applied_index:
-                    lease(content(server.applied[index - 1]) == found, f"{index} is lost")
-        lease(
+                    guarantee(content(server.applied[index - 1]) == found, f"{index} is lost")
+        guarantee(
             all(index <= self.committed_index for index in self.acknowledged),
             "something acknowledged is not committed",
         )

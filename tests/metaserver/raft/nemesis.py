@@ -396,7 +396,7 @@ def allowed(ask: Callable[..., object], *arguments: object) -> object:
         return None
 
 
-ACTS = {
+ADMINISTRATIVE_REQUESTS = {
     "run": 12,
     "pause": 3,
     "tick": 6,
@@ -451,7 +451,7 @@ def walk(seed: int, steps: int, make: Callable[[Begin], Core] = Member) -> Nemes
     calm = dice.choice((1, 1, 4, 16))
     acts = {
         act: weight * (calm if act in USUAL else 1)
-        for act, weight in ACTS.items()
+        for act, weight in ADMINISTRATIVE_REQUESTS.items()
         if dice.random() < 0.8
     }
     for act in dice.choices(list(acts), list(acts.values()), k=steps):

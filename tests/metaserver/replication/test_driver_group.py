@@ -7,7 +7,7 @@ import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import APPEND_MAX_BYTES, MIB
 from tidefs.fs.messages.meta import Entry, MakeDirectory
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Append, AppendReply, AskReadIndex, Heartbeat, HeartbeatReply
 from tidefs.metaserver.raft.contract import Envelope, Role
 from tidefs.metaserver.replication import apply as apply_module
@@ -435,7 +435,7 @@ async def test_members_come_and_go(nursery, autojump_clock):
     members = Members(nursery, 1)
     leader = await formatted(members)
     await members.start(2, 3)
-    places = [ServerPlace(server, "", []) for server in (1, 2, 3)]
+    places = [ServerAddress(server, "", []) for server in (1, 2, 3)]
     await leader.change_members([1], [2, 3], places)
     await members.settle()
     await leader.change_members([1, 2, 3], [], places)
@@ -453,7 +453,7 @@ async def test_members_come_and_go(nursery, autojump_clock):
 async def test_a_change_of_members_that_cannot_be_is_refused_in_words(nursery, autojump_clock):
     members = Members(nursery, 1)
     leader = await formatted(members)
-    places = [ServerPlace(server, "", []) for server in (1, 2)]
+    places = [ServerAddress(server, "", []) for server in (1, 2)]
     with pytest.raises(TideError) as caught:
         await leader.change_members([1, 2], [], places)
     assert caught.value.code is Code.INVALID

@@ -17,7 +17,7 @@ RESERVE_BYTES = 32 * 2**20
 
 @pytest.fixture
 async def group(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(handover, "SPACE_LOOK_MS", 10)
+    monkeypatch.setattr(handover, "SPACE_CHECK_MS", 10)
     return await LiveGroup(tmp_path, nursery, 3).start()
 
 

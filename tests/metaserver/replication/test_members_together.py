@@ -13,7 +13,7 @@ PIECE_BYTES = 16 * 1024
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_PIECE_BYTES", PIECE_BYTES)
-    monkeypatch.setattr(snapshot_sender, "SNAPSHOT_LOOK_MS", 10)
+    monkeypatch.setattr(snapshot_sender, "SNAPSHOT_CHECK_MS", 10)
 
 
 @pytest.fixture

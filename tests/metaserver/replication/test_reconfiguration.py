@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 import trio.testing
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import ChangeMembers, Configuration
 from tidefs.fs.ports.clock import RealClock
 from tidefs.metaserver.raft.contract import Progress
@@ -16,7 +16,7 @@ LAST = 7
 
 
 def places(*servers):
-    return [ServerPlace(server, f"m{server}", [f"tcp:m{server}:1"]) for server in servers]
+    return [ServerAddress(server, f"m{server}", [f"tcp:m{server}:1"]) for server in servers]
 
 
 class FakeCore:

@@ -2,13 +2,13 @@
 
 import pytest
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Configuration
 from tidefs.metaserver.replication.reconfiguration_plan import check_majority, plan_change
 
 
 def place(server, address=None):
-    return ServerPlace(server, f"host{server}", [address or f"tcp:h:{server}"])
+    return ServerAddress(server, f"host{server}", [address or f"tcp:h:{server}"])
 
 
 def group(*voters, learners=(), removed=()):
@@ -77,7 +77,7 @@ def test_a_member_may_move():
         (group(1, 2, 3, removed=[8]), [place(8)], [3], "removed once and cannot come back"),
         (group(1, 2, 3), [place(0)], [3], "not a server id"),
         (group(1, 2, 3), [place(1 << 63)], [3], "not a server id"),
-        (group(1, 2, 3), [ServerPlace(4, "h", [])], [3], "needs an address"),
+        (group(1, 2, 3), [ServerAddress(4, "h", [])], [3], "needs an address"),
         (group(*range(1, 10)), [place(10), place(11)], [], "the maximum is 9"),
     ],
 )

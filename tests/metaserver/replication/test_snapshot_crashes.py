@@ -62,7 +62,7 @@ async def one_life(disk, sent):
     for checkpoint in await checkpoints.found():
         await checkpoints.verify(checkpoint)  # as recovery does, which would install it
         return checkpoint
-    await receiver.tidy()
+    await receiver.discard_obsolete()
     leader = Leader()
     offset = await leader.ask(receiver, OFFER)
     while offset < len(STATE):

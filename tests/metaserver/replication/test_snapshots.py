@@ -27,7 +27,7 @@ LEADER, FOLLOWER = 1, 2
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_PIECE_BYTES", PIECE)
-    monkeypatch.setattr(snapshot_sender, "SNAPSHOT_LOOK_MS", 2)
+    monkeypatch.setattr(snapshot_sender, "SNAPSHOT_CHECK_MS", 2)
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_RETRY_MAX_MS", 20)
     monkeypatch.setattr(snapshot_receiver, "SNAPSHOT_BUSY_MS", 1)
     monkeypatch.setattr(snapshot_receiver, "SNAPSHOT_SYNC_BYTES", 3 * PIECE)
@@ -227,7 +227,7 @@ async def test_a_restart_of_the_receiver_goes_on_with_what_is_on_its_disk(pair, 
         await until(lambda: not pair.receiver._syncs)
         disk = pair.disk.crash() if power else pair.disk.kill()
         pair.begin(disk)
-        await pair.receiver.tidy()
+        await pair.receiver.discard_obsolete()
         offset = pair.receiver._snapshot.offset
         assert (9 if power else 11) * PIECE <= offset <= 11 * PIECE
         await installed(pair)
@@ -524,12 +524,12 @@ async def test_tidying_at_the_start(pair):
         first = SnapshotPiece(index=120, offset=0, checksum=checksum(b"abc"))
         assert await asked(pair, OFFER, first) == [0, 3]
     pair.begin(pair.disk.kill(), commit_index=119)
-    await pair.receiver.tidy()
+    await pair.receiver.discard_obsolete()
     assert pair.disk.exists("incoming/state")
     pair.begin(pair.disk.kill(), commit_index=120)
-    await pair.receiver.tidy()
+    await pair.receiver.discard_obsolete()
     assert not pair.disk.exists("incoming")
-    await pair.receiver.tidy()
+    await pair.receiver.discard_obsolete()
 
 
 @pytest.mark.parametrize("name", ["offer", "state", "pieces"])

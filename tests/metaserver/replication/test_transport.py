@@ -170,7 +170,7 @@ async def test_a_member_that_knows_nobody_is_heard_on_the_connection_made_to_it(
 
 async def test_a_link_that_is_silent_is_made_anew(tmp_path, monkeypatch):
     """As when packets vanish: no end of the stream tells that it is over."""
-    monkeypatch.setattr(group_module, "LINK_SILENT_MAX_MS", 100)
+    monkeypatch.setattr(group_module, "LINK_TIMEOUT_MS", 100)
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
@@ -348,7 +348,7 @@ async def test_who_is_heard_of_after_another_one_came_is_alive(tmp_path, monkeyp
         first = await greeted_by(one, two, run=1)
         await refused(one, two, Code.BUSY, run=2)
         now_ns += 1
-        first.tell(PULSE)
+        first.notify(PULSE)
         await until(lambda: one.heard)
         assert "two processes" in await refused(one, two, Code.INVALID, run=2)
         assert not first.closed
@@ -389,11 +389,11 @@ async def test_who_has_not_greeted_is_not_believed(tmp_path, caplog):
             one.nursery,
         )
         await greeted_by(one, Identity("sea", "metaserver", 2), run=1)
-        peer.tell(PULSE)
-        peer.tell(PULSE)
+        peer.notify(PULSE)
+        peer.notify(PULSE)
         await peer.call(Greet(1))
         assert not one.heard
-        peer.tell(PULSE)
+        peer.notify(PULSE)
         await until(lambda: one.heard)
     (warning,) = warnings(caplog)
     assert "sent a message before its greeting" in warning
@@ -422,8 +422,8 @@ async def test_what_makes_no_sense_is_refused_in_words_and_hurts_nobody(
     async with one.living():
         peer = await greeted_by(one, Identity("sea", "metaserver", 2))
         for _ in range(3):
-            peer.tell(message, [payload])
-        peer.tell(PULSE)
+            peer.notify(message, [payload])
+        peer.notify(PULSE)
         await until(lambda: one.heard)
         assert one.messages() == [PULSE]
         assert not peer.closed
@@ -440,7 +440,7 @@ async def test_a_notice_of_another_shape_is_refused(tmp_path, caplog):
             peer._connection._put(
                 encode((NOTICE, Append.METHOD, [3, 7, 2, 6, 1, [[3, 0]]]), [b"x"])
             )
-        peer.tell(PULSE)
+        peer.notify(PULSE)
         await until(lambda: one.heard)
     (warning,) = warnings(caplog)
     assert "Append: " in warning

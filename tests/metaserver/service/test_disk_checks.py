@@ -6,10 +6,10 @@ import pytest
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.disks import DRAINING, FAILED, OK, DiskStatus
 from tidefs.fs.messages.health import NOTICE, WARNING
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers
 from tidefs.metaserver.service.health.disks import check as check_disks
-from tidefs.metaserver.service.trash_keeper import TrashKeeper
+from tidefs.metaserver.service.trash_keeper import TrashPurger
 
 
 @pytest.mark.parametrize(
@@ -24,14 +24,14 @@ from tidefs.metaserver.service.trash_keeper import TrashKeeper
 )
 def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expected):
     servers = Chunkservers(dead_ns=1)
-    servers.register(ServerPlace(9, "alpha", []), 1, 1000, 1000, 0)
+    servers.register(ServerAddress(9, "alpha", []), 1, 1000, 1000, 0)
     servers.set_disks(9, [DiskStatus("/mnt/sdb", "1", state, cause, 1000, free_bytes, 10, 3)])
     leader = SimpleNamespace(chunks=SimpleNamespace(servers=servers))
     found = list(check_disks(leader))
     assert [(one.name, one.severity) for one in found] == expected
     assert all(part in one.cause for one in found for part in ("alpha", "/mnt/sdb", cause))
 
-    servers.register(ServerPlace(9, "alpha", []), 1, 1000, 1000, 0)
+    servers.register(ServerAddress(9, "alpha", []), 1, 1000, 1000, 0)
     servers.report(9, [], last=True)  # started again without a disk table
     assert not list(check_disks(leader))
 
@@ -41,9 +41,9 @@ def test_each_finding_names_host_path_and_cause(state, cause, free_bytes, expect
 )
 def test_the_trash_is_purged_for_a_full_disk_whose_chunks_cannot_move(free_mib, is_purged):
     servers = Chunkservers(dead_ns=1)
-    servers.register(ServerPlace(9, "alpha", []), 1, 600 * MIB, sum(free_mib) * MIB, 0)
+    servers.register(ServerAddress(9, "alpha", []), 1, 600 * MIB, sum(free_mib) * MIB, 0)
     servers.set_disks(9, [DiskStatus("/", "1", OK, "", 300 * MIB, n * MIB, 1, 1) for n in free_mib])
     keeper = SimpleNamespace(
         _driver=SimpleNamespace(space=None), _chunks=SimpleNamespace(servers=servers)
     )
-    assert TrashKeeper._is_disk_full(keeper) is is_purged
+    assert TrashPurger._is_disk_full(keeper) is is_purged

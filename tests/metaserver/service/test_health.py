@@ -10,7 +10,7 @@ from tidefs.fs.health_catalog import GROUPS
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.health import NOTICE, WARNING
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.replica_count import SetReplicaCount
 from tidefs.fs.process.config import Duration, Size
 from tidefs.tests.metaserver.group_live import LiveGroup, Member, SetClock
@@ -30,8 +30,8 @@ PATIENT = {"chunkserver_dead": Duration(5_000)}
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.LOOK_AGAIN_MS", 10)
-    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.LOOK_EVERY_MS", 50)
+    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.BUSY_INTERVAL_MS", 10)
+    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.IDLE_INTERVAL_MS", 50)
 
 
 async def alerts(client):
@@ -141,7 +141,7 @@ async def test_the_clock_of_a_chunkserver_is_compared(tmp_path, nursery):
 
 def clone_of(server, one):
     clone = FakeChunkserver(server, one.number)
-    clone.place = ServerPlace(one.number, one.place.host, ["unix:/clone"])
+    clone.place = ServerAddress(one.number, one.place.host, ["unix:/clone"])
     return clone
 
 
@@ -170,7 +170,7 @@ async def test_a_duplicate_is_refused_even_while_the_real_server_restarts(tmp_pa
     real.stop()
     await fires(client, "CHUNKSERVER_DOWN")
     assert not await is_accepted(clone)
-    real.place = ServerPlace(11, "renamed", ["unix:/moved"])
+    real.place = ServerAddress(11, "renamed", ["unix:/moved"])
     assert await is_accepted(real)
 
 

@@ -1,10 +1,10 @@
 """A staging file outlives its session, for the machine that has written it and for no other."""
 
 from tidefs.fs.errors import Code
-from tidefs.fs.limits import UPLOADS_KEPT_MAX
+from tidefs.fs.limits import UPLOADS_RETAINED_MAX
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.access import Access
-from tidefs.metaserver.sessions.kept_uploads import KeptUploads
+from tidefs.metaserver.sessions.kept_uploads import RetainedUploads
 from tidefs.tests.metaserver.live import Client
 from tidefs.tests.metaserver.service.test_path_authorization import (  # noqa: F401 - a fixture
     ANNA,
@@ -53,8 +53,8 @@ async def test_a_file_that_a_session_only_claims_to_have_open_is_not_kept(tree):
 
 
 def test_a_machine_with_too_many_loses_its_own_oldest():
-    uploads = KeptUploads()
-    uploads.keep(1, 5_000, 0)
-    lost = [uploads.keep(2, inode, 0) for inode in range(UPLOADS_KEPT_MAX + 1)]
-    assert lost == [[]] * UPLOADS_KEPT_MAX + [[0]]
+    uploads = RetainedUploads()
+    uploads.retain(1, 5_000, 0)
+    lost = [uploads.retain(2, inode, 0) for inode in range(UPLOADS_RETAINED_MAX + 1)]
+    assert lost == [[]] * UPLOADS_RETAINED_MAX + [[0]]
     assert uploads.machine_of(5_000) == 1

@@ -17,7 +17,7 @@ def test_only_the_check_of_the_authority_is_hidden():
 
 async def test_a_limited_machine_learns_no_disk_and_no_retired_machine(server, monkeypatch):  # noqa: F811
     monkeypatch.setattr(KeyRecords, "rotation", lambda _: Rotation(exposed_to=("secret-host",)))
-    server.network.speaker = None
+    server.network.principal = None
     chunkserver = await FakeChunkserver(server, 11).start()
     failed = [DiskStatus(f"/secret-{name}", name, FAILED, "gone", 0, 0, 0, 0) for name in "ab"]
     await chunkserver.peer.call(ReportDisks(failed, False))

@@ -7,7 +7,7 @@ from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.health import NOTICE, WARNING
 from tidefs.fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import GetMetrics
 from tidefs.fs.process.config import Duration, Size
 from tidefs.metaserver.chunks.locations import Chunkservers
@@ -26,7 +26,7 @@ HOUR_MS = 3_600_000
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
-    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.LOOK_AGAIN_MS", 10)
+    monkeypatch.setattr("tidefs.metaserver.chunks.maintenance.BUSY_INTERVAL_MS", 10)
     monkeypatch.setattr(maintenance_windows, "LOG_EVERY_MS", 100)
 
 
@@ -99,7 +99,7 @@ async def test_nothing_is_rebalanced_until_maintenance_stops(server):
 def test_a_chunk_at_risk_is_replicated_despite_maintenance(wanted, up, away, missing):
     servers = Chunkservers(dead_ns=100)
     for number in range(1, up + away + 1):
-        servers.register(ServerPlace(number, f"h{number}", []), 1, GIB, GIB, 0)
+        servers.register(ServerAddress(number, f"h{number}", []), 1, GIB, GIB, 0)
         servers.report(number, [ChunkReport(7, 1, True)], last=True)
     servers.in_maintenance = frozenset(range(1, away + 1))
     for number in servers.in_maintenance:

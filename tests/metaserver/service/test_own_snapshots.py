@@ -76,7 +76,7 @@ class Timed(Metaserver):
 
 @pytest.fixture
 async def timed(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(snapshot_schedule, "LOOK_AGAIN_S", 0.02)
+    monkeypatch.setattr(snapshot_schedule, "RUN_INTERVAL_S", 0.02)
     return await Timed(tmp_path, nursery).start()
 
 
@@ -263,7 +263,7 @@ async def test_a_schedule_that_waits_for_long_is_a_problem(timed, monkeypatch):
 
 
 async def test_a_limited_machine_learns_no_path_from_the_status(server):  # noqa: F811
-    server.network.speaker = None
+    server.network.principal = None
     chunkserver = await FakeChunkserver(server, 11).start()
     chunkserver.failing.add(chunk.SetWriteFloor)
     inode = await directory(server.owner, 0, 0o700, name=b"private")
@@ -274,7 +274,7 @@ async def test_a_limited_machine_learns_no_path_from_the_status(server):  # noqa
 
 
 async def test_new_schedules_do_not_run_the_others_again(tmp_path, nursery, monkeypatch):
-    monkeypatch.setattr(snapshot_schedule, "LOOK_AGAIN_S", 3_600)
+    monkeypatch.setattr(snapshot_schedule, "RUN_INTERVAL_S", 3_600)
     monkeypatch.setattr(snapshot_schedule, "SCHEDULES_AT_ONCE", 7)
     runs, due = [], snapshot_schedule.due
     monkeypatch.setattr(snapshot_schedule, "due", lambda *given: runs.append(1) or due(*given))
@@ -289,7 +289,6 @@ async def test_new_schedules_do_not_run_the_others_again(tmp_path, nursery, monk
 
     await eventually(all_have_run)
     assert len(runs) == 50
-    client.ask = client.call
     found, paths = await of_cluster(client)
     assert [paths[one.directory] for one in found.schedules] == [f"/{n}" for n in range(50)]
     assert len(found.snapshots) == 50

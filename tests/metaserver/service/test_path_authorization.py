@@ -7,12 +7,12 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess
-from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.hello import CLIENT
 from tidefs.fs.messages.leases import ClaimFree, Confirm
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.volumes import ListVolumes
-from tidefs.fs.ports.network import Speaker
+from tidefs.fs.ports.network import Principal
 from tidefs.fs.snapshot_inodes import TRASH, TRASH_NAME, inode_in
 from tidefs.metaserver.state.ancestry import LINKED_DIRECTORIES_MAX
 from tidefs.tests.metaserver.lease_holder import LeaseHolder
@@ -50,7 +50,7 @@ class Tree:
 
     async def machine(self, access=USER, kind=Client):
         await self.owner.change(AddAccess(access))
-        self.server.network.speaker = Speaker(CLUSTER, CLIENT, access.number)
+        self.server.network.principal = Principal(CLUSTER, CLIENT, access.number)
         client = kind(self.server)
         await client.open_session()
         return client
@@ -86,7 +86,7 @@ def create(parent):
 
 
 def made(request, inode=0):
-    return modlog.Made(request.METHOD, list(as_sent(request)), 1, 0, inode)
+    return modlog.BatchedChange(request.METHOD, list(to_wire(request)), 1, 0, inode)
 
 
 async def test_a_closed_directory_closes_everything_below(tree):

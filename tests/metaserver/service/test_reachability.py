@@ -7,7 +7,7 @@ import pytest
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.health import WARNING
 from tidefs.fs.messages.maintenance import StartMaintenance
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import no_requests, serve
@@ -51,7 +51,7 @@ async def listen(server, number, address="tcp:127.0.0.1:0"):
 
 async def register(server, number, *addresses):
     chunkserver = FakeChunkserver(server, number)
-    chunkserver.place = ServerPlace(number, f"host{number}", list(addresses))
+    chunkserver.place = ServerAddress(number, f"host{number}", list(addresses))
     return await chunkserver.start()
 
 

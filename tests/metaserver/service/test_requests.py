@@ -7,7 +7,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import ENTRY_PAYLOAD_MAX_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import Register
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.peer import Mutation
 
@@ -357,7 +357,7 @@ async def test_status_says_who_is_there(server):
 
 async def test_only_a_chunkserver_registers_as_one(server):
     client = await server.client()
-    place = ServerPlace(5, "host", ["unix:/nowhere"])
+    place = ServerAddress(5, "host", ["unix:/nowhere"])
     await refused(Code.WRONG_ROLE, client.call(Register(place, 1, 0, 0)))
 
 

@@ -14,10 +14,10 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import access, disks, meta, modlog, raft, snapshots, tree_size, volumes
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.rpc.peer import Mutation
-from tidefs.fs.tls.certificates import new_authority, new_key, public_half
+from tidefs.fs.tls.certificates import new_authority, new_key, public_key_of
 from tidefs.tests.fuzz.samples import sample
 from tidefs.tests.metaserver.fake_disk import FakeDisk
 from tidefs.tests.metaserver.live import CLUSTER, Client, Metaserver, eventually
@@ -52,12 +52,12 @@ class Guarded(Metaserver):
 
     async def reach(self, column):
         """A connection, with a session if such a one can have any."""
-        self.network.speaker = speaker = SPEAKERS[column]
+        self.network.principal = principal = SPEAKERS[column]
         caller = Client(self)
         if column in LIMITED:
             await caller.open_session()
         else:
-            role, server = (speaker.role or CLIENT), speaker.number
+            role, server = (principal.role or CLIENT), principal.number
             caller.peer = await self.connect(role=role, server=server)
             caller.session = 0
         return caller
@@ -112,13 +112,13 @@ def request(kind, directory, file, session):
         **dict.fromkeys(("uid", "gid"), 0),
         "session": session,
         "reserved": [],
-        "readings": [meta.Reading(file, 1, 1)],
-        "changes": [modlog.Made(meta.Unlink.METHOD, [directory, b"file"], 1)],
+        "readings": [meta.AtimeUpdate(file, 1, 1)],
+        "changes": [modlog.BatchedChange(meta.Unlink.METHOD, [directory, b"file"], 1)],
         "steps": [meta.Step(meta.GetAttributes.METHOD, [file])],
         "more": False,
-        "public_key": public_half(new_key()),
+        "public_key": public_key_of(new_key()),
         "role": CHUNKSERVER,
-        "place": ServerPlace(SPEAKERS["chunkserver"].number, "there", []),
+        "place": ServerAddress(SPEAKERS["chunkserver"].number, "there", []),
         "secret": SECRET,
         "overwritten": [],
         "chunks": [],
@@ -155,7 +155,7 @@ async def test_the_table_is_right(server, column, caplog):
         else:
             found[name] = await outcome(caller, wanted)
         caller.peer.close("asked")
-        server.network.speaker = None
+        server.network.principal = None
     shown = {name: cells[column] for name, cells in rows().items()}
     assert found == {name: shown.get(name) for name in found}
 
@@ -163,7 +163,7 @@ async def test_the_table_is_right(server, column, caplog):
 async def outcome_of_notice(caller, wanted, caplog):
     """Who sent one that is not allowed gets no answer; the log of the server has it."""
     caplog.clear()
-    caller.peer.tell(wanted)
+    caller.peer.notify(wanted)
     with suppress(TideError):
         await caller.peer.call(raft.GetMember())  # it is read after the notice
     return "no" if f"{type(wanted).__name__} is dropped" in caplog.text else "yes"
@@ -176,7 +176,7 @@ async def outcome(caller, wanted):
         reply = await caller.peer.call(wanted, mutation=mutation)
     except TideError as error:
         return "no" if error.code in REFUSALS else "yes"
-    if isinstance(reply, meta.Compounded) and reply.code:
+    if isinstance(reply, meta.CompoundReply) and reply.code:
         return "no"
     if isinstance(reply, modlog.Reintegrated) and reply.refused:
         return "no" if reply.refused[0].code in REFUSALS else "yes"

@@ -52,7 +52,9 @@ class FakeTerm:
 class FakeIncoming:
     def __init__(self, request, role="client"):
         self.request = request
-        self.peer = types.SimpleNamespace(remote=Hello(1, 1, "c", role, 2), speaker=None, name="c")
+        self.peer = types.SimpleNamespace(
+            remote=Hello(1, 1, "c", role, 2), principal=None, name="c"
+        )
         self.replies = []
 
     def reply(self, message, payload=()):
@@ -73,7 +75,7 @@ class FakeGroup:
     def greeted(self, incoming):
         pass
 
-    tell_version = greeted
+    answer_version = greeted
 
 
 class FakeReceiver:

@@ -14,14 +14,14 @@ NOON_NS = int(datetime(2026, 3, 1, 12, 30, tzinfo=UTC).timestamp()) * 10**9
 def test_the_first_ones_are_made_at_once():
     found = due(Schedule(5, 2, 1), [b"mine"], NOON_NS)
     assert found == ([b"hourly-2026-03-01T12Z", b"daily-2026-03-01Z"], [])
-    assert due(Schedule(5, 2, 1), found.made, NOON_NS + HOUR_NS // 3) == ([], [])
+    assert due(Schedule(5, 2, 1), found.to_create, NOON_NS + HOUR_NS // 3) == ([], [])
 
 
 def test_the_oldest_ones_go_and_others_stay():
     names, schedule = [b"mine", b"hourly"], Schedule(5, 3, 2)
     for hour in range(60):
-        made, removed = due(schedule, names, NOON_NS + hour * HOUR_NS)
-        names = [name for name in [*names, *made] if name not in removed]
+        to_create, removed = due(schedule, names, NOON_NS + hour * HOUR_NS)
+        names = [name for name in [*names, *to_create] if name not in removed]
     assert names[:2] == [b"mine", b"hourly"]
     assert sorted(names[2:]) == [
         *(b"daily-2026-03-02Z", b"daily-2026-03-03Z"),
@@ -30,8 +30,10 @@ def test_the_oldest_ones_go_and_others_stay():
 
 
 def test_nothing_is_made_up_for_after_a_pause():
-    names = due(Schedule(5, 24, 0), [], NOON_NS).made
-    assert due(Schedule(5, 24, 0), names, NOON_NS + 10 * HOUR_NS).made == [b"hourly-2026-03-01T22Z"]
+    names = due(Schedule(5, 24, 0), [], NOON_NS).to_create
+    assert due(Schedule(5, 24, 0), names, NOON_NS + 10 * HOUR_NS).to_create == [
+        b"hourly-2026-03-01T22Z"
+    ]
 
 
 def test_a_clock_that_was_set_back_removes_nothing():
@@ -42,8 +44,8 @@ def test_a_clock_that_was_set_back_removes_nothing():
 def after(schedule, names, hours):
     """The snapshots after a run at each of these hours, counted from noon."""
     for hour in hours:
-        made, removed = due(schedule, names, NOON_NS + hour * HOUR_NS)
-        names = [name for name in [*names, *made] if name not in removed]
+        to_create, removed = due(schedule, names, NOON_NS + hour * HOUR_NS)
+        names = [name for name in [*names, *to_create] if name not in removed]
     return names
 
 
@@ -62,7 +64,7 @@ def test_wrongly_dated_snapshots_replace_no_good_ones(error_h, wrong_for_h):
 def test_a_schedule_continues_after_a_clock_that_was_wrong_for_long(error_h):
     schedule = Schedule(5, 3, 0)
     names = after(schedule, [], [*range(5), *range(error_h + 5, error_h + 20)])
-    assert due(schedule, names, NOON_NS + 100 * HOUR_NS).made == [b"hourly-2026-03-05T16Z"]
+    assert due(schedule, names, NOON_NS + 100 * HOUR_NS).to_create == [b"hourly-2026-03-05T16Z"]
     assert after(schedule, names, range(100, 104)) == after(schedule, [], range(100, 104))
 
 

@@ -7,7 +7,7 @@ import trio
 import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import chunk, meta, raft
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.network_real import RealNetwork
@@ -151,7 +151,7 @@ async def test_chunkservers_are_told_the_term_and_each_start_has_a_higher_one(tm
     for _ in range(2):
         hello = Identity(CLUSTER, "chunkserver", 9).hello()
         peer = await connect(server.ports(), server.address, hello, no_requests, nursery)
-        place = ServerPlace(9, "here", ["unix:/nowhere"])
+        place = ServerAddress(9, "here", ["unix:/nowhere"])
         terms.append((await peer.call(chunk.Register(place, 1, 100, 100))).term)
         assert terms[-1] == (await peer.call(raft.GetMember())).term
         await server.stop(crash=True)

@@ -8,7 +8,7 @@ from tidefs.fs.messages.meta import Commit, Patch, Unlink
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from tidefs.metaserver.service import trash_keeper
-from tidefs.metaserver.service.trash_keeper import SETTLES_S, TICK_S, TrashKeeper
+from tidefs.metaserver.service.trash_keeper import SETTLES_S, TICK_S, TrashPurger
 from tidefs.metaserver.state.entries import Noop, Reap
 
 DAY_S = 86_400
@@ -27,7 +27,7 @@ class Leading:
         driver = SimpleNamespace(perform=self._perform, space=None)
         clock = SimpleNamespace(wall_ns=lambda: cluster.now + self.ahead_ns)
         chunks = SimpleNamespace(servers=SimpleNamespace(up=lambda: self.servers))
-        self.keeper = TrashKeeper(cluster.state, driver, clock, chunks, DAY_S, self._sweep)
+        self.keeper = TrashPurger(cluster.state, driver, clock, chunks, DAY_S, self._sweep)
         nursery.start_soon(self.keeper.run)
 
     async def _perform(self, request):
@@ -92,7 +92,7 @@ async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock)
 async def test_a_full_disk_takes_the_space_of_the_largest_trash(leading, autojump_clock):
     leading.delete(1, 10), leading.delete(leading.other, 1_000)
     leading.servers.append(SimpleNamespace(free_bytes=0, total_bytes=100))
-    assert leading.keeper.gives_space
+    assert leading.keeper.frees_space
     await trio.sleep(SETTLES_S / 2)
     assert leading.files() == [1, 0]
 

@@ -133,7 +133,7 @@ async def test_who_empties_a_directory_waits_for_others_twice(cluster, coherence
 async def test_what_others_write_is_not_recalled_ahead(cluster, coherence, leases):
     inodes = [cluster.file(b"%d" % number) for number in range(4)]
     leases.lease(ANN, inodes[:3])
-    leases.claim(ANN, inodes[3])
+    leases.grant_write_lease(ANN, inodes[3])
     for number in range(2):
         change = coherence.begin(BOB, meta.Unlink(1, b"%d" % number))
         async with trio.open_nursery() as nursery:

@@ -82,7 +82,7 @@ def test_what_is_promised_behind_a_recall_is_a_new_promise():
 
 def test_nobody_is_promised_what_another_changes_or_claims():
     table = Leases()
-    for marks in (table.changing, table.claiming):
+    for marks in (table.changing, table.awaiting_write_lease):
         marks.add(A, [1])
         assert not table.lease(B, (2, 1))
         assert table.holders(2) == [], "all or none"
@@ -95,7 +95,7 @@ def test_what_is_held_alone_is_held_alone():
     table = Leases()
     table.lease(A, (1, 2))
     assert not table.has_exclusive
-    table.claim(A, 1)
+    table.grant_write_lease(A, 1)
     assert not table.lease(B, (1,))
     assert table.lease(B, (2,))
     assert table.lease(A, (1,)), "as before"
@@ -114,7 +114,7 @@ def test_what_is_held_alone_is_held_alone():
 def test_shared_ones_that_are_out_keep_nobody_from_reading():
     table = Leases()
     table.lease(A, (1, 2))
-    table.claim(A, 1)
+    table.grant_write_lease(A, 1)
     table.recall(B, (1, 2))
     assert table.is_exclusive_elsewhere(B, (1,))
     assert not table.is_exclusive_elsewhere(B, (2,))
@@ -123,7 +123,7 @@ def test_shared_ones_that_are_out_keep_nobody_from_reading():
 def test_a_session_takes_all_with_it():
     table = Leases()
     table.lease(A, (1, 2, 3))
-    table.claim(A, 3)
+    table.grant_write_lease(A, 3)
     table.lease(B, (1,))
     over = []
     for recalled in table.recall(C, (2, 3)):
@@ -150,7 +150,7 @@ def test_the_oldest_ones_make_space():
     for session in (A, B, C):
         table.lease(session, range(session * 1000, session * 1000 + GENERATION))
     assert table.lacks_space(1)
-    table.claim(A, A * 1000)
+    table.grant_write_lease(A, A * 1000)
     found = taken(table.recall_oldest(GENERATION + 1))
     assert found == {A: tuple(range(A * 1000, A * 1000 + GENERATION)), B: (B * 1000,)}
     assert not table.lacks_space(GENERATION + 1)
@@ -206,14 +206,14 @@ class Machine(RuleBasedStateMachine):
                 self.held.append((session, inode))
 
     @rule(session=SESSIONS, inode=INODE)
-    def claim(self, session, inode):
+    def grant_write_lease(self, session, inode):
         in_the_way = self.others(session, (inode,)) or any(
             one.session != session and inode in one.inodes for one in self.out
         )
         assert self.table.conflicts(session, (inode,)) == bool(in_the_way)
         changed = any(by != session and at == inode for kind, by, at in self.marks if kind == 0)
         if not in_the_way and not changed:
-            self.table.claim(session, inode)
+            self.table.grant_write_lease(session, inode)
             self.exclusive.add((session, inode))
             if (session, inode) not in self.held:
                 self.held.append((session, inode))
@@ -260,14 +260,14 @@ class Machine(RuleBasedStateMachine):
 
     @rule(kind=st.integers(0, 1), session=SESSIONS, inode=INODE)
     def mark(self, kind, session, inode):
-        (self.table.changing, self.table.claiming)[kind].add(session, (inode,))
+        (self.table.changing, self.table.awaiting_write_lease)[kind].add(session, (inode,))
         self.marks.append((kind, session, inode))
 
     @precondition(lambda self: self.marks)
     @rule(which=st.integers(0, 9))
     def unmark(self, which):
         kind, session, inode = self.marks.pop(which % len(self.marks))
-        (self.table.changing, self.table.claiming)[kind].remove(session, (inode,))
+        (self.table.changing, self.table.awaiting_write_lease)[kind].remove(session, (inode,))
 
     @invariant()
     def same(self):

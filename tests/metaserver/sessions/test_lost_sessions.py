@@ -21,5 +21,5 @@ async def test_others_run_while_it_is_looked_up_what_it_had_alone(nursery):
         leases=SimpleNamespace(exclusive_to=lambda session: range(INODES)),
         _state=SimpleNamespace(overwritten_in=lambda session: [], handles_of=lambda inode: []),
     )
-    await SessionManager._suspect_its_chunks(sessions, 1)
+    await SessionManager._mark_chunks_in_doubt(sessions, 1)
     assert len(turns) >= INODES // 200

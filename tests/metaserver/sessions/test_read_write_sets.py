@@ -107,7 +107,7 @@ BUILDERS = {
     ),
     meta.NoteReadings: st.builds(
         meta.NoteReadings,
-        st.lists(st.builds(meta.Reading, INODES, st.integers(1, 4), SIZES), max_size=3),
+        st.lists(st.builds(meta.AtimeUpdate, INODES, st.integers(1, 4), SIZES), max_size=3),
     ),
     locks.SetLock: st.builds(
         locks.SetLock,
@@ -170,8 +170,8 @@ BUILDERS = {
 
 
 def made(request):
-    inode = 1000 if isinstance(request, modlog.MAKING) else 0
-    return modlog.Made(request.METHOD, unpack(pack(request)), 5, inode=inode)
+    inode = 1000 if isinstance(request, modlog.CREATING_CHANGES) else 0
+    return modlog.BatchedChange(request.METHOD, unpack(pack(request)), 5, inode=inode)
 
 
 LOG = 16
@@ -180,7 +180,9 @@ BUILDERS[modlog.Reintegrate] = st.builds(
     st.just(LOG),
     st.just(1),
     st.lists(
-        st.one_of(*(BUILDERS[kind] for kind in modlog.LOGGED if kind is not meta.Commit)).map(made),
+        st.one_of(
+            *(BUILDERS[kind] for kind in modlog.LOGGABLE_CHANGES if kind is not meta.Commit)
+        ).map(made),
         max_size=5,
     ),
 )
@@ -291,7 +293,7 @@ def check_touched(cluster, requests):
         ([new_volume("v", 2, b"d")], {2}),
         ([volumes.MountVolume(VOLUME, 2, b"d")], {2, 3, VOLUME}),
         ([volumes.RemoveVolume(VOLUME)], {3, VOLUME}),
-        ([meta.NoteReadings([meta.Reading(4, 2, 10**18)])], set()),
+        ([meta.NoteReadings([meta.AtimeUpdate(4, 2, 10**18)])], set()),
     ],
 )
 def test_what_these_change_they_touch(cluster, requests, changed):

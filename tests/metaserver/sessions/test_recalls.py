@@ -12,7 +12,7 @@ from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
 from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from tidefs.fs.process.config import Duration
 from tidefs.metaserver.sessions import recalls as recalls_module
@@ -456,7 +456,7 @@ async def test_what_somebody_made_beforehand_is_his_alone_from_the_start(server)
     ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     request = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
-    made = Made(request.METHOD, unpack(pack(request)), 5, inode=log.first)
+    made = BatchedChange(request.METHOD, unpack(pack(request)), 5, inode=log.first)
     assert (await ann.change(Reintegrate(log.log, 1, [made]))).refused == []
     assert (await bob.call(meta.GetAttributes(log.first))).attributes.mtime_ns == 5
     assert ann.recalled == [[log.first]]

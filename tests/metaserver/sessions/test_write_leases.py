@@ -203,7 +203,7 @@ class Greedy(LeaseHolder):
 
 
 async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode, monkeypatch):
-    monkeypatch.setattr(coherence, "CLAIM_TIMEOUT_MS", 1_000)
+    monkeypatch.setattr(coherence, "WRITE_LEASE_TIMEOUT_MS", 1_000)
     greedy = await Greedy.begin(server)
     carl = await server.client()
     for _ in range(10):
@@ -218,7 +218,7 @@ async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode
 
 
 async def test_a_claim_ends_in_time(server, ann, bob, inode, monkeypatch):
-    monkeypatch.setattr(coherence, "CLAIM_TIMEOUT_MS", 50)
+    monkeypatch.setattr(coherence, "WRITE_LEASE_TIMEOUT_MS", 50)
     await bob.leased(inode)
     bob.holds_back = True
     assert not await ann.claim(inode)

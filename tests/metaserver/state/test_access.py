@@ -6,7 +6,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access, AddAccess, ListAccess, RemoveAccess
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Configuration
 from tidefs.fs.replicated_limits import ACCESSES_MAX
 from tidefs.metaserver.state.effects import AccessChanged, Context
@@ -95,7 +95,7 @@ def test_an_empty_list_means_that_no_machine_has_access(new_cluster):
 def test_a_machine_keeps_access_while_its_metaserver_is_a_member(secured):
     office = Access(9, "office", servers=[(METASERVER, 77)])
     secured.do(AddAccess(office))
-    places = [ServerPlace(77, "office", ["tcp:office:1"])]
+    places = [ServerAddress(77, "office", ["tcp:office:1"])]
     secured.do(SetMembers(Configuration([77], [], [], places, [])))
     assert secured.refused(RemoveAccess("office")) is Code.IN_USE
     assert secured.refused(AddAccess(Access(10, "office"))) is Code.IN_USE
@@ -108,7 +108,7 @@ def test_the_servers_of_a_machine_change_only_while_its_member_stays_listed(new_
     cluster = new_cluster(version=version)
     cluster.do(SecureCluster(b"certificate", b"key"))
     cluster.do(AddAccess(Access(9, "office", servers=[(METASERVER, 77)])))
-    places = [ServerPlace(77, "office", ["tcp:office:1"])]
+    places = [ServerAddress(77, "office", ["tcp:office:1"])]
     cluster.do(SetMembers(Configuration([77], [], [], places, [])))
     both = [(METASERVER, 77), (METASERVER, 78)]
     updated, invited = Access(9, "office", servers=both), Access(10, "office", servers=both)

@@ -25,7 +25,7 @@ from tidefs.metaserver.state.check.repair import next_repairs
 from tidefs.metaserver.state.entries import ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord
 from tidefs.metaserver.state.tables.dentries import Dentry
-from tidefs.metaserver.state.tables.modification_logs import ModificationLog
+from tidefs.metaserver.state.tables.modification_logs import WriteBackLogRecord
 
 DIRECTORY, BELOW, SMALL, BIG, GONE, LINK, VOLUME = range(2, 9)
 
@@ -153,9 +153,9 @@ DAMAGES = {
     "an empty default list": lambda t: put_xattr(t, DIRECTORY, acl.DEFAULT, PLAIN[:4]),
     "nonce": lambda t: t.kv.delete(keys.NONCE + b"n" * 16),
     "slot": lambda t: t.sessions.remember(99, 0, 1, 1, None),
-    "inodes of two logs": lambda t: t.modlogs.put(ModificationLog(1, 1, 5, 6, 0)),
-    "inodes of a log that were never given": lambda t: t.modlogs.put(
-        ModificationLog(1, 1, LOG_INODES, 2 * LOG_INODES, 0)
+    "inodes of two logs": lambda t: t.write_back_logs.put(WriteBackLogRecord(1, 1, 5, 6, 0)),
+    "inodes of a log that were never given": lambda t: t.write_back_logs.put(
+        WriteBackLogRecord(1, 1, LOG_INODES, 2 * LOG_INODES, 0)
     ),
     "inodes counted": lambda t: setattr(t.totals, "inodes", 3),
     "bytes counted": lambda t: setattr(t.totals, "stored_bytes", 3),

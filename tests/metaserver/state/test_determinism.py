@@ -5,6 +5,7 @@ from tidefs.fs.acl import AclEntry, Tag
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages.meta import (
+    AtimeUpdate,
     Commit,
     Create,
     CreateUnnamed,
@@ -13,7 +14,6 @@ from tidefs.fs.messages.meta import (
     NewChunk,
     NoteReadings,
     Patch,
-    Reading,
     Rename,
     RenameFlags,
     SetAttributes,
@@ -63,7 +63,7 @@ def busy_log(cluster):
     cluster.do(SetAttributes(unnamed.inode, mode=0o4600))
     cluster.do(SetAttributes(unnamed.inode, kill_privileges=True))
     cluster.do(Rename(directory, b"named", 1, b"renamed", int(RenameFlags.WHITEOUT)))
-    cluster.do(NoteReadings([Reading(unnamed.inode, unnamed.change, cluster.now)]))
+    cluster.do(NoteReadings([AtimeUpdate(unnamed.inode, unnamed.change, cluster.now)]))
     cluster.refused(Unlink(1, b"dir"))
     for name in (b"f3", b"f4", b"f5"):
         cluster.do(Unlink(1, name))

@@ -8,7 +8,7 @@ What is held without a time (promises, reservations, open files) is in ``test_se
 import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Create, CreateUnnamed, NoteReadings, Reading, Unlink
+from tidefs.fs.messages.meta import AtimeUpdate, Create, CreateUnnamed, NoteReadings, Unlink
 from tidefs.fs.messages.modlog import BeginLog
 from tidefs.metaserver.replication.timestamps import Timestamper
 from tidefs.metaserver.state.entries import EndSession, Reap, ReserveHandles
@@ -158,5 +158,5 @@ def test_a_reading_of_the_future_gives_way_to_the_next_one(cluster):
     file = cluster.file()
     for atime_ns in (cluster.now + 12 * YEAR, cluster.now + 9 * SECOND):
         change = cluster.state.attributes(file).change
-        cluster.do(NoteReadings([Reading(file, change, atime_ns)]))
+        cluster.do(NoteReadings([AtimeUpdate(file, change, atime_ns)]))
         assert cluster.state.attributes(file).atime_ns == atime_ns

@@ -79,10 +79,10 @@ def test_a_snapshot_does_not_grow_by_the_migration(new_cluster):
     for number in range(20):
         cluster.file(b"%d" % number)
     cluster.do(CreateSnapshot(1, b"before"))
-    preserved = [*cluster.state.tables.kv.scan(keys.KEPT)]
+    preserved = [*cluster.state.tables.kv.scan(keys.PRESERVED)]
     cluster.do(RaiseVersion(3))
     assert cluster.state.totals.migrated_index
-    assert [*cluster.state.tables.kv.scan(keys.KEPT)] == preserved
+    assert [*cluster.state.tables.kv.scan(keys.PRESERVED)] == preserved
 
 
 def test_sizes_beyond_64_bits_are_counted(cluster):

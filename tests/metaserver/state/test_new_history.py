@@ -4,7 +4,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import BeginLog
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap
@@ -13,7 +13,7 @@ from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.new_history import ORIGIN_S, Founding, _apply, begin_new_history
 from tidefs.metaserver.state.versions import NEWEST
 
-OWN, OTHER = ServerPlace(1, "a", ["tcp:a:1"]), ServerPlace(2, "b", ["tcp:b:1"])
+OWN, OTHER = ServerAddress(1, "a", ["tcp:a:1"]), ServerAddress(2, "b", ["tcp:b:1"])
 NOW_S = ORIGIN_S + 10**7
 
 
@@ -42,7 +42,7 @@ def test_versions_jump_and_what_was_equal_stays_equal(cluster):
     state = founded(cluster.state)
     tables, tree = state.tables, state.tables.trash.tree
     assert check(state) == []
-    assert (list(state.sessions()), list(tables.modlogs.all())) == ([], [])
+    assert (list(state.sessions()), list(tables.write_back_logs.all())) == ([], [])
     assert 1 << 32 < tables.inodes.require(kept).data_version < 1 << 48
     past = state.at(tables.history.list.numbered(snapshot.number)).tables
     assert past.inodes.require(kept).data_version == tables.inodes.require(kept).data_version

@@ -8,13 +8,13 @@ from tidefs.fs.acl import ACCESS, DEFAULT, AclEntry, Tag
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.meta import (
+    AtimeUpdate,
     Create,
     CreateUnnamed,
     Link,
     MakeDirectory,
     MakeSymlink,
     NoteReadings,
-    Reading,
     RemoveXattr,
     Rename,
     RenameFlags,
@@ -304,7 +304,9 @@ def test_a_whiteout_of_a_directory(cluster):
 def test_readings_move_atime_and_nothing_else(cluster):
     file = cluster.file()
     before = attributes(cluster, file)
-    cluster.do(NoteReadings([Reading(file, before.change, cluster.now + 5), Reading(99, 1, 5)]))
+    cluster.do(
+        NoteReadings([AtimeUpdate(file, before.change, cluster.now + 5), AtimeUpdate(99, 1, 5)])
+    )
     after = attributes(cluster, file)
     assert after.atime_ns > before.atime_ns
     assert after == before.__class__(
@@ -313,7 +315,7 @@ def test_readings_move_atime_and_nothing_else(cluster):
             for field in before.__struct_fields__
         ]
     )
-    cluster.do(NoteReadings([Reading(file, before.change, before.atime_ns)]))
+    cluster.do(NoteReadings([AtimeUpdate(file, before.change, before.atime_ns)]))
     assert attributes(cluster, file) == after, "it never goes back"
 
 
@@ -321,11 +323,11 @@ def test_a_reading_of_what_was_changed_meanwhile_does_not_count(cluster):
     file = cluster.file()
     change = attributes(cluster, file).change
     cluster.do(SetAttributes(file, atime_ns=5))
-    cluster.do(NoteReadings([Reading(file, change, cluster.now)]))
+    cluster.do(NoteReadings([AtimeUpdate(file, change, cluster.now)]))
     assert attributes(cluster, file).atime_ns == 5
 
 
 def test_readings_that_cannot_be(cluster):
     file = cluster.file()
-    assert cluster.refused(NoteReadings([Reading(file, 1, 1 << 63)])) == Code.INVALID
-    assert cluster.refused(NoteReadings([Reading(file, 1, 1)] * 1025)) == Code.INVALID
+    assert cluster.refused(NoteReadings([AtimeUpdate(file, 1, 1 << 63)])) == Code.INVALID
+    assert cluster.refused(NoteReadings([AtimeUpdate(file, 1, 1)] * 1025)) == Code.INVALID

@@ -7,8 +7,8 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.base import as_sent
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.quotas import ListQuotas, Owner, OwnerKind, ReserveBudgets, SetQuota, Used
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
 from tidefs.fs.replicated_limits import BUDGETS_MAX, LOG_INODES
@@ -48,7 +48,7 @@ def reserve(cluster, session):
 def send(cluster, session, begun, batch, requests, first=0):
     """The positions of the changes that are refused."""
     changes = [
-        Made(one.METHOD, list(as_sent(one)), 1, inode=begun.first + first + at)
+        BatchedChange(one.METHOD, list(to_wire(one)), 1, inode=begun.first + first + at)
         for at, one in enumerate(requests)
     ]
     reply = in_session(cluster, session, Reintegrate(begun.log, batch, changes))

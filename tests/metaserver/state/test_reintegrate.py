@@ -15,7 +15,7 @@ from tidefs.fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from tidefs.fs.messages.modlog import BeginLog, Made, Refused, Reintegrate, Reintegrated
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Refused, Reintegrate, Reintegrated
 from tidefs.metaserver.state.entries import EndSession
 from tidefs.metaserver.state.machine import State
 
@@ -23,7 +23,7 @@ THEN = 77
 
 
 def made(request, **more):
-    return Made(request.METHOD, unpack(pack(request)), THEN, **more)
+    return BatchedChange(request.METHOD, unpack(pack(request)), THEN, **more)
 
 
 def create(name, parent=1):
@@ -105,7 +105,7 @@ def test_who_was_away_does_not_overwrite_what_others_did(cluster, log):
     ("change", "payload", "code"),
     [
         (made(Punch(1, 0, 1, 1)), b"", Code.MALFORMED),
-        (Made(create(b"f").METHOD, [], 0), b"", Code.MALFORMED),
+        (BatchedChange(create(b"f").METHOD, [], 0), b"", Code.MALFORMED),
         (made(create(b"f")), b"x", Code.MALFORMED),
     ],
 )
@@ -130,7 +130,7 @@ def test_a_log_ends_with_a_session_that_ends_in_order(cluster):
     first, second = (cluster.session(name * 16) for name in (b"a", b"b"))
     logs = [cluster.apply(BeginLog(0), session=one, sequence=1).log for one in (first, second)]
     cluster.do(EndSession(first, expired=False))
-    assert [log.number for log in cluster.state.tables.modlogs.all()] == logs[1:]
+    assert [log.number for log in cluster.state.tables.write_back_logs.all()] == logs[1:]
 
 
 def test_a_log_stays_as_long_as_its_session_lives_and_a_day_more(cluster):
@@ -138,12 +138,12 @@ def test_a_log_stays_as_long_as_its_session_lives_and_a_day_more(cluster):
     number = cluster.apply(BeginLog(0), session=living, sequence=1).log
     cluster.pass_days(2)
     cluster.do(EndSession(other, expired=True))
-    assert [log.number for log in cluster.state.tables.modlogs.all()] == [number]
+    assert [log.number for log in cluster.state.tables.write_back_logs.all()] == [number]
     cluster.do(EndSession(living, expired=True))
-    assert [log.number for log in cluster.state.tables.modlogs.all()] == [number]
+    assert [log.number for log in cluster.state.tables.write_back_logs.all()] == [number]
     cluster.pass_days(2)
     cluster.do(EndSession(last, expired=True))
-    assert list(cluster.state.tables.modlogs.all()) == []
+    assert list(cluster.state.tables.write_back_logs.all()) == []
 
 
 def test_whose_number_an_inode_is_stays_known(cluster):
@@ -166,7 +166,7 @@ def test_whose_number_an_inode_is_stays_known(cluster):
 def test_the_next_log_takes_the_place_of_one_that_is_used_up(cluster, log):
     following = cluster.do(BeginLog(log.log))
     assert following.first == log.first + log.count
-    assert [one.number for one in cluster.state.tables.modlogs.all()] == [following.log]
+    assert [one.number for one in cluster.state.tables.write_back_logs.all()] == [following.log]
 
 
 def test_what_is_overwritten_is_said_anew_with_each_batch(cluster):

@@ -7,7 +7,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, modlog
 from tidefs.fs.messages.access import Access, AddAccess, RemoveAccess
-from tidefs.fs.messages.base import as_sent
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.fs.messages.trash import Restore
 from tidefs.fs.messages.volumes import CreateVolume, Settings
@@ -41,7 +41,7 @@ def create(parent, mode=0o644):
 
 
 def made(request, inode=0):
-    return modlog.Made(request.METHOD, list(as_sent(request)), 1, 0, inode)
+    return modlog.BatchedChange(request.METHOD, list(to_wire(request)), 1, 0, inode)
 
 
 def test_each_change_of_a_batch_is_checked_after_those_before_it(cluster, ask):

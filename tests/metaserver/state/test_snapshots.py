@@ -118,7 +118,7 @@ class WithSnapshots:
             self.cluster.do(Reap([]))
         assert check(self.cluster.state) == []
         tables = self.cluster.state.tables
-        for prefix in (keys.SNAPSHOT, keys.KEPT, keys.PINNED, keys.VERSION_INDEX, keys.CHARGE):
+        for prefix in (keys.SNAPSHOT, keys.PRESERVED, keys.PINNED, keys.VERSION_INDEX, keys.CHARGE):
             assert not [*tables.kv.scan(prefix)]
         assert all(tables.chunks.is_in_file(*one) for one in tables.chunks.all())
 

@@ -11,7 +11,7 @@ from tidefs.fs.codec import decode
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.trash import INDEX_XATTR, Restore, RestoreEntries, TrashIndex
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
@@ -278,7 +278,9 @@ def test_a_batch_is_filed_by_the_time_of_the_cluster_in_each_volume(trash, clien
     trash.file(b"a"), trash.file(b"b", volume)
     session = trash.session()
     log = trash.apply(BeginLog(0), session=session, sequence=1).log
-    changes = [Made(meta.Unlink.METHOD, [*one], client_ns) for one in ((1, b"a"), (volume, b"b"))]
+    changes = [
+        BatchedChange(meta.Unlink.METHOD, [*one], client_ns) for one in ((1, b"a"), (volume, b"b"))
+    ]
     trash.apply(Reintegrate(log, 1, changes), session=session, sequence=2)
     for root, name in ((1, b"a"), (volume, b"b")):
         assert [*listed(trash, at(trash, root, b".trash", hour_name(trash.now)))] == [name]
@@ -386,7 +388,7 @@ def test_a_change_of_permissions_within_a_batch_counts_from_then_on(trash):
         meta.SetAttributes(outer, mode=0o700),
         meta.Unlink(inner, b"private"),
     ]
-    made = [Made(one.METHOD, [*astuple(one)], 0) for one in changes]
+    made = [BatchedChange(one.METHOD, [*astuple(one)], 0) for one in changes]
     trash.apply(Reintegrate(log, 1, made), session=session, sequence=2)
     readers = {name: rights[2] for (_, name), rights in rights_below(trash, *hours(trash))}
     assert readers == {b"public": (1, 2, 3), b"private": (1,)}

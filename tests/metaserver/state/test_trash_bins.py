@@ -46,7 +46,7 @@ def ask(state, request):
 
 def bins(cluster, volume=1):
     """The inodes of the bins, by name."""
-    if not any(one.volume == volume for one in cluster.state.tables.trash.bins.living):
+    if not any(one.volume == volume for one in cluster.state.tables.trash.bins.live):
         with pytest.raises(TideError, match="no such file"):
             ask(cluster.state, meta.Lookup(volume, b".trash"))
         return {}
@@ -203,7 +203,7 @@ def test_each_hour_has_a_bin_that_is_emptied_little_by_little(trash, monkeypatch
         trash.pass_days(1)
     assert trash.state.totals.stored_bytes == 10 * CHUNK_BYTES
     assert trash.state.volumes()[0].stored_bytes == 0
-    trash.do(EmptyBin(trash.state.tables.trash.bins.living[0].epoch))
+    trash.do(EmptyBin(trash.state.tables.trash.bins.live[0].epoch))
     assert len(bins(trash)) == 1
     dropped = []
     while trash.state.has_leftovers() or trash.state.has_orphans():
@@ -293,7 +293,7 @@ def test_each_deleted_file_can_be_found_whatever_becomes_of_its_directories(tras
         trash.pass_days(step % 60 == 0)
     found = [file for hour in bins(trash).values() for file in reachable(trash.state, hour)]
     assert sorted(found) == sorted(deleted)
-    for one in trash.state.tables.trash.bins.living:
+    for one in trash.state.tables.trash.bins.live:
         trash.do(EmptyBin(one.epoch))
     while trash.state.has_leftovers() or trash.state.has_orphans():
         trash.do(Reap(trash.state.orphans()))

@@ -19,7 +19,7 @@ from tidefs.fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from tidefs.fs.messages.modlog import BeginLog, Made, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.raft import GetMetrics
 from tidefs.metaserver.replication.proposals import OWN, Proposal, Proposals
 from tidefs.metaserver.state.entries import EndSession, Entry, RaiseVersion, Reap, ReserveHandles
@@ -73,7 +73,7 @@ def log_of_differences(cluster):
     log = cluster.apply(BeginLog(0), session=living, sequence=2).log
     cluster.apply(BeginLog(0), session=dead, sequence=1)
     refused = RemoveDirectory(1, b"nobody")
-    step = Made(refused.METHOD, unpack(pack(refused)), cluster.now)
+    step = BatchedChange(refused.METHOD, unpack(pack(refused)), cluster.now)
     cluster.apply(Reintegrate(log, 1, [step]), session=living, sequence=3)
     large = cluster.file(b"large")
     first = cluster.do(ReserveHandles(2_000)).first
@@ -162,7 +162,7 @@ def test_numbers_that_members_agree_on_do_not_change():
     agreed = {name: value for name, value in agreed.items() if not name.startswith("_")}
     assert agreed == {
         "SESSION_SLOTS": 64,
-        "READINGS_MAX": 1_024,
+        "ATIME_UPDATES_MAX": 1_024,
         "NAME_MAX_BYTES": 255,
         "SYMLINK_MAX_BYTES": 4_095,
         "XATTR_NAME_MAX_BYTES": 255,
@@ -199,7 +199,7 @@ def test_numbers_that_members_agree_on_do_not_change():
         "LOG_INODES_GROWTH": 8,
         "REINTEGRATED_AT_ONCE_MAX": 256,
         "OVERWRITTEN_MAX": 64,
-        "MODLOG_KEPT_MS": 86_400_000,
+        "WRITE_BACK_LOG_RETENTION_MS": 86_400_000,
         "MIGRATED_AT_ONCE": 400,
         "PROPAGATED_AT_ONCE": 400,
         "RESTORED_AT_ONCE": 64,

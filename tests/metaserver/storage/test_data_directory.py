@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.process.identity import IDENTITY
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.metaserver.storage.data_directory import format_directory, open_directory
@@ -10,8 +10,8 @@ from tidefs.metaserver.storage.data_directory import format_directory, open_dire
 from ..fake_disk import FakeDisk
 
 OURS = Identity("cluster", "metaserver", 1)
-FOUNDERS = [ServerPlace(n, f'"host" {n}\\ ü𝄞\x7f', [f"tcp:h:{n}", "unix:/x"]) for n in (1, 2, 3)]
-OWN = ServerPlace(1, "here", ["tcp:here:1"])
+FOUNDERS = [ServerAddress(n, f'"host" {n}\\ ü𝄞\x7f', [f"tcp:h:{n}", "unix:/x"]) for n in (1, 2, 3)]
+OWN = ServerAddress(1, "here", ["tcp:here:1"])
 OLD = 'format = 1\nrole = "metaserver"\ncluster = "cluster"\nserver = 1\n'
 
 
@@ -58,7 +58,7 @@ async def test_a_directory_from_before_there_were_groups_is_a_group_of_one():
 async def test_the_same_again_is_nothing_to_do():
     disk = FakeDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
-    moved = [ServerPlace(place.server, "new", ["tcp:new:1"]) for place in reversed(FOUNDERS)]
+    moved = [ServerAddress(place.server, "new", ["tcp:new:1"]) for place in reversed(FOUNDERS)]
     assert not await format_directory(disk, OURS, "data", moved)
     joining = FakeDisk()
     await format_directory(joining, OURS, "data", None)

@@ -1,7 +1,7 @@
 """A survivor founds a group with its whole log; power fails at every step."""
 
 import pytest
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.new_history import FIRST_TERM, Founding
 from tidefs.metaserver.storage import founding
@@ -39,7 +39,7 @@ async def test_a_crash_leaves_the_old_member_or_the_new_group(stride):
         await make_member(disk)
         disk.steps, disk.die_at = 0, step
         try:
-            await found(disk, ServerPlace(1, "", []))
+            await found(disk, ServerAddress(1, "", []))
             is_done = True
         except BaseException as error:
             if not died(error):

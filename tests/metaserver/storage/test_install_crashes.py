@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.fs.codec import decode, pack
 from tidefs.fs.messages.meta import MakeDirectory
-from tidefs.fs.messages.places import ServerPlace
+from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.raft.contract import HardState, Record
 from tidefs.metaserver.state.entries import Entry, FormatCluster
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
@@ -24,7 +24,7 @@ from ..stepped_disk import SteppedDisk, died
 
 OLD_APPLIED, OLD_LAST = 50, 300
 """Of the member: state and log."""
-FOUNDERS = configuration_of([ServerPlace(server, "", []) for server in (1, 2, 3)])
+FOUNDERS = configuration_of([ServerAddress(server, "", []) for server in (1, 2, 3)])
 
 
 @cache

@@ -150,7 +150,7 @@ def test_a_copy_is_made_while_it_is_written_to(tmp_path, monkeypatch, patched):
     for number in range(1000):
         kv.put(b"%04d" % number, b"old")
     kv.commit()
-    copy_of_then = kv.copy_of_now()
+    copy_of_then = kv.begin_copy()
     kv.put(b"0002", b"committed later")
     kv.commit()
     kv.put(b"0000", b"uncommitted")
@@ -172,7 +172,7 @@ def test_a_copy_is_made_while_it_is_written_to(tmp_path, monkeypatch, patched):
 def test_a_copy_that_finds_no_space_says_so(tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     with open("/dev/full", "wb") as file, pytest.raises(TideError) as caught:
-        kv.copy_of_now().write_to(file.fileno())
+        kv.begin_copy().write_to(file.fileno())
     assert caught.value.code is Code.NO_SPACE
     kv.close()
 

@@ -59,7 +59,7 @@ class Server:
         self.replayed = found.oplog.last_index - found.state.totals.applied_index
         config = config_of(1)
         ports = Ports(FakeClock(), RealRandomness(), self.disk, None)
-        founders = configuration_of([config.own_place])
+        founders = configuration_of([config.own_address])
         self.driver = await start_driver(config, ports, found, founders)
         self.driver.space = None
         self.upkeep = Checkpointer(found, self.driver, FakeClock(), self.every)
@@ -260,7 +260,7 @@ async def test_without_space_for_a_third_checkpoint_the_older_one_makes_space(nu
     await server.upkeep.make_checkpoint()
     assert seen == [[newer, "new"]]
     assert len(disk.names("checkpoints")) == 2
-    assert server.upkeep.is_cramped
+    assert server.upkeep.is_low_on_space
     again = await in_memory(disk.crash()).start(nursery)
     assert again.replayed == 0
     assert again.contents() == server.contents()
@@ -314,7 +314,7 @@ async def test_what_is_kept_twice_makes_space_before_changes_are_refused(nursery
     nursery.start_soon(server.upkeep.run)
     await until(lambda: disk.names("checkpoints") == [newer])
     await until(lambda: server.driver.oplog.first_index > first_index)
-    assert server.upkeep.is_cramped
+    assert server.upkeep.is_low_on_space
 
     disk.reserved_bytes = int(disk.capacity_bytes * 0.96) - disk.used_bytes
     await until(lambda: server.upkeep.problem)
