@@ -10,7 +10,7 @@ from ..fs.access.identity_network import IdentityNetwork
 from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
-from ..fs.messages.places import ServerAddress
+from ..fs.messages.locations import ServerAddress
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
 from ..fs.ports.network import Listener

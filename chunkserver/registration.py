@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from ..fs.discovery.leader_search import LeaderSearch
 from ..fs.discovery.leader_watch import Leader
 from ..fs.discovery.members import Members
-from ..fs.discovery.remembered import MembersFile
+from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
 from ..fs.messages.disks import ReportDisks
-from ..fs.messages.places import ServerAddress
+from ..fs.messages.locations import ServerAddress
 from ..fs.ports import Ports
 from ..fs.rpc.handshake import Identity
 from ..fs.rpc.peer import Handler, Peer

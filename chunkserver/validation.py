@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from ..fs.errors import Code, TideError
 from ..fs.limits import ASSEMBLED_SOURCES_MAX, REPLICAS_MAX
 from ..fs.messages.chunk import ChunkSource
-from ..fs.messages.places import ServerAddress
+from ..fs.messages.locations import ServerAddress
 
 NUMBER_END = 1 << 63
 LOCATIONS_MAX = 4 * REPLICAS_MAX

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import trio
 
 from ..fs.discovery.members import Readdress
-from ..fs.discovery.remembered import MembersFile
+from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.limits import CACHE_BYTES, FILE_CACHE_BYTES, MOUNT_CONNECT_TIMEOUT_MS
 from ..fs.ports import Ports

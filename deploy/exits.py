@@ -26,16 +26,14 @@ class Exit(IntEnum):
 MEANINGS: dict[Exit, str] = {
     Exit.OK: "success; for status: the cluster is healthy",
     Exit.FAILURE: "failure; for status: the cluster has a problem",
-    Exit.USAGE: "the command line is not valid",
-    Exit.UNREACHABLE: "the cluster cannot be reached",
-    Exit.BUSY: "a resource is in use: a mount point, a port, a file system, a running server",
-    Exit.MISSING_PREREQUISITE: "a local prerequisite is missing: /dev/fuse, a permission, disk"
-    " space",
+    Exit.USAGE: "the command line is invalid",
+    Exit.UNREACHABLE: "the cluster is unreachable",
+    Exit.BUSY: "a mount point, port, file system or server is in use",
+    Exit.MISSING_PREREQUISITE: "this machine lacks /dev/fuse, a permission, space or a program",
     Exit.FOREIGN: "the directory is not a cluster directory, or is damaged",
-    Exit.CONFIG: "a configuration is not valid, or an address in it cannot be used",
-    Exit.PARTIAL: "partial success; the output names what is missing, such as an unavailable"
-    " server",
-    Exit.INTERRUPTED: "interrupted",
+    Exit.CONFIG: "a configuration is invalid, or an address in it is unusable",
+    Exit.PARTIAL: "partial success; the output names what is missing, such as a server",
+    Exit.INTERRUPTED: "the command was interrupted",
 }
 assert set(MEANINGS) == set(Exit), "every exit code has a meaning"
 

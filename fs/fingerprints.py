@@ -5,7 +5,8 @@ around it differ. Clients and chunkservers must find the same boundaries, so the
 part of the protocol; a disagreement costs matches, never correctness.
 
 A fingerprint is XXH3-128 with a seed that the client chooses for each transfer. Segments with equal
-fingerprints are taken to be equal. XXH3 is not a cryptographic hash: see docs/security.md.
+fingerprints are taken to be equal. XXH3 is not a cryptographic hash: see
+docs/reference/access-control.md.
 """
 
 import struct

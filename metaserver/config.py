@@ -21,7 +21,7 @@ from ..fs.limits import (
     TRASH_MS,
 )
 from ..fs.log import LEVELS
-from ..fs.messages.places import ServerAddress
+from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.address import FORMS, is_metrics_address
 from ..fs.process.config import Config, Duration, Size
 from .storage.log_format import CLUSTER_ID_MAX_BYTES

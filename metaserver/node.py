@@ -11,7 +11,7 @@ import trio
 
 from ..fs.access.authority_files import AuthorityFiles
 from ..fs.access.guard import Guard
-from ..fs.discovery.remembered import MembersFile
+from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
 from ..fs.metrics.endpoint import serve_metrics

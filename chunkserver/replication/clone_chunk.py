@@ -16,7 +16,7 @@ from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES as PIECE_BYTES
 from ...fs.messages.chunk import CloneChunk, ReadChunk
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from ..storage.store import stale_version

@@ -15,7 +15,7 @@ from ...fs.errors import TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
 from ...fs.limits import CHUNK_BYTES, KIB, MIB
 from ...fs.messages.chunk import GetBlockSums, ReadChunk
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ..disks.stores import Stores
 from ..storage.staged_chunk import StagedChunk
 from .peers import PeerPool

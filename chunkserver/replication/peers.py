@@ -20,7 +20,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.limits import CALL_TIMEOUT_MS
 from ...fs.log import WarningLimiter
 from ...fs.messages.base import Request
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.handshake import Identity

@@ -22,7 +22,7 @@ from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import WriteChunk, Written
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
 from ..disks.stores import Stores

@@ -15,8 +15,8 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CLONE_CHUNKS_MAX, CLONE_MIN_BYTES, CLONES_IN_FLIGHT_MAX
+from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.meta import Commit, Extents, NewChunk
-from ...fs.messages.places import ChunkLocation
 from ..cache.intervals import IntervalSet
 from .backend import Backend, extents, fetch_layout
 from .file import File

@@ -8,7 +8,7 @@ import msgspec
 
 from ...fs.errors import Code
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
-from ...fs.messages.places import ChunkLocation
+from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 
 PLACEMENT_ERRORS = frozenset(

@@ -10,9 +10,9 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES, PUSHES_IN_FLIGHT_MAX
 from ...fs.messages.base import Message, Request
+from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import GetSessionLocks
 from ...fs.messages.meta import GetContent, GetSpace, Layout, ReportFailure
-from ...fs.messages.places import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import END_OF_FILE_MAX, Range
 from ..servers.interface import MetaServers

@@ -12,8 +12,8 @@ from contextlib import suppress
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CACHE_BLOCK_BYTES, CHUNK_BYTES, READ_AHEAD_BYTES
+from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.meta import GetContent
-from ...fs.messages.places import ChunkLocation
 from ..servers.future import finally_, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .backend import Backend, fetch_layout

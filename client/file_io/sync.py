@@ -12,7 +12,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import PUSHES_IN_FLIGHT_MAX
-from ...fs.messages.places import ChunkLocation
+from ...fs.messages.locations import ChunkLocation
 from ...fs.quick_lock import QuickLock
 from ..cache.intervals import Range
 from ..servers.retry import Retry

@@ -3,7 +3,7 @@
 from typing import NamedTuple
 
 from ...fs.limits import CHUNK_BYTES
-from ...fs.messages.places import ChunkLocation
+from ...fs.messages.locations import ChunkLocation
 from ..cache.intervals import IntervalSet, Range
 
 

@@ -55,7 +55,7 @@ from .dispatch import ImpliedInvalidations
 from .kernel_cache import KernelCache
 from .late_replies import CreatedFiles, RepeatedLookups
 from .notifications import KernelNotifier
-from .protocol import notices
+from .protocol import notify
 from .protocol.listing import Listing
 
 log = logging.getLogger(__name__)
@@ -83,7 +83,7 @@ class _Barrier:
 
     def _expire(self, directory: int, name: bytes) -> bytes:
         self.sent += 1
-        return notices.expire_name(directory, name)
+        return notify.expire_name(directory, name)
 
     async def wait(self, expired: trio.Event) -> None:
         """Wait until all names are expired, or one notification has timed out."""
@@ -275,7 +275,7 @@ class KernelCoherence:
         return self._send_invalidation(inode)
 
     def _send_invalidation(self, inode: int) -> bool:
-        is_known = self._kernel.send(notices.invalidate_attributes(inode))
+        is_known = self._kernel.send(notify.invalidate_attributes(inode))
         return is_known or not self.cached.may_have(inode)
 
     async def _invalidate_late(self, inodes: list[int], emptied: list[int]) -> None:

@@ -38,7 +38,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import MIXED, Opened
 from .notifications import KernelNotifier
 from .operations import Call, Operations
-from .protocol import notices
+from .protocol import notify
 from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode
 from .protocol.requests import NODEID, PID, Arguments, Header
 
@@ -271,7 +271,7 @@ class Mappings:
             file: _File, write: _Write, header: Header, arguments: Arguments
         ) -> int:
             first, last = _pages(write.start, write.end)
-            notification = notices.invalidate_pages(header[NODEID], first, last - first)
+            notification = notify.invalidate_pages(header[NODEID], first, last - first)
             await self._caches.send_from_thread([notification])
             await file.wait_written_back(write.start, write.end)
             write.waits = False

@@ -10,7 +10,7 @@ from collections.abc import Callable, Container, Iterable
 from typing import Any, TypeVar
 
 from ...fs.errors import Code, TideError
-from .protocol.notices import about, inode_of
+from .protocol.notify import about, inode_of
 from .protocol.requests import NODEID, Header
 
 T = TypeVar("T")

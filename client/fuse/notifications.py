@@ -18,7 +18,7 @@ from ...fs.ids import ROOT
 from ..modes import MODES
 from ..vfs.interface import LeasedCaches
 from .nodeids import OTHER_MODES, Nodes, in_mode
-from .protocol import notices
+from .protocol import notify
 
 log = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ class KernelNotifier:
         if not attributes_only:
             self._queue(inode, None)
         else:
-            self.send(notices.invalidate_attributes(inode))
+            self.send(notify.invalidate_attributes(inode))
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Invalidate a name."""
@@ -74,13 +74,13 @@ class KernelNotifier:
 
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
-        await self.send_from_thread([notices.invalidate_pages(inode)])
+        await self.send_from_thread([notify.invalidate_pages(inode)])
 
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Expire a name, in every mode in which the kernel may know the directory."""
         if self.can_expire:
-            notification = notices.expire_name(parent, name)
-            copies = [notices.for_root(notification, self._root)]
+            notification = notify.expire_name(parent, name)
+            copies = [notify.for_root(notification, self._root)]
             copies += [
                 in_mode(notification, OTHER_MODES + number) for number in range(len(MODES) - 1)
             ]
@@ -97,9 +97,9 @@ class KernelNotifier:
             self._more = trio.Event()
             queued, self._queued = self._queued, {}
             await self.send_from_thread(
-                notices.invalidate_pages(inode)
+                notify.invalidate_pages(inode)
                 if name is None
-                else notices.invalidate_name(inode, name)
+                else notify.invalidate_name(inode, name)
                 for inode, name in queued
             )
 
@@ -136,15 +136,15 @@ class KernelNotifier:
         """Send one notification. Returns whether the kernel knew the inode or the name."""
         is_known = self._send(notification)
         if self.nodes.variants:
-            for other in self.nodes.others_of(notices.inode_of(notification)):
-                is_known = self._send(notices.about(notification, other)) or is_known
+            for other in self.nodes.others_of(notify.inode_of(notification)):
+                is_known = self._send(notify.about(notification, other)) or is_known
         return is_known
 
     def _send(self, notification: bytes) -> bool:
         if self._mode:
             return self._write(in_mode(notification, self._mode))
         return self._write(
-            notices.for_root(notification, self._root) if self._root != ROOT else notification
+            notify.for_root(notification, self._root) if self._root != ROOT else notification
         )
 
     def _write(self, notification: bytes) -> bool:

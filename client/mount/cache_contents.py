@@ -1,6 +1,7 @@
 """Reads the unsent work in a cache directory, without a lock and without changing anything.
 
-The cache may be in use, damaged, or from an earlier release (docs/formats.md has its layout).
+The cache may be in use, damaged, or from an earlier release (docs/reference/formats.md has its
+layout).
 """
 
 import os

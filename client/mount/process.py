@@ -19,7 +19,7 @@ import trio
 from ...fs.access.keyring import client_network
 from ...fs.attributes import Attributes
 from ...fs.discovery.members import Readdress
-from ...fs.discovery.remembered import MembersFile
+from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS
@@ -40,9 +40,9 @@ from ..servers.counters import Counters
 from ..wholefile.cache_dir import cache_directory, directory_of
 from . import sd_notify
 from .clients import Clients
+from .conflict_notifier import ConflictNotifier, log_other_caches
 from .control import Control
 from .monitor import export_metrics
-from .notices import ConflictNotifier, log_other_caches
 from .point import check_machine, free_point
 from .progress import Progress
 from .remembered import compare, note_end

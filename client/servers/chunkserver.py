@@ -48,8 +48,8 @@ from ...fs.messages.chunk import (
     WriteChunk,
     Written,
 )
+from ...fs.messages.locations import ChunkLocation, ServerAddress
 from ...fs.messages.meta import Layout, ReportFailure
-from ...fs.messages.places import ChunkLocation, ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.happy_eyeballs import AllFailedError, first_success

@@ -10,7 +10,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.log import WarningLimiter
 from ...fs.messages.hello import CLIENT
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Peer
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from ...fs.errors import TideError
 from ...fs.messages.chunk import Written
-from ...fs.messages.places import ChunkLocation, ServerAddress
+from ...fs.messages.locations import ChunkLocation, ServerAddress
 
 CHUNKS_MAX = 1_024
 

@@ -11,9 +11,9 @@ from typing import Any, Protocol, TypeVar
 from ...fs.codec import Buffer
 from ...fs.messages.base import Message, Request
 from ...fs.messages.chunk import ChunkPart
+from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import LockAnswer, LocksGranted, SetLock
 from ...fs.messages.meta import Layout
-from ...fs.messages.places import ChunkLocation
 from .counters import Counters
 from .future import Future
 

@@ -15,7 +15,7 @@ from ...fs.codec import pack
 from ...fs.discovery.leader_search import LeaderSearch
 from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
-from ...fs.discovery.remembered import MembersFile
+from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request

@@ -22,7 +22,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.discovery.members import Readdress
-from ...fs.discovery.remembered import MembersFile
+from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MAX
 from ...fs.messages.base import Done, Message, Notice, Request

@@ -12,7 +12,7 @@ from ...fs.messages.access import OWNER
 from ...fs.messages.authority import GetReplacement, Holder, Phase, ReplaceAuthority, Replacement
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure, failure_of
-from .letting_in import with_leader
+from .enrolment import with_leader
 from .session import Session
 from .target import Target
 

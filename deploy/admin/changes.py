@@ -16,7 +16,7 @@ from ...fs.limits import READDIR_ENTRIES_MAX
 from ...fs.messages.meta import GetAttributes, ReadDirectory
 from ...fs.messages.snapshots import ChangedName, ListChanges
 from ...fs.snapshot_inodes import inode_in, split
-from .many import RequestSender
+from .batching import RequestSender
 from .paths import Directories
 
 

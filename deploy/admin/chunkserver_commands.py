@@ -111,7 +111,8 @@ def _how_to_remove(target: Target, server: int, is_remote: bool) -> str:
     server_address = target.servers(CHUNKSERVER).places.get(server)
     if server_address is None or not short_name(server_address):
         return f"stop its process; then {command} forgets it"
-    return f"on {server_address.host}, `tidefs chunkserver remove DIR {short_name(server_address)}` stops and forgets it"
+    name = short_name(server_address)
+    return f"on {server_address.host}, `tidefs chunkserver remove DIR {name}` stops and forgets it"
 
 
 class _Progress:

@@ -15,8 +15,8 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MIB
 from ...fs.messages.base import Message, Request
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import GetStatus, Status
-from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember, MemberStatus
 from .rpc_client import RpcClient
 

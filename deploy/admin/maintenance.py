@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.maintenance import (
     ListMaintenance,
     ServerWindow,
     StartMaintenance,
     StopMaintenance,
 )
-from ...fs.messages.places import ServerAddress
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 from .chunkserver_view import call_leader

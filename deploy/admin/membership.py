@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import (
     ChangeMembers,
     Configuration,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ..console import count, echo
 from ..exits import Exit, Failure
@@ -256,7 +256,8 @@ def _has_left(target: Target, server: int) -> str:
     left = f"{target.name_of(server)} is no longer a member: stop its process"
     if server_address is None or not short_name(server_address):
         return left
-    return f"{left} with `tidefs cluster remove DIR {short_name(server_address)}` on {server_address.host}"
+    name = short_name(server_address)
+    return f"{left} with `tidefs cluster remove DIR {name}` on {server_address.host}"
 
 
 def _successor(cluster: Cluster, old: int, selector: str, now: Configuration) -> Member:

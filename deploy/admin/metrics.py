@@ -1,6 +1,6 @@
 """The metrics of the cluster and its metaservers in the text format of Prometheus, version 0.0.4.
 
-Their meaning is described in docs/monitoring.md.
+Their meaning is described in docs/reference/metrics.md.
 """
 
 import json

@@ -14,7 +14,7 @@ from ...fs.messages.hello import METASERVER
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster_file import Member
-from .letting_in import UPGRADE_FIRST, owner_rights
+from .enrolment import UPGRADE_FIRST, owner_rights
 from .session import Session, in_session
 from .target import Target
 

@@ -14,7 +14,7 @@ from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup
 from ...fs.messages.names import FindNames, FoundName, GetNames
 from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
-from .many import RequestSender, call_each
+from .batching import RequestSender, call_each
 
 ROOT = 1
 SEARCH_BATCH_SIZE = 10_000

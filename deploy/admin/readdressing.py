@@ -13,8 +13,8 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.errors import TideError
-from ...fs.messages.places import ServerAddress
-from ...fs.messages.remembered import KnownMembers
+from ...fs.messages.known_members import KnownMembers
+from ...fs.messages.locations import ServerAddress
 from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.access import check_own_address

@@ -12,7 +12,7 @@ from ..console import count
 from ..exits import Exit, Failure
 from . import snapshots
 from .paths import shown
-from .restoring import Difference, status_of
+from .snapshot_restore import Difference, status_of
 
 
 class RestoreChecks:

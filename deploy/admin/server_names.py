@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ..exits import Exit, Failure
 
 ID_PREFIX_MIN = 4

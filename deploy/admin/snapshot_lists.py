@@ -6,7 +6,7 @@ from ...fs.errors import Code, TideError
 from ...fs.messages.own_snapshots import ListedSnapshot, ListSchedules, ScheduleState
 from ...fs.messages.snapshot_usage import ListSnapshotUsage
 from ...fs.messages.snapshots import ListSnapshots, Schedule
-from .many import RequestSender
+from .batching import RequestSender
 from .paths import ROOT, Directories, shown
 
 

@@ -144,7 +144,7 @@ def _send_local_work(subject: SnapshotDirectory, point: str) -> None:
     if not (changes or stats["open_files"]):
         return
     from .mount_client import with_mount  # noqa: PLC0415 - slow to import
-    from .sending import send_for_snapshot  # noqa: PLC0415
+    from .reintegration import send_for_snapshot  # noqa: PLC0415
 
     with_mount(point, partial(send_for_snapshot, directory=subject.inode))
 

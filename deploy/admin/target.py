@@ -7,13 +7,13 @@ from pathlib import Path
 
 from ...client.fuse import mountinfo
 from ...fs.access.keyring import Keyring, keyring_directory
-from ...fs.discovery.remembered import MembersFile, read_known_members
+from ...fs.discovery.members_file import MembersFile, read_known_members
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.known_members import known_members_of
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Status
-from ...fs.messages.places import ServerAddress
 from ...fs.messages.raft import Configuration
-from ...fs.messages.remembered import known_members_of
 from ...fs.ports.disk_real import RealDisk
 from ..local_cluster.cluster import Cluster, open_cluster
 from .group_view import GroupObserver

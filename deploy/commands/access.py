@@ -18,8 +18,8 @@ from ...fs.messages.meta import GetAttributes
 from ...fs.messages.names import GetNames
 from ...fs.messages.volumes import ListVolumes
 from ...fs.snapshot_inodes import is_in_snapshot
+from ..admin.enrolment import authorise, check_secured, public_source, with_leader
 from ..admin.identities import issue_identities
-from ..admin.letting_in import authorise, check_secured, public_source, with_leader
 from ..admin.paths import NO_SUCH_PATH, directory_path, inode_at
 from ..admin.rpc_client import run_with_client
 from ..admin.session import Session

@@ -7,7 +7,7 @@ import click
 from ...fs.errors import Code, TideError
 from ...fs.messages.authority import KEY_ID_BYTES, Readmit, Replacement
 from ..admin.authority_replacement import describe, explained, finish, survey
-from ..admin.letting_in import check_secured, with_leader
+from ..admin.enrolment import check_secured, with_leader
 from ..admin.target import Target
 from ..confirmation import confirm
 from ..console import count, on_one_line, table

@@ -19,9 +19,9 @@ from ...fs.messages.mount import (
 from ...fs.process.quantities import format_size
 from ..admin import unsent_work
 from ..admin.conflict_list import conflict_lines, conflicts_after
-from ..admin.connection_words import describe_connection
+from ..admin.connection_format import describe_connection
 from ..admin.mount_client import MountClient, with_mount
-from ..admin.sending import send_all
+from ..admin.reintegration import send_all
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument

@@ -19,7 +19,7 @@ from ...fs.messages.mount import (
     Walk,
 )
 from ...fs.process.quantities import format_size
-from ..admin.connection_words import duration
+from ..admin.connection_format import duration
 from ..admin.mount_call import mount_of
 from ..admin.mount_client import MountClient, with_mount
 from ..console import count, echo, table

@@ -7,8 +7,8 @@ import click
 from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ..admin.enrolment import UPGRADE_FIRST, authorise, lost_members, public_source, with_leader
 from ..admin.joining import join_servers, split_token
-from ..admin.letting_in import UPGRADE_FIRST, authorise, lost_members, public_source, with_leader
 from ..admin.membership_commands import how_to_add
 from ..admin.session import Session
 from ..admin.sources import parse_directory, parse_source

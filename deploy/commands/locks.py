@@ -27,8 +27,9 @@ class LockReport(msgspec.Struct):
 
     ``kind``: flock, fcntl, or append (the append lock for O_APPEND). ``end`` is exclusive; null:
     the lock extends to any future end of the file. ``pid`` is the process on ``host`` that
-    requested the lock. ``token`` is the fencing token for writes (docs/semantics.md). It is 0 while
-    the request waits; ``position`` is then the position in the file's wait queue, counted from 1.
+    requested the lock. ``token`` is the fencing token for writes (docs/reference/locks.md). It is 0
+    while the request waits; ``position`` is then the position in the file's wait queue, counted
+    from 1.
     """
 
     paths: list[str]

@@ -29,7 +29,7 @@ from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
-from ..admin.connection_words import describe_backlog, unresolved
+from ..admin.connection_format import describe_backlog, unresolved
 from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
@@ -64,7 +64,7 @@ log = logging.getLogger(__name__)
     "--mode",
     type=click.Choice(list(MODES)),
     help="The consistency mode, which determines when changes become visible to other mounts (see"
-    f" docs/semantics.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
+    f" docs/reference/modes.md). Default: the mode of the volume, or {DEFAULT_MODE}.",
 )
 @click.option(
     "--volume",

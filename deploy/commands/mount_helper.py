@@ -29,7 +29,7 @@ from ..admin.sources import Source, parse_source
 from ..cli import tidefs
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
-from .fstab_words import own_options
+from .fstab_options import own_options
 from .mount import check_exists
 
 WRONG_CALL, INTERNAL, INTERRUPTED, FAILED = 1, 4, 8, 32

@@ -11,8 +11,8 @@ from ...fs.messages.access import Access
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.process.config import load
 from ...metaserver.config import MetaserverConfig
+from ..admin.enrolment import authorise, public_source, with_leader
 from ..admin.joining import split_token
-from ..admin.letting_in import authorise, public_source, with_leader
 from ..admin.sources import parse_addresses
 from ..admin.target import Target
 from ..local_cluster.cluster_file import new_server_id

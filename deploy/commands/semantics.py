@@ -24,6 +24,7 @@ from ..local_cluster.mount_refs import use_cluster
 from ..semantics import tables
 from ..semantics.as_json import as_json
 from ..semantics.catalogue import CATALOGUE
+from ..semantics.formatting import observed
 from ..semantics.guarantees import MODES as LEASED
 from ..semantics.interruption import interruption
 from ..semantics.leader_kills import LeaderKills, NoKills
@@ -32,7 +33,6 @@ from ..semantics.mounts import mounted
 from ..semantics.page import Heading, page
 from ..semantics.run import Faults
 from ..semantics.runner import Runner
-from ..semantics.words import observed
 
 ROUNDS = 3
 NAME = "tidefs-semantics"

@@ -15,8 +15,8 @@ from ..admin import snapshots
 from ..admin.mount_call import check_connected
 from ..admin.paths import shown
 from ..admin.restore_checks import RestoreChecks
-from ..admin.restoring import SnapshotRestore, snapshot_in
 from ..admin.snapshot_lists import Listing, of_cluster
+from ..admin.snapshot_restore import SnapshotRestore, snapshot_in
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 

@@ -10,7 +10,7 @@ import trio
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import parse_duration
-from ..admin.connection_words import connection_lines
+from ..admin.connection_format import connection_lines
 from ..admin.mount_attributes import STATS, read_json
 from ..console import table
 from ..exits import Exit, Failure

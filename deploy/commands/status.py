@@ -19,9 +19,9 @@ from ..admin.cluster_report import (
     report_of,
     report_without_leader,
 )
-from ..admin.connection_words import describe_connection
+from ..admin.connection_format import describe_connection
+from ..admin.enrolment import authority_of
 from ..admin.group_view import GroupView, leader_status
-from ..admin.letting_in import authority_of
 from ..admin.overview import name_servers
 from ..admin.rpc_client import RpcClient, run_with_client
 from ..admin.sources import HELP

@@ -14,7 +14,7 @@ import click
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
 from ..admin.trash import Found, Item, resolved, search
-from ..admin.trash_restoring import TreeRestore, create_real_trash, select
+from ..admin.trash_restore import TreeRestore, create_real_trash, select
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 

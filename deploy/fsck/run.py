@@ -13,9 +13,9 @@ from ..admin.group_view import GroupObserver, MemberView
 from ..admin.leader_client import LeaderClient
 from ..admin.paths import paths_of
 from ..console import count
-from . import words
-from .copies import RECHECK_S, ReplicaCheck
-from .reading import ChecksumCheck, Replica, why_not_read
+from . import messages
+from .checksum_check import ChecksumCheck, Replica, why_not_read
+from .replica_check import RECHECK_S, ReplicaCheck
 from .report import Finding, Report, Skipped
 from .state import StateCheck
 
@@ -69,7 +69,7 @@ class Run:
         await self._describe()
 
     def _skip_if_missed(self, server: ServerStatus) -> None:
-        name = words.chunkserver(server.server)
+        name = messages.chunkserver(server.server)
         asked = {*self._checksums.complete, *self._checksums.failed}
         if server.state != "up":
             why = "it is down, so its replicas cannot be checked: start it, and check again"
@@ -96,9 +96,9 @@ class Run:
         left = {one.thing for one in last.findings}
         for one in first.findings:
             if one.thing not in left:
-                self._add(words.of_state(one), is_repaired=True)
+                self._add(messages.of_state(one), is_repaired=True)
         for one in last.findings:
-            self._add(words.of_state(one), is_repaired=False)
+            self._add(messages.of_state(one), is_repaired=False)
         if not last.is_complete:
             self._skip("the rest of the metadata", "there are too many errors: repair them first")
         async with trio.open_nursery() as nursery:
@@ -114,7 +114,7 @@ class Run:
             return
         for one in checked.findings:
             if one.thing not in known:
-                self._add(words.of_follower(name, one), is_repaired=False)
+                self._add(messages.of_follower(name, one), is_repaired=False)
 
     async def _read(self, servers: Sequence[ServerStatus]) -> None:
         reading = self._checksums
@@ -125,9 +125,9 @@ class Run:
         self._damaged = list(reading.damaged)
         self._report.read_bytes = reading.read_bytes
         for server, error in reading.failed.items():
-            self._skip(f"the data on {words.chunkserver(server)}", why_not_read(error))
+            self._skip(f"the data on {messages.chunkserver(server)}", why_not_read(error))
         for replica, why in reading.unread.items():
-            name = f"{words.chunk(replica.handle, ())} on {words.chunkserver(replica.server)}"
+            name = f"{messages.chunk(replica.handle, ())} on {messages.chunkserver(replica.server)}"
             self._skip(name, f"it could not be read: {why}")
 
     async def _compare(self, chunks: int) -> None:
@@ -195,7 +195,7 @@ class Run:
             return await self._checksums.is_good(replica)
         except TideError as error:
             failed[replica.server] = error
-            self._skip(f"the data on {words.chunkserver(replica.server)}", why_not_read(error))
+            self._skip(f"the data on {messages.chunkserver(replica.server)}", why_not_read(error))
             return False
 
     # --- the findings --------------------------------------------------------------------------
@@ -205,21 +205,21 @@ class Run:
         inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
         paths = await paths_of(self._leader, (inodes | self._replicas.rewritten) - {0})
         for inode in sorted(self._replicas.rewritten):
-            self._add(words.of_rewritten(inode, paths.get(inode, ())), is_repaired=False)
+            self._add(messages.of_rewritten(inode, paths.get(inode, ())), is_repaired=False)
         still_wrong = self._replicas.suspects
         for handle, one in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong
-            self._add(words.of_replicas(still_wrong.get(handle, one), paths), is_repaired)
+            self._add(messages.of_replicas(still_wrong.get(handle, one), paths), is_repaired)
         for replica, offsets in reading.damaged.items():
             its = paths.get(reading.inodes.get(replica.handle, 0), ())
-            finding = words.of_bytes(
+            finding = messages.of_bytes(
                 replica, len(offsets), its, is_lost=replica.handle in self._lost
             )
             self._add(finding, self._options.repair and replica not in self._damaged)
         for replica, offsets in reading.earlier.items():
             its = paths.get(reading.inodes.get(replica.handle, 0), ())
             if offsets:
-                finding = words.of_bytes(replica, len(offsets), its, is_lost=False)
+                finding = messages.of_bytes(replica, len(offsets), its, is_lost=False)
                 self._add(finding, is_repaired=replica.server in reading.complete)
         if self._options.read:
             await reading.end()

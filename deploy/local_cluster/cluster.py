@@ -14,10 +14,10 @@ import msgspec
 
 from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
-from ...fs.discovery.remembered import read_known_members
+from ...fs.discovery.members_file import read_known_members
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.messages.places import ServerAddress
-from ...fs.messages.remembered import KnownMembers
+from ...fs.messages.known_members import KnownMembers
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
 from . import access, data_directories

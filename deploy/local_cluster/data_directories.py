@@ -16,7 +16,7 @@ import trio
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.identity import IDENTITY
 from ...fs.rpc.handshake import Identity

@@ -17,7 +17,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.access import OWNER, GetAuthority
 from ...fs.messages.hello import CLIENT
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, GetMember
 from ...fs.messages.recovery import GetLogEnd, LogEnd
 from ...fs.ports.network import Principal

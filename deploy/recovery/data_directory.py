@@ -8,7 +8,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.recovery import LogEnd
 from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from ...fs.access.keyring import IDENTITY
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
-from ...fs.messages.places import ServerAddress
-from ...fs.messages.remembered import FILE, KnownMembers
+from ...fs.messages.known_members import FILE, KnownMembers
+from ...fs.messages.locations import ServerAddress
 from ..console import echo
 from ..local_cluster import data_directories
 from ..local_cluster.access import ACCESS, write_secrets

@@ -7,7 +7,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...metaserver.config import MetaserverConfig
 from ...metaserver.state.new_history import FIRST_TERM
 from ...metaserver.storage import fence_mark

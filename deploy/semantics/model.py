@@ -28,7 +28,7 @@ class Outcome(NamedTuple):
 
 
 class Guarantee(NamedTuple):
-    """The outcomes that a mode allows, and the sentence of docs/semantics.md that specifies
+    """The outcomes that a mode allows, and the sentence of docs/reference/ that specifies
     them."""
 
     allowed: frozenset[str]

@@ -5,12 +5,7 @@ from html import escape
 from itertools import groupby
 from typing import NamedTuple
 
-from .guarantees import MEANING
-from .model import Litmus, Result
-from .style import SHEET
-from .svg import drawn
-from .timeline import lay_out, width_of
-from .words import (
+from .formatting import (
     ALLOWED,
     FORBIDDEN,
     UNKNOWN,
@@ -21,6 +16,11 @@ from .words import (
     time_of,
     verdict,
 )
+from .guarantees import MEANING
+from .model import Litmus, Result
+from .style import SHEET
+from .svg import drawn
+from .timeline import lay_out, width_of
 
 SIGNS = {ALLOWED: "\N{CHECK MARK}", FORBIDDEN: "\N{MULTIPLICATION X}"}
 """Symbols that supplement the colours, for readers with red-green colour blindness."""

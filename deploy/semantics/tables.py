@@ -4,9 +4,7 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from .model import Event, Result
-from .steps import NAMES
-from .words import (
+from .formatting import (
     UNKNOWN,
     complaint,
     expected,
@@ -16,6 +14,8 @@ from .words import (
     time_of,
     trips_of,
 )
+from .model import Event, Result
+from .steps import NAMES
 
 WIDTH = 100
 _COLUMNS = (

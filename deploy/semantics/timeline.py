@@ -9,9 +9,9 @@ import textwrap
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from .formatting import time_of
 from .model import Event, Run
 from .steps import NAMES, Disconnect, Reconnect
-from .words import time_of
 
 TIME_WIDTH = 58
 LABEL_WIDTH = 138

@@ -22,7 +22,7 @@ import trio
 
 from ..errors import Code, TideError
 from ..messages.access import Enrolled
-from ..messages.remembered import FILE, decode
+from ..messages.known_members import FILE, decode
 from ..ports import Ports
 from ..ports.network import Listener, Stream
 from ..tls.network import NEW_IDENTITY, Credentials

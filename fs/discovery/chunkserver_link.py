@@ -9,7 +9,7 @@ import trio
 from ..errors import Code, TideError
 from ..ids import ServerId, server_name
 from ..messages.hello import CHUNKSERVER, Hello
-from ..messages.places import ServerAddress
+from ..messages.locations import ServerAddress
 from ..ports import Ports
 from ..rpc.happy_eyeballs import AllFailedError, first_success
 from ..rpc.peer import Peer, connect, no_requests

@@ -27,7 +27,7 @@ from ..rpc.peer import Handler
 from .leader_watch import Leader, Watch
 from .member_links import Answer, MemberLinks
 from .members import LEADER, UNIX, Members, Readdress
-from .remembered import MembersFile
+from .members_file import MembersFile
 
 T = TypeVar("T")
 

@@ -7,7 +7,7 @@ reached one member therefore finds all, even after every configured member was r
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from ..messages.places import ServerAddress
+from ..messages.locations import ServerAddress
 from ..messages.raft import Configuration, MemberStatus
 
 UNIX = "unix:"

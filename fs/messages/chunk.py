@@ -13,7 +13,7 @@ with NO_CAPABILITY.
 """
 
 from .base import Done, Message, Request, method
-from .places import ServerAddress
+from .locations import ServerAddress
 
 
 class ChunkData(Message):

@@ -15,7 +15,7 @@ from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Message, Request, method
 from .health import Alert
-from .places import ChunkLocation
+from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)
 

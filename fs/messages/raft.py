@@ -8,7 +8,7 @@ here.
 from typing import TypeAlias
 
 from .base import Done, Message, Notice, Request, method
-from .places import ServerAddress
+from .locations import ServerAddress
 
 
 class Configuration(Message):
@@ -271,7 +271,7 @@ class TransferLeadership(Request[Done]):
 
 
 class Metrics(Message):
-    """Metrics by name; docs/monitoring.md has their meaning."""
+    """Metrics by name; docs/reference/metrics.md has their meaning."""
 
     values: list[tuple[str, float]]
 

@@ -13,7 +13,7 @@ from ...fs.access.capabilities import KEY_BYTES, TO_WRITE, Right, allows, capabi
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
 from ...fs.messages.chunk import Keys, SetKeys
-from ...fs.messages.places import ChunkLocation
+from ...fs.messages.locations import ChunkLocation
 from ...fs.ports.clock import Clock
 from ...fs.ports.randomness import Randomness
 from ..state.machine import State

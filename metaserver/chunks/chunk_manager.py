@@ -16,8 +16,8 @@ from ...fs.limits import HANDLES_PER_RESERVATION
 from ...fs.messages.base import Message
 from ...fs.messages.chunk import ChunkReport, Heartbeat, Register, ReportBad
 from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Commit, NewChunk
-from ...fs.messages.places import ServerAddress
 from ...fs.ports.randomness import Randomness
 from ...fs.rpc.peer import Peer
 from ..config import MetaserverConfig
@@ -31,7 +31,7 @@ from .deletion import Deletion
 from .duplicates import Duplicates
 from .handles import HandleAllocator, VersionCounter
 from .locations import Chunkservers, Damage
-from .pending_cuts import PendingTruncations
+from .pending_truncations import PendingTruncations
 from .reservations import Reservation, Reservations
 from .write_grants import Grants
 

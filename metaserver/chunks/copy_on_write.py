@@ -11,7 +11,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkVersion
 from ...fs.limits import CHUNK_BYTES
 from ...fs.messages.chunk import CloneChunk, Cloned
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ..replication.driver import Driver
 from ..state.entries import CopyOnWrite, GrantChunk
 from ..state.machine import State

@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from .locations import Chunkserver
 
 REFUSALS_MAX = 100

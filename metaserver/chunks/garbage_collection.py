@@ -1,7 +1,7 @@
 """Decides which replicas are garbage: unreferenced, unusable or surplus (GFS section 4.4).
 
 The chunks of a deleted file are deleted immediately (``chunk_manager.py``). This module finds the
-leftovers, and ``collecting.py`` has them deleted.
+leftovers, and ``garbage_sweeper.py`` has them deleted.
 
 Pure: the functions take the leader's knowledge and return what to delete.
 """

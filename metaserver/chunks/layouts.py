@@ -12,8 +12,8 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
 from ...fs.messages.base import Done
+from ...fs.messages.locations import ChunkLocation, ServerAddress
 from ...fs.messages.meta import GetLayout, Layout, ReportFailure
-from ...fs.messages.places import ChunkLocation, ServerAddress
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..state.machine import State
 from ..state.read_requests import Answer

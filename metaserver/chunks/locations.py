@@ -11,7 +11,7 @@ from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
 from ...fs.messages.disks import FAILED, OK, DiskStatus
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from .domains import Site
 from .handle_sets import HandleSet
 from .replica_table import HeldReplicas, Replica, ReplicaTable

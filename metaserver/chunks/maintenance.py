@@ -1,9 +1,9 @@
 """Schedules the leader's background work on chunks.
 
 ``locations.py`` records each chunk whose replicas change, and only those chunks are examined.
-Missing replicas are created (``copying.py``), surplus replicas are deleted (``collecting.py``), and
-misplaced replicas are moved (``moving.py``). All chunks are scanned when a term begins, when a
-replica count changes, and once a day.
+Missing replicas are created (``rereplicator.py``), surplus replicas are deleted
+(``garbage_sweeper.py``), and misplaced replicas are moved (``replica_mover.py``). All chunks are
+scanned when a term begins, when a replica count changes, and once a day.
 """
 
 from collections.abc import Callable
@@ -18,13 +18,13 @@ from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from ..state.records import ChunkRecord
 from .chunk_manager import ChunkManager
-from .collecting import GarbageSweeper
-from .copying import Rereplicator
+from .garbage_sweeper import GarbageSweeper
 from .handle_sets import HandleSet
 from .locations import Chunkserver
-from .moving import ReplicaMover
 from .newer_replicas import NewerReplicas
+from .replica_mover import ReplicaMover
 from .rereplication import need_of
+from .rereplicator import Rereplicator
 
 IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""

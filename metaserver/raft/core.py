@@ -11,7 +11,7 @@ Practice".
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import (
     Append,
     AppendReply,

@@ -8,7 +8,7 @@ linearisable reads (thesis section 6.4). Parts: ``replication``, ``heartbeats``,
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import AppendReply, HeartbeatReply, ReadIndex
 from .contract import Kind, Progress, ReadReady, Record, Timing
 from .heartbeats import Heartbeats

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from ...fs.codec import pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MEMBERS_MAX
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from .contract import Kind, Record, Timing
 from .heartbeats import Heartbeats

@@ -15,7 +15,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.base import Message, Request
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports.clock import Clock, elapsed_ns
 from ..raft.contract import Core, Timing
 from ..state.effects import Effect

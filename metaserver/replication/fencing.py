@@ -14,7 +14,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MEMBER_ANSWER_TIMEOUT_MS
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.recovery import FenceMember, Founded
 from ...fs.rpc.peer import Incoming, Peer
 from ..raft.contract import Envelope

@@ -8,7 +8,7 @@ import logging
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import ChangeMembers, Configuration
 from ...fs.ports.clock import Clock, elapsed_ns
 from ...fs.rpc.peer import Peer

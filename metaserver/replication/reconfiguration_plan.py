@@ -6,7 +6,7 @@ from typing import NamedTuple
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import MEMBERS_MAX
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 
 SERVER_END = 1 << 63

@@ -23,7 +23,7 @@ from ...fs.messages.chunkservers import (
 )
 from ...fs.messages.hello import CHUNKSERVER
 from ..chunks import locations
-from ..chunks.last_copies import files_only_on
+from ..chunks.last_replicas import files_only_on
 from ..state.entries import DrainServers, ForgetServers
 from ..state.read_requests import Answer
 from ..state.versions import DRAINING

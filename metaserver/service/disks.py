@@ -21,7 +21,7 @@ from ...fs.messages.disks import (
 )
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.network import Principal
-from ..chunks.last_copies import files_only_on
+from ..chunks.last_replicas import files_only_on
 from ..chunks.locations import Chunkserver
 from ..state.read_requests import Answer
 from .leader import Leader

@@ -44,7 +44,7 @@ from .mutations import Mutations
 from .reachability import Reachability
 from .snapshot_schedule import SnapshotScheduler
 from .snapshots import SnapshotCreator
-from .trash_keeper import TrashPurger
+from .trash_purger import TrashPurger
 from .volume_removal import VolumeRemover
 
 log = logging.getLogger(__name__)

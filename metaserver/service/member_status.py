@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, MemberStatus, Metrics
 from ...fs.ports.clock import Clock, elapsed_ns
 from ..config import MetaserverConfig

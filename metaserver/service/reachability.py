@@ -13,7 +13,7 @@ import trio
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import METASERVER
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ...fs.rpc.handshake import Identity
 from ...fs.rpc.peer import connect, no_requests

@@ -36,8 +36,8 @@ from ...fs.messages.snapshots import CreateSnapshot
 from ...fs.messages.volumes import Volumes
 from ...fs.rpc.peer import Incoming, Mutation, Peer
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_snapshot, is_in_trash
-from ..chunks.copy_check import check_replicas
 from ..chunks.layouts import Layouts
+from ..chunks.replica_check import check_replicas
 from ..sessions.coherence import Answered
 from ..state.entries import EndSession, StartSession
 from ..state.quota_reads import list_quotas, scope_of

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import ServerStatus
-from ...fs.messages.places import ServerAddress
 from ...fs.ports.clock import elapsed_ns
 from .group_status import GroupView
 from .leader import Leader

@@ -4,7 +4,7 @@ Clients may have unsent changes under write leases, so all write leases end firs
 granted meanwhile. Then the chunkservers are told to refuse writes at the versions that clients
 have, and no new version is granted until the snapshot is logged. From then on, a write to one of
 its chunks needs copy-on-write. Pending truncations that a file has grown past are applied
-beforehand (`metaserver/chunks/pending_cuts.py`).
+beforehand (`metaserver/chunks/pending_truncations.py`).
 """
 
 from __future__ import annotations

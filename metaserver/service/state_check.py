@@ -13,7 +13,7 @@ from ..state.check.finding import Finding
 from ..state.check.invariants import findings
 from ..state.check.repair import next_repairs
 from ..state.tables.catalog import Tables
-from ..storage.examined import ScanView
+from ..storage.scan_view import ScanView
 
 REPLY_WITHIN_S = 1.0
 ABANDONED_S = 30.0

@@ -9,7 +9,7 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
 from ..replication.driver import Driver

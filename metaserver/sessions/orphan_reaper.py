@@ -3,7 +3,7 @@
 After a failover no orphan is deleted until the open files are known. Only *leftovers* are deleted
 immediately, because no session can have them open: the chunks truncated from long files, and the
 contents of removed snapshots. The staging file of an interrupted upload is retained for a limited
-time (`kept_uploads.py`).
+time (`retained_uploads.py`).
 """
 
 import logging
@@ -16,9 +16,9 @@ from ...fs.errors import Code, TideError
 from ..replication.driver import Driver
 from ..state.entries import Reap
 from ..state.machine import State
-from .kept_uploads import RetainedUploads
 from .leases import Leases
 from .open_files import OpenFiles
+from .retained_uploads import RetainedUploads
 
 REAPED_AT_ONCE = 100
 """The most inodes in one entry. With snapshots, each takes about 0.15 ms of CPU."""

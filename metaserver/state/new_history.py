@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Request
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.snapshot_inodes import TRASH
 from . import keys

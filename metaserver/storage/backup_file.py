@@ -1,4 +1,5 @@
-"""The file of a backup: all records of a state, compressed and checksummed (``docs/formats.md``).
+"""The file of a backup: all records of a state, compressed and checksummed
+(``docs/reference/formats.md``).
 
 Writing and reading need memory for one frame.
 """
@@ -12,7 +13,7 @@ from ...fs.codec import decode, pack
 from ...fs.errors import Code, TideError
 from ...fs.limits import MIB
 from ...fs.messages.base import Message
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.recovery import BackupPiece
 from ...fs.ports.disk import File
 

@@ -10,7 +10,7 @@ from typing import Any
 from ...fs.codec import convert
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import (

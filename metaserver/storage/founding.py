@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.places import ServerAddress
+from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import IDENTITY, not_vacant, unexpected_names
 from ...fs.rpc.handshake import Identity

@@ -17,7 +17,7 @@ import lmdb
 from ...fs.errors import Code, TideError
 from ..state.kv import digest_of
 from .changed_keys import ChangedKeys
-from .examined import ScanView
+from .scan_view import ScanView
 
 T = TypeVar("T")
 

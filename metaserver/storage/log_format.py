@@ -1,7 +1,7 @@
 """The format of the log on disk: packs, reads and searches for segment headers and records.
 
-A segment is a header, then consecutive records, then zeros. See ``docs/formats.md``. Numbers are
-little-endian and unsigned.
+A segment is a header, then consecutive records, then zeros. See ``docs/reference/formats.md``.
+Numbers are little-endian and unsigned.
 """
 
 import struct

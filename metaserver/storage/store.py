@@ -10,8 +10,8 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from ..state.kv import KeyValue
 from .changed_keys import ChangedKeys
-from .examined import ScanView
 from .increment import Increment, Pair
+from .scan_view import ScanView
 
 T = TypeVar("T")
 

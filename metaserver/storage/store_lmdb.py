@@ -20,9 +20,9 @@ from ...fs.ports.disk_real import translate
 from ..state.keys import TOTALS
 from ..state.tables.catalog import applied_index_in
 from .changed_keys import ChangedKeys
-from .examined import ScanView
 from .increment import Increment, Pair
 from .kv_lmdb import LmdbCopy, LmdbKeyValue
+from .scan_view import ScanView
 from .store import StateDigest
 
 DIRECTORY = "working"

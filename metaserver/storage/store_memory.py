@@ -14,8 +14,8 @@ from ..state.kv import digest_of
 from ..state.kv_memory import MemoryKeyValue
 from ..state.tables.catalog import applied_index_in
 from .changed_keys import ChangedKeys
-from .examined import ScanView
 from .increment import Increment, Pair, in_blocks
+from .scan_view import ScanView
 from .store import StateDigest
 
 T = TypeVar("T")

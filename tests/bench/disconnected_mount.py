@@ -16,7 +16,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any
 
-from tidefs.client.coda.disconnected import change_log
+from tidefs.client.coda.disconnected import offline_log
 from tidefs.client.fuse import mountinfo
 from tidefs.deploy.cli import main as tidefs
 from tidefs.fs.ports.network_real import RealStream
@@ -130,7 +130,7 @@ def mounted(
 
 def serve(counts: Path, *, optimises: bool, words: list[str]) -> None:
     """Run a mount in this process, which counts its bytes, and writes them to a file."""
-    defaults = change_log.OfflineLog.__init__.__kwdefaults__
+    defaults = offline_log.OfflineLog.__init__.__kwdefaults__
     defaults["optimises"] = optimises
     descriptor = os.open(counts, os.O_CREAT | os.O_RDWR)
     total = 0

@@ -10,8 +10,8 @@ from growth_state import Synthetic, apart, own_bytes
 from tidefs.metaserver.state.check.invariants import findings
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.tables.catalog import Tables
-from tidefs.metaserver.storage.examined import ScanView
 from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
+from tidefs.metaserver.storage.scan_view import ScanView
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 
 CALLS_PER_REQUEST = 5

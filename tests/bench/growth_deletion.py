@@ -17,8 +17,8 @@ from tidefs.fs.limits import CHUNK_BYTES, TIB
 from tidefs.fs.messages.base import Done, Request
 from tidefs.fs.messages.chunk import DeleteChunks, Heartbeat, Register
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import KeepAlive, OpenSession, Unlink
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.disk_real import RealDisk

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 from growth_state import CLUSTER, SERVERS, Synthetic, apart, own_bytes, reports
 from tidefs.fs.limits import TIB
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
 from tidefs.metaserver.chunks.maintenance import Maintenance

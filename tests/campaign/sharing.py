@@ -100,8 +100,8 @@ GIT_TURNS = 40
 GIT_AT_ONCE = 30
 PUSH_TRIES_MAX = 200
 STALE_S = {"nfs": 3.5}
-"""docs/semantics.md: what changed within the last seconds is believed for 3 s. Git reads the files
-that it takes for changed, so all is well then. In the other modes nothing is ever old."""
+"""docs/reference/modes.md: what changed within the last seconds is believed for 3 s. Git reads the
+files that it takes for changed, so all is well then. In the other modes nothing is ever old."""
 
 
 @campaign

@@ -24,7 +24,7 @@ from tidefs.fs.messages.chunk import (
 )
 from tidefs.fs.messages.disks import DisksReported, ReportDisks
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT, METASERVER
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration, GetMember, MemberStatus
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.directories_real import RealDirectories

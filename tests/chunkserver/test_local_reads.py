@@ -13,7 +13,7 @@ from tidefs.client.servers.local_chunks import CHECK_INTERVAL_MS, CHECKS_MAX, Lo
 from tidefs.fs.chunk_blocks import BLOCK_BYTES
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.chunk import ChunkFile
-from tidefs.fs.messages.places import ChunkLocation
+from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork

@@ -32,8 +32,8 @@ from tidefs.fs.messages.leases import (
     GetContents,
     Nodes,
 )
+from tidefs.fs.messages.locations import ChunkLocation, ServerAddress
 from tidefs.fs.messages.modlog import CREATING_CHANGES, Reintegrate
-from tidefs.fs.messages.places import ChunkLocation, ServerAddress
 from tidefs.fs.messages.volumes import ListVolumes, Volumes
 from tidefs.metaserver.chunks.layouts import PREALLOCATED
 from tidefs.metaserver.sessions.read_write_sets import read_set, reply_set, write_set

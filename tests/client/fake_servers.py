@@ -7,6 +7,7 @@ import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done, Message, Request
 from tidefs.fs.messages.hello import METASERVER
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import (
     Alive,
     CloseSession,
@@ -17,7 +18,6 @@ from tidefs.fs.messages.meta import (
     ResumeSession,
     SessionOpened,
 )
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Configuration, GetMember, MembersAre, MemberStatus
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Incoming, Mutation, Peer, serve

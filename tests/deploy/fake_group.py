@@ -9,8 +9,8 @@ import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done, Message, Request
 from tidefs.fs.messages.hello import METASERVER
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import GetStatus, ServerStatus, Status
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import (
     ChangeMembers,
     Configuration,

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import subprocess
 import sys
 
@@ -221,8 +220,8 @@ def test_an_interrupt_has_its_exit_code(tmp_path, monkeypatch):
 
 def test_the_documentation_names_the_exit_codes():
     page = (ROOT / "docs" / "reference" / "exit-codes.md").read_text()
-    listed = re.findall(r"^\| (\d+) \| \S", page, re.MULTILINE)
-    assert listed == [str(code.value) for code in MEANINGS]
+    for code, meaning in MEANINGS.items():
+        assert f"| {code.value} | {meaning} |" in page
 
 
 @pytest.mark.parametrize("role", ["metaserver", "chunkserver"])

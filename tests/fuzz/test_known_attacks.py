@@ -9,7 +9,7 @@ from tidefs.fs.errors import Code
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import chunk, locks, meta, modlog, snapshots
 from tidefs.fs.messages.base import to_wire
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.fuzz.cluster import running

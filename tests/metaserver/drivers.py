@@ -1,7 +1,7 @@
 """Drivers over disks that forget: alone, or several that hear each other."""
 
 import trio
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.process.config import Duration, Size

@@ -7,7 +7,7 @@ import trio
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.handshake import Identity

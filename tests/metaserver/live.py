@@ -9,7 +9,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import GIB, HANDLES_PER_RESERVATION
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.network_real import RealNetwork
 from tidefs.fs.ports.randomness import RealRandomness

@@ -4,7 +4,7 @@ from contextlib import asynccontextmanager
 
 import trio
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Greet
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.network_real import RealNetwork

@@ -6,7 +6,7 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta, raft
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.process.config import Size
 
 from .group_live import LiveGroup

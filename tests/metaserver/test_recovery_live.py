@@ -4,7 +4,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import GetMember, Greet, RequestVote
 from tidefs.fs.messages.recovery import AcceptRecovery, FenceMember, ReadBackup, RecordBackup
 from tidefs.fs.process.config import Duration

@@ -1,4 +1,4 @@
-"""Every row of the table of conflicts in docs/semantics.md, in both orders, on real mounts.
+"""Every row of the table of conflicts in docs/reference/offline.md, in both orders, on real mounts.
 
 All rows go through one cut, each case in a directory of its own. Two mounts in mode ``coda`` are
 cut off, change their files and come back, one after the other; a ``strict`` mount is the judge.

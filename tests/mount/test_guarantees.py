@@ -1,4 +1,4 @@
-"""What docs/semantics.md promises, on real mounts of real clusters."""
+"""What docs/reference/guarantees.md promises, on real mounts of real clusters."""
 
 import os
 import random

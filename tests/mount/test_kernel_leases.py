@@ -249,7 +249,7 @@ def test_what_many_append_is_read_at_once(mounts):
 def test_old_bytes_are_not_read(mounts, wait_until):
     """Nor through a file that was open before, nor when it looks as if nothing had changed.
 
-    splice(2) may find old pages until the kernel has dropped them (docs/semantics.md)."""
+    splice(2) may find old pages until the kernel has dropped them (docs/reference/modes.md)."""
     (mounts[0] / "file").write_bytes(bytes(50_000))
     readers = [os.open(mount / "file", os.O_RDONLY) for mount in mounts]
     pipe = os.pipe()

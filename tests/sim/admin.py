@@ -23,7 +23,7 @@ from .cluster import Cluster, Process, Server
 from .conditions import ViolationError
 
 if TYPE_CHECKING:
-    from tidefs.fs.messages.places import ServerAddress
+    from tidefs.fs.messages.locations import ServerAddress
 
 MEMBERS_MOST = 5
 ASK_TIMEOUT_MS = 8_000

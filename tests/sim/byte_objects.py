@@ -166,7 +166,7 @@ def sent_twice(
 
     So it is in modes that write through and promise nothing, when a server fails or another client
     truncates the file meanwhile: until the call returns, what it writes may be seen, be gone, and
-    be seen again. (``docs/semantics.md``, known exceptions.)
+    be seen again. (``docs/reference/posix.md``, known exceptions.)
     """
     operations = list(history)
     cuts = [each for each in operations if isinstance(each.what, Cut)]

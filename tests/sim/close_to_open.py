@@ -18,7 +18,7 @@ from .linearizability import PERHAPS, Operation
 from .objects import OK, Read, Write
 
 TRUST_MIN_S, TRUST_MAX_S = 3.0, 60.0
-"""Names and attributes are believed for so long: see ``docs/semantics.md``."""
+"""Names and attributes are believed for so long: see ``docs/reference/modes.md``."""
 CLOCKS_DIFFER = 0.02
 """That much of a time may be wrong, by who counts it."""
 
@@ -70,7 +70,7 @@ class Book:
 
     def cut(self, prefix: str, called: float, returned: float) -> None:
         """The file with registers of this prefix was truncated, wherever. What was being written
-        meanwhile may have been sent twice: ``docs/semantics.md``, known exceptions."""
+        meanwhile may have been sent twice: ``docs/reference/posix.md``, known exceptions."""
         self._cuts.append((prefix, called, returned))
 
     def publish(self, mount: int, prefix: str, called: float, returned: float) -> None:

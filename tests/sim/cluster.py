@@ -15,7 +15,7 @@ import trio
 from tidefs.chunkserver.storage.chunk_format import unpack_header
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CLOCK_DRIFT_PARTS
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk import Disk
 

@@ -22,7 +22,7 @@ from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.process.config import Duration, Size
 from tidefs.fs.rpc import handshake

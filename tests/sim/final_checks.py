@@ -15,8 +15,8 @@ from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.chunk import ReadChunk
 from tidefs.fs.messages.health import NOTICE
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
+from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.fs.messages.meta import GetLayout, GetStatus
-from tidefs.fs.messages.places import ChunkLocation
 from tidefs.fs.messages.raft import Digest, GetDigest
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests

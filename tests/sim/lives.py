@@ -1,9 +1,10 @@
 """Decides whether clients that died have lost no more than the end of what they did. Pure.
 
 A mount that writes back tells the servers of its changes soon after it made them, in their order.
-When it dies, what was synced is there, and of the rest a beginning (``docs/semantics.md``). So
-there is a moment in its life up to which all is done that returned by then, and after which nothing
-was ever begun. With one such moment for each life that ended so, the history must be linearizable.
+When it dies, what was synced is there, and of the rest a beginning
+(``docs/reference/guarantees.md``). So there is a moment in its life up to which all is done that
+returned by then, and after which nothing was ever begun. With one such moment for each life that
+ended so, the history must be linearizable.
 
 What a client saw after that moment it saw of what is lost, so it says nothing.
 

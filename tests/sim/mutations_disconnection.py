@@ -5,15 +5,15 @@ from typing import Any
 
 from msgspec.structs import replace
 from tidefs.client.coda.contents.base_versions import BaseVersions
-from tidefs.client.coda.disconnected.change_log import OfflineLog
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.file_sets import FileSets
 from tidefs.client.coda.disconnected.journal import Journal
+from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.records import LoggedChange
 from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.namespace import RemoteNamespace
 from tidefs.client.coda.reintegration.open_files import OpenFileReview
-from tidefs.client.coda.reintegration.places import RemoteNamespace
 from tidefs.client.coda.reintegration.upload import Uploads
 from tidefs.client.coda.restart import Leftovers
 from tidefs.client.modlog.log import Record, SentBatch

@@ -1,4 +1,4 @@
-"""The tree, its snapshots and its trash, by POSIX and docs/semantics.md. Pure.
+"""The tree, its snapshots and its trash, by POSIX and docs/reference/. Pure.
 
 The trash is a flat list of deletions. Hours and numbered versions are left out, because they depend
 on the clock; ``comparison.py`` assigns each deletion its place in ``.trash``.

@@ -208,7 +208,7 @@ class Workload:
 
     async def _before_change(self, path: Path) -> None:
         """A change of a directory may overtake the deletions of a mount that has reconnected
-        (docs/semantics.md, "Known exceptions")."""
+        (docs/reference/posix.md, "Known exceptions")."""
         if self.model.at(path).is_directory and self._deleting - {self._mount}:
             await self._sync()
 

@@ -72,8 +72,8 @@ from ....metaserver.state.operations.registry import decide
 from ....metaserver.state.read_requests import READS
 from ...modlog.log import Record, SentBatch
 from . import records
-from .change_log import OfflineLog
 from .local_locks import REQUESTS, LocalLocks
+from .offline_log import OfflineLog
 from .records import Origin
 from .tree import Named, Tree
 from .volumes import VolumeBoundaries

@@ -13,13 +13,13 @@ from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file
 from ....metaserver.state import keys
 from ....metaserver.state.tables.inode import decoded
-from .change_log import OfflineLog
 from .conflicts import Conflict, Conflicts, Kind
 from .connectivity import Connectivity, Order, State
 from .emulator import Emulator
 from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Journal, Verifier, always
+from .offline_log import OfflineLog
 from .records import LOCAL_VERSIONS, ORDER
 from .salvage import QUARANTINE, described, unused_changes
 from .servers import DisconnectableServers, RemoteServers

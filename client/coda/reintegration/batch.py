@@ -6,7 +6,7 @@ inodes that no other client has changed. All other changes, and refused ones, ar
 
 1. One request fetches the attributes of all inodes on which the run is based.
 2. Large files are uploaded concurrently to unnamed files. Small files are sent inline.
-3. Write leases are acquired on all affected inodes (`claims.py`), and the inodes that will be
+3. Write leases are acquired on all affected inodes (`write_leases.py`), and the inodes that will be
    removed or overwritten are compared again.
 4. The journal durably records which changes are in the batch, and the batch is sent.
 5. The journal records the outcome, in one commit.
@@ -71,12 +71,12 @@ from ..disconnected.logged import (
 )
 from ..disconnected.records import Base, LoggedChange, Sending, SentGroup
 from .attributes import at_version, may_still_write, with_base_data
-from .claims import WriteLeases
 from .group_outcome import note_applied
-from .questions import MISSED, Queries, each
+from .queries import MISSED, Queries, each
 from .remote import UNREACHABLE
 from .resuming import ResumingTransfers, Uploader
-from .stride import StepSize
+from .step_size import StepSize
+from .write_leases import WriteLeases
 
 log = logging.getLogger(__name__)
 
@@ -524,7 +524,7 @@ class Batches:
 
     async def _found(self, sending: Sending) -> bool:
         """Recover a batch whose log the servers have forgotten. The inodes that it created prove
-        that it was applied. Its other changes remain in doubt: see `unclear.py`."""
+        that it was applied. Its other changes remain in doubt: see `in_doubt.py`."""
         local_numbers = {remote: inode for inode, remote in sending.made}
         found = await self._queries.attributes(local_numbers)
         settled: dict[int, Base | None] = {}

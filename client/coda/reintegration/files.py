@@ -9,14 +9,14 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Create, CreateUnnamed, Link, Publish, SetAttributes, SetXattr
 from ...servers.interface import MetaServers
-from ..disconnected.change_log import OfflineLog
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.inode_numbers import InodeNumbers
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import LoggedChange, NewFile
 from ..disconnected.tree import Tree
 from .attributes import may_still_write, with_base_data
+from .namespace import Created, RemoteNamespace
 from .owners import create_inode
-from .places import Created, RemoteNamespace
 from .remote import Remote
 from .upload import Appended, Uploads
 

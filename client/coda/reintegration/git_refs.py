@@ -28,8 +28,8 @@ from ..disconnected.servers import DisconnectableServers
 from .batch import Settle
 from .group_sender import GroupSender
 from .groups import inode_before
+from .namespace import RemoteNamespace
 from .owners import create_inode
-from .places import RemoteNamespace
 from .remote import UNREACHABLE, Remote
 
 READ_MAX_BYTES = 16 * MIB

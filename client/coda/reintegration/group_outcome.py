@@ -10,7 +10,7 @@ from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.records import Base, Sending, SentGroup
 from .attributes import at_version, with_base_data
-from .questions import Queries
+from .queries import Queries
 
 
 async def note_applied(

@@ -32,10 +32,10 @@ from .git_refs import GitReferences
 from .group_sender import Found, GroupSender, Plan
 from .groups import Group, entries_affected, group_at, is_simple, save_of
 from .merge import ATTEMPTS_MAX, OUTDATED, PAUSE_MS, SPACE_TIMEOUT_S
-from .places import RemoteNamespace
-from .questions import Queries
+from .namespace import RemoteNamespace
+from .queries import Queries
 from .remote import UNREACHABLE
-from .their_sets import RemoteSets
+from .remote_sets import RemoteSets
 from .withdrawals import Withdrawals
 
 log = logging.getLogger(__name__)

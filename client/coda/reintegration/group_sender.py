@@ -37,15 +37,15 @@ from ..disconnected.logged import EntryKey, request_of
 from ..disconnected.records import LOCAL_VERSIONS, SentGroup
 from .attributes import may_still_write
 from .batch import Batches
-from .claims import WriteLeases
 from .files import copy_xattrs
 from .groups import Group, moves
+from .namespace import RemoteNamespace
 from .owners import create_inode
-from .places import RemoteNamespace
-from .questions import each
+from .queries import each
 from .remote import Remote
 from .resuming import ResumingTransfers, Uploader
 from .upload import Uploads
+from .write_leases import WriteLeases
 
 Found = dict[EntryKey, Attributes | None]
 """The remote inode of each directory entry."""

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 from ....fs.attributes import Kind
 from ....fs.messages.meta import Change, Create, Link, Publish, Rename
-from ..disconnected.change_log import OfflineLog
 from ..disconnected.logged import EntryKey, entries_of, entry_freed_by, request_of
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
 

@@ -12,8 +12,8 @@ clocks:
   it under a conflict name. The conflict list (`client/coda/disconnected/conflicts.py`) gets an
   entry.
 
-`docs/semantics.md` has the table. This file has the rules for directory entries; `files.py` has
-those for file data.
+`docs/reference/offline.md` has the table. This file has the rules for directory entries; `files.py`
+has those for file data.
 """
 
 from __future__ import annotations
@@ -50,13 +50,13 @@ from ..disconnected.local import Local
 from ..disconnected.logged import request_of
 from ..disconnected.records import LoggedChange
 from .attributes import merged
-from .claims import WriteLeases
 from .files import CHANGED_TOO, REMOVED, TAKEN, Files
+from .namespace import Created, RemoteNamespace, is_directory
 from .owners import create_inode
-from .places import Created, RemoteNamespace, is_directory
 from .refusals import Refusals
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
+from .write_leases import WriteLeases
 
 ATTEMPTS_MAX = 12
 """A change that loses a race with other clients this many times in a row becomes a conflict."""
@@ -566,7 +566,8 @@ class Merger:
                 if change.displaced:
                     await self._namespace.lost_name(change.displaced)
                 return  # it is already at the destination
-        detail = f"it was moved to {self._namespace.path(*new)} locally, and another client moved it, too"
+        target = self._namespace.path(*new)
+        detail = f"it was moved to {target} locally, and another client moved it, too"
         self._namespace.report(ConflictKind.MOVED, old, detail, theirs=now)
 
     # --- attributes

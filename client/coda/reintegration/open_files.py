@@ -13,7 +13,7 @@ from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from .group_rules import GroupRules
 from .group_sender import GroupSender
-from .questions import Queries
+from .queries import Queries
 
 
 class OpenFileReview:

@@ -23,7 +23,7 @@ from ..disconnected.local import Local
 from ..disconnected.logged import directories_of, inodes_of, request_of, subject_of
 from ..disconnected.records import LoggedChange
 from ..disconnected.tree import Tree
-from .questions import Queries, each
+from .queries import Queries, each
 
 LATER_MAX = 16
 """The number of later changes of an inode that are searched for a rename."""

@@ -29,10 +29,10 @@ from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
 from ..disconnected.logged import EntryKey, directories_of, entry_freed_by, request_of, subject_of
 from ..disconnected.records import LoggedChange
-from .claims import WriteLeases
-from .places import RemoteNamespace
+from .namespace import RemoteNamespace
 from .remote import UNREACHABLE, Remote
 from .upload import Uploads
+from .write_leases import WriteLeases
 
 _MESSAGES = {
     Create: "it could not be created",

@@ -45,18 +45,18 @@ from ..disconnected.servers import DisconnectableServers
 from ..resolution.digests import complete_records
 from .attributes import with_base_data
 from .batch import Batches
-from .claims import WriteLeases
 from .git_refs import GitReferences
 from .group_rules import GroupRules
 from .group_sender import GroupSender
+from .in_doubt import was_applied
 from .merge import Merger
 from .open_files import OpenFileReview
 from .plan import Planned, Planner
-from .questions import Queries
+from .queries import Queries
 from .resuming import Uploader
-from .unclear import was_applied
 from .upload import Uploads
 from .withdrawals import Withdrawals
+from .write_leases import WriteLeases
 
 log = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from ..disconnected.servers import DisconnectableServers
 from .bases import LoggedBases
 from .partial_uploads import PartialUploads, Progress
 from .remote import UNREACHABLE
-from .stride import NS_PER_MS, StepSize
+from .step_size import NS_PER_MS, StepSize
 
 log = logging.getLogger(__name__)
 

@@ -16,7 +16,7 @@ from ...file_io.file import File
 from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, checksum_of_all, copy_into, exactly, pieces
 from ...wholefile.store import Containers
-from ..disconnected.change_log import OfflineLog
+from ..disconnected.offline_log import OfflineLog
 from .owners import create_inode
 from .resuming import ResumingTransfers, Uploader
 

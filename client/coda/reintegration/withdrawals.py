@@ -22,7 +22,7 @@ from ..disconnected.servers import DisconnectableServers
 from .batch import Settle
 from .group_sender import Found
 from .groups import Group
-from .places import RemoteNamespace
+from .namespace import RemoteNamespace
 from .upload import Uploads
 
 

@@ -28,9 +28,9 @@ from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
-from ..reintegration.claims import WriteLeases
 from ..reintegration.owners import create_inode
 from ..reintegration.reintegration import OpenReintegrationSession
+from ..reintegration.write_leases import WriteLeases
 from .digests import lookup
 from .inspection import shown
 

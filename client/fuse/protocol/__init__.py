@@ -6,7 +6,7 @@
     requests.py      decodes requests; MalformedRequestError
     replies.py       encodes replies
     listing.py       the buffers of readdir
-    notices.py       encodes notifications
+    notify.py       encodes notifications
 
 The names are those of <linux/fuse.h>, version 7.45, without their prefix. All numbers are in native
 byte order. The package is stateless: there is one reader, and each message is self-contained.

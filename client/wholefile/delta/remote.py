@@ -18,8 +18,8 @@ from ....fs.limits import (
     FINGERPRINTED_MAX_BYTES,
     LAYOUT_CHUNKS_MAX,
 )
+from ....fs.messages.locations import ChunkLocation
 from ....fs.messages.meta import GetExtents
-from ....fs.messages.places import ChunkLocation
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.backend import Backend, fetch_layout
 from .probes import PROBE_BYTES, PROBES_MAX, Sample, positions

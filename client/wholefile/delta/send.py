@@ -16,7 +16,7 @@ from ....fs.errors import TideError
 from ....fs.fingerprints import SEED_END, Segment, new_digest
 from ....fs.limits import ASSEMBLED_PARTS_MAX, ASSEMBLED_SOURCES_MAX, CHUNK_BYTES, CLONE_CHUNKS_MAX
 from ....fs.messages.chunk import ChunkPart
-from ....fs.messages.places import ChunkLocation
+from ....fs.messages.locations import ChunkLocation
 from ...cache.intervals import IntervalSet, Range
 from ...file_io.clone import Cloner
 from ...file_io.file import File

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from ....fs.messages.places import ServerAddress
+from ....fs.messages.known_members import KnownMembers
+from ....fs.messages.locations import ServerAddress
 from ....fs.messages.raft import Configuration
-from ....fs.messages.remembered import KnownMembers
 
 _UNIX = "unix:"
 

@@ -15,9 +15,9 @@ from ..tables.inode import UNCOUNTED, Inode, decoded
 from .chunks import MappedChunk
 from .directories import Name, stray_listing_rows
 from .finding import Finding, found
-from .in_step import END, TableCursor
 from .reach import Reach
 from .restore import restored
+from .table_cursor import END, TableCursor
 from .tally import Tally
 from .usage import Usage
 from .xattrs import check_acls

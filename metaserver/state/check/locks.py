@@ -52,7 +52,10 @@ def _check_conflicts(locks: list[LockRecord]) -> Iterator[str]:
         return
     for one, other in combinations(locks, 2):
         if conflict(one, other) or (one.owner_key == other.owner_key and overlap(one, other)):
-            yield f"{_describe(one)}: it overlaps a lock of session {other.session} from {other.start}"
+            yield (
+                f"{_describe(one)}: it overlaps a lock of session {other.session}"
+                f" from {other.start}"
+            )
 
 
 def _may_be_held(locks: list[LockRecord]) -> bool:

@@ -30,8 +30,8 @@ from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..rights import check_rights
 from ..tables.catalog import Tables
-from ..tables.modification_logs import WriteBackLogRecord, last_reply
 from ..tables.sessions import cacheable
+from ..tables.write_back_logs import WriteBackLogRecord, last_reply
 from .registry import Perform, decide, operation, session_operation
 
 

@@ -17,7 +17,6 @@ from .dentries import Names
 from .inline_data import InlineData
 from .inodes import Inodes
 from .key_records import KeyRecords
-from .modification_logs import WriteBackLogs
 from .owner_usage import OwnerUsage
 from .quotas import Quotas
 from .recovery import Recoveries
@@ -29,6 +28,7 @@ from .trash_tree import TrashTree
 from .tree_sizes import TreeSizes
 from .usage_counting import UsageCounting
 from .volumes import Volumes
+from .write_back_logs import WriteBackLogs
 from .xattrs import Xattrs
 
 

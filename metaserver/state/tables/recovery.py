@@ -4,7 +4,7 @@ from functools import cached_property
 
 from ....fs.codec import decode, pack, unpack
 from ....fs.messages.base import Message
-from ....fs.messages.places import ServerAddress
+from ....fs.messages.locations import ServerAddress
 from .. import keys
 from ..kv import KeyValue
 

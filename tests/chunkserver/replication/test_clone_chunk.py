@@ -6,7 +6,7 @@ from tidefs.chunkserver.replication.clone_chunk import clone_chunk
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import CloneChunk, ReadChunk, SetVersion, SetWriteFloor, WriteChunk
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.tests.chunkserver.store_bench import BLOCK, Bench, content, refused_later, write
 from tidefs.tests.sim import determinism
 

@@ -1,8 +1,8 @@
 """A machine without servers for tests: the real emulator, on a tree that it knows completely."""
 
-from tidefs.client.coda.disconnected.change_log import OfflineLog
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.disconnected.offline_log import OfflineLog
 from tidefs.client.coda.disconnected.replies import Replies
 from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind

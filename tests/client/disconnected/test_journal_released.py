@@ -6,10 +6,10 @@ new file, and the old ones stay as they are.
 
 from pathlib import Path
 
-from tidefs.client.coda.disconnected.change_log import request_of
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.local import JOURNAL, open_local
+from tidefs.client.coda.disconnected.offline_log import request_of
 from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE, HoardEntry
 from tidefs.client.coda.hoard.hoard import Hoard
 from tidefs.fs import attributes

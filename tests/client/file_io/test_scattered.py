@@ -7,7 +7,7 @@ import pytest
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.limits import CHUNK_BYTES
-from tidefs.fs.messages.places import ChunkLocation
+from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT
 
 PAGE = 4096

@@ -9,7 +9,7 @@ import trio.testing
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.nodeids import Nodes
 from tidefs.client.fuse.notifications import linux_version
-from tidefs.client.fuse.protocol import notices
+from tidefs.client.fuse.protocol import notify
 from tidefs.client.vfs.interface import MIXED, Known
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
@@ -38,7 +38,7 @@ class Kernel:
         return self.has_inode
 
     async def invalidate_inode_and_wait(self, inode) -> None:
-        await self.send_from_thread([notices.invalidate_pages(inode)])
+        await self.send_from_thread([notify.invalidate_pages(inode)])
 
     async def send_from_thread(self, wanted) -> None:
         await self.free.wait()
@@ -67,8 +67,8 @@ async def test_who_enters_waits_until_names_are_in_doubt(kernel, leases, autojum
     kernel.free = trio.Event()
     assert leases.forget([DIRECTORY, FILE]) is None
     assert kernel.told == [
-        notices.invalidate_attributes(DIRECTORY),
-        notices.invalidate_attributes(FILE),
+        notify.invalidate_attributes(DIRECTORY),
+        notify.invalidate_attributes(FILE),
     ]
     assert not leases.may_cache_attributes(DIRECTORY, 1)
     with trio.move_on_after(0.01) as waited:
@@ -76,7 +76,7 @@ async def test_who_enters_waits_until_names_are_in_doubt(kernel, leases, autojum
     assert waited.cancelled_caught
     kernel.free.set()
     await leases.enter(DIRECTORY, ONE)
-    assert kernel.told[2:] == [notices.expire_name(DIRECTORY, b"file")]
+    assert kernel.told[2:] == [notify.expire_name(DIRECTORY, b"file")]
     assert leases.may_cache_attributes(DIRECTORY, 1)
     for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN):
         assert leases.may_cache_names(DIRECTORY, listed=True)
@@ -96,10 +96,10 @@ async def test_a_name_is_doubted_when_all_have_heard_who_looked_again(kernel, le
     leases.forget([ROOT])
     leases.nursery.start_soon(leases.enter, ROOT, ONE)
     await trio.testing.wait_all_tasks_blocked()
-    assert notices.expire_name(ROOT, b"moved") not in kernel.told
+    assert notify.expire_name(ROOT, b"moved") not in kernel.told
     hears.set()
     await trio.testing.wait_all_tasks_blocked()
-    assert notices.expire_name(ROOT, b"moved") in kernel.told
+    assert notify.expire_name(ROOT, b"moved") in kernel.told
 
 
 async def test_where_notices_wait_for_nobody_all_have_heard_before_a_name_is_doubted(
@@ -197,7 +197,7 @@ async def test_who_is_seen_to_hold_the_directory_keeps_nobody_waiting(
     assert not came.is_set()
     kernel.free.set()
     await came.wait()
-    assert notices.expire_name(DIRECTORY, b"file") in kernel.told
+    assert notify.expire_name(DIRECTORY, b"file") in kernel.told
 
 
 async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
@@ -221,7 +221,7 @@ async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
 async def test_a_name_that_goes_is_not_believed_before_who_took_it_has_heard(kernel, leases):
     thread = threading.get_native_id()
     answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
-    assert kernel.told == [notices.invalidate_attributes(DIRECTORY)]
+    assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
     assert leases.is_closed(DIRECTORY, OTHER)
     assert not leases.is_closed(DIRECTORY, thread), "who comes again has heard"
     answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
@@ -248,7 +248,7 @@ async def test_who_changes_a_name_forgets_the_times_of_the_directory_by_himself(
     thread, forget = leases.implied[DIRECTORY]
     assert thread == ONE
     forget((DIRECTORY,))
-    assert kernel.told == [notices.invalidate_attributes(DIRECTORY)]
+    assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
     leases.cached.add_attributes(DIRECTORY)
     leases.changing_thread = 0
     leases.names_changed(DIRECTORY)
@@ -261,7 +261,7 @@ async def test_what_moves_is_believed_where_it_goes(kernel, leases, autojump_clo
     await leases.enter(ROOT, ONE)
     leases.forget([ROOT])
     await leases.enter(ROOT, ONE)
-    doubted = {notices.expire_name(ROOT, name) for name in (b"folder", b"moved")}
+    doubted = {notify.expire_name(ROOT, name) for name in (b"folder", b"moved")}
     assert doubted <= set(kernel.told)
 
 
@@ -296,7 +296,7 @@ async def test_attributes_wait_for_old_bytes(kernel, leases, autojump_clock):
     leases.note_pages(FILE, 6)
     kernel.free.set()
     await leases.wait_pages_invalidated(FILE)
-    assert kernel.told[-1] == notices.invalidate_pages(FILE)
+    assert kernel.told[-1] == notify.invalidate_pages(FILE)
     assert leases.may_cache_attributes(FILE, 6)
     leases.note_pages(FILE, 7)
     assert leases.pages_version(FILE) == MIXED

@@ -7,7 +7,7 @@ import pytest
 import trio
 from tidefs.client.fuse.mappings import PAGESIZE, RANGES_MAX, Mappings
 from tidefs.client.fuse.operations import Operations
-from tidefs.client.fuse.protocol import notices
+from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol.opcodes import (
     READ_LOCKOWNER,
     WRITE_CACHE,
@@ -97,7 +97,7 @@ async def test_older_pages_are_forgotten_before_the_write():
 
     kernel.while_forgetting.append(written_back)
     assert await kernel.write_past(PAGESIZE + 10, b"written") == 7
-    assert kernel.told == [notices.invalidate_pages(kernel.file.inode, PAGESIZE, PAGESIZE)]
+    assert kernel.told == [notify.invalidate_pages(kernel.file.inode, PAGESIZE, PAGESIZE)]
     assert kernel.file.data[PAGESIZE:][:60] == b"." * 10 + b"written" + b"." * 33 + b"mapping..."
     assert kernel.write_past(PAGESIZE + 10, b"again") == 5, "at once: there are none"
     assert len(kernel.told) == 1

@@ -3,7 +3,7 @@
 import struct
 
 import pytest
-from tidefs.client.fuse.protocol import notices, replies
+from tidefs.client.fuse.protocol import notify, replies
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.listing import Listing
 from tidefs.client.fuse.protocol.negotiation import (
@@ -148,14 +148,14 @@ def test_a_kernel_that_is_too_old_is_told_apart_in_words(major, minor, flags, sa
 
 def test_a_kernel_whose_root_is_another_inode():
     """It is told of 1."""
-    assert notices.for_root(notices.invalidate_pages(7), 7) == notices.invalidate_pages(1)
-    assert notices.for_root(notices.invalidate_pages(8), 7) == notices.invalidate_pages(8)
-    assert notices.for_root(notices.expire_name(7, b"a"), 7) == notices.expire_name(1, b"a")
+    assert notify.for_root(notify.invalidate_pages(7), 7) == notify.invalidate_pages(1)
+    assert notify.for_root(notify.invalidate_pages(8), 7) == notify.invalidate_pages(8)
+    assert notify.for_root(notify.expire_name(7, b"a"), 7) == notify.expire_name(1, b"a")
 
 
 def test_notices():
-    assert struct.unpack("=IiQQqq", notices.invalidate_attributes(7)) == (40, 2, 0, 7, -1, 0)
-    assert struct.unpack("=IiQQqq", notices.invalidate_pages(7)) == (40, 2, 0, 7, 0, 0)
-    told = notices.invalidate_name(1, b"name")
+    assert struct.unpack("=IiQQqq", notify.invalidate_attributes(7)) == (40, 2, 0, 7, -1, 0)
+    assert struct.unpack("=IiQQqq", notify.invalidate_pages(7)) == (40, 2, 0, 7, 0, 0)
+    told = notify.invalidate_name(1, b"name")
     assert struct.unpack_from("=IiQQII", told) == (37, 3, 0, 1, 4, 0)
     assert told[32:] == b"name\0"

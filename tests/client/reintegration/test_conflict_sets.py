@@ -1,7 +1,7 @@
 """The record of a conflict between file sets, and what an inspection finds later."""
 
 import pytest
-from tidefs.client.coda.reintegration.places import RemoteNamespace
+from tidefs.client.coda.reintegration.namespace import RemoteNamespace
 from tidefs.client.coda.resolution.inspection import Inspector
 from tidefs.client.coda.resolution.locator import Locator
 from tidefs.fs.ids import ROOT

@@ -22,8 +22,8 @@ from tidefs.fs.messages.chunk import (
     Written,
 )
 from tidefs.fs.messages.hello import CHUNKSERVER
+from tidefs.fs.messages.locations import ChunkLocation, ServerAddress
 from tidefs.fs.messages.meta import ReportFailure
-from tidefs.fs.messages.places import ChunkLocation, ServerAddress
 from tidefs.tests.client.fake_servers import CLUSTER, CUT, SILENCE, Fake, World, always, once
 
 DATA = b"0123456789"

@@ -10,7 +10,7 @@ from tidefs.client.servers.direct_write import Serials
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CALL_TIMEOUT_MS, DIRECT_MAX_BYTES
 from tidefs.fs.messages.chunk import WriteChunk, Written
-from tidefs.fs.messages.places import ChunkLocation
+from tidefs.fs.messages.locations import ChunkLocation
 from tidefs.tests.client.fake_servers import CUT, SILENCE, always, once
 
 from .test_chunkserver import DATA, cluster

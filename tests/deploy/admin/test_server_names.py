@@ -3,7 +3,7 @@
 import pytest
 from tidefs.deploy.admin.server_names import ServerNames
 from tidefs.deploy.exits import Failure
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 
 SERVERS = [
     ("alpha", "10.0.0.1", "chunk-1"),

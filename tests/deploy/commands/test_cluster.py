@@ -19,8 +19,8 @@ from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import GetStatus
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.tests import patient_clock
 from tidefs.tests.deploy.fake_group import CLUSTER, FakeGroup

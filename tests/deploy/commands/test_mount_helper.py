@@ -7,7 +7,7 @@ import sysconfig
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.commands.fstab_words import own_options
+from tidefs.deploy.commands.fstab_options import own_options
 from tidefs.deploy.commands.install_helpers import LINKS
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.private_machine import USER, Machine

@@ -8,7 +8,7 @@ from tidefs.fs.discovery.chunkserver_link import reach_chunkserver
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONNECT_TIMEOUT_MS
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.disk_real import RealDisk
 from tidefs.fs.ports.network_real import RealNetwork

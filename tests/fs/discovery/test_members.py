@@ -1,7 +1,7 @@
 """What is learned about the group of metaservers, and from whom."""
 
 from tidefs.fs.discovery.members import Contact, Members
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration, MemberStatus
 
 TOLD = ["tcp:one:1", "tcp:two:1"]

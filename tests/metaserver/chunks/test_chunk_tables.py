@@ -4,7 +4,7 @@ import random
 
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages.chunk import ChunkReport
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.garbage_collection import ChunkView, Garbage, GarbageCollector
 from tidefs.metaserver.chunks.handles import HandleAllocator, VersionCounter
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica

@@ -7,7 +7,7 @@ import pytest
 import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.deletion import DELETED_AT_ONCE, Deletion
 from tidefs.metaserver.chunks.locations import Chunkservers, Replica
 

@@ -5,7 +5,7 @@ import random
 import pytest
 from tidefs.fs.limits import GIB
 from tidefs.fs.messages.chunk import ChunkReport
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.locations import Chunkservers, Damage, Replica
 
 SERVERS = (1, 2, 3, 4)

@@ -6,15 +6,15 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.limits import CHUNK_BYTES, GIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.hello import CHUNKSERVER
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import Commit, NewChunk
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks import maintenance
 from tidefs.metaserver.chunks.chunk_manager import ChunkManager
-from tidefs.metaserver.chunks.lacking import UnderReplicatedChunks
 from tidefs.metaserver.chunks.maintenance import Maintenance
 from tidefs.metaserver.chunks.rereplication import UnderReplicated
+from tidefs.metaserver.chunks.under_replicated import UnderReplicatedChunks
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
 from tidefs.metaserver.state.entries import AdmitServer, ReserveHandles
 

@@ -3,7 +3,7 @@
 import random
 
 from tidefs.fs.limits import GIB, MIB
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.chunks.domains import Site, spread_of
 from tidefs.metaserver.chunks.garbage_collection import choose_surplus
 from tidefs.metaserver.chunks.locations import Chunkservers

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from tidefs.fs.codec import decode
 from tidefs.fs.errors import TideError
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Append, Configuration
 from tidefs.metaserver.raft.contract import (
     Begin,

@@ -6,8 +6,8 @@ import pytest
 import trio
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import APPEND_MAX_BYTES, MIB
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import Entry, MakeDirectory
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import Append, AppendReply, AskReadIndex, Heartbeat, HeartbeatReply
 from tidefs.metaserver.raft.contract import Envelope, Role
 from tidefs.metaserver.replication import apply as apply_module

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 import trio.testing
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import ChangeMembers, Configuration
 from tidefs.fs.ports.clock import RealClock
 from tidefs.metaserver.raft.contract import Progress

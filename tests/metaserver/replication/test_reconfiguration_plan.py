@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration
 from tidefs.metaserver.replication.reconfiguration_plan import check_majority, plan_change
 

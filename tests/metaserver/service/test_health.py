@@ -10,7 +10,7 @@ from tidefs.fs.health_catalog import GROUPS
 from tidefs.fs.limits import GIB, MIB
 from tidefs.fs.messages import chunk, meta
 from tidefs.fs.messages.health import NOTICE, WARNING
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.replica_count import SetReplicaCount
 from tidefs.fs.process.config import Duration, Size
 from tidefs.tests.metaserver.group_live import LiveGroup, Member, SetClock

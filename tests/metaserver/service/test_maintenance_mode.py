@@ -6,8 +6,8 @@ from tidefs.fs.limits import GIB
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.health import NOTICE, WARNING
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.raft import GetMetrics
 from tidefs.fs.process.config import Duration, Size
 from tidefs.metaserver.chunks.locations import Chunkservers

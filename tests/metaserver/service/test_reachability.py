@@ -6,8 +6,8 @@ from contextlib import closing
 import pytest
 from tidefs.fs.errors import Code
 from tidefs.fs.messages.health import WARNING
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.maintenance import StartMaintenance
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import no_requests, serve

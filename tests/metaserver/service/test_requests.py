@@ -7,7 +7,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import ENTRY_PAYLOAD_MAX_BYTES
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.chunk import Register
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.process.config import Duration
 from tidefs.fs.rpc.peer import Mutation
 

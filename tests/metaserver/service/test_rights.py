@@ -1,4 +1,4 @@
-"""Who may ask a metaserver what: the table in ``docs/security.md``, row by row.
+"""Who may ask a metaserver what: the table in ``docs/reference/access-control.md``, row by row.
 
 Each message of the protocol is sent by each of the columns. TLS is left out: who the other side is
 comes with the connection.
@@ -14,7 +14,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import access, disks, meta, modlog, raft, snapshots, tree_size, volumes
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports.replace_file import replace_file
 from tidefs.fs.rpc.peer import Mutation
 from tidefs.fs.tls.certificates import new_authority, new_key, public_key_of

@@ -7,7 +7,7 @@ import trio
 import trio.testing
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import chunk, meta, raft
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports import Ports
 from tidefs.fs.ports.clock import RealClock
 from tidefs.fs.ports.network_real import RealNetwork

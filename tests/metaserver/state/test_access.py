@@ -6,7 +6,7 @@ import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.access import Access, AddAccess, ListAccess, RemoveAccess
 from tidefs.fs.messages.hello import METASERVER
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.raft import Configuration
 from tidefs.fs.replicated_limits import ACCESSES_MAX
 from tidefs.metaserver.state.effects import AccessChanged, Context

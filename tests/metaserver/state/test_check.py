@@ -25,7 +25,7 @@ from tidefs.metaserver.state.check.repair import next_repairs
 from tidefs.metaserver.state.entries import ReserveHandles
 from tidefs.metaserver.state.records import ChunkRecord
 from tidefs.metaserver.state.tables.dentries import Dentry
-from tidefs.metaserver.state.tables.modification_logs import WriteBackLogRecord
+from tidefs.metaserver.state.tables.write_back_logs import WriteBackLogRecord
 
 DIRECTORY, BELOW, SMALL, BIG, GONE, LINK, VOLUME = range(2, 9)
 

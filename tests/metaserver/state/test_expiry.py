@@ -1,4 +1,4 @@
-"""The table "What expires" of docs/protocol.md: a living session loses nothing, even with wrong
+"""The table "Expiry" of docs/reference/protocol.md: a living session loses nothing, even with wrong
 clocks.
 
 What is held without a time (promises, reservations, open files) is in ``test_session_tables`` and

@@ -3,8 +3,8 @@
 import pytest
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.modlog import BeginLog
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.fs.messages.snapshots import CreateSnapshot, SetTrash
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import EndHold, NoteBackup, Reap

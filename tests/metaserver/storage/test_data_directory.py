@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.process.identity import IDENTITY
 from tidefs.fs.rpc.handshake import Identity
 from tidefs.metaserver.storage.data_directory import format_directory, open_directory

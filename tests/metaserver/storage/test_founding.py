@@ -1,7 +1,7 @@
 """A survivor founds a group with its whole log; power fails at every step."""
 
 import pytest
-from tidefs.fs.messages.places import ServerAddress
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.new_history import FIRST_TERM, Founding
 from tidefs.metaserver.storage import founding

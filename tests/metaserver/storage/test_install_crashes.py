@@ -5,8 +5,8 @@ from functools import cache
 import pytest
 import trio
 from tidefs.fs.codec import decode, pack
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import MakeDirectory
-from tidefs.fs.messages.places import ServerAddress
 from tidefs.metaserver.raft.contract import HardState, Record
 from tidefs.metaserver.state.entries import Entry, FormatCluster
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue

@@ -28,7 +28,7 @@ from ....fs.messages.meta import Change, Node
 from ...servers.future import then
 from ...servers.interface import MetaServers
 from ...servers.retry import request_until
-from .questions import each
+from .queries import each
 
 R = TypeVar("R", bound=Message)
 

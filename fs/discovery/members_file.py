@@ -14,8 +14,8 @@ import msgspec
 import trio
 
 from ..errors import TideError
+from ..messages.known_members import FILE, KnownMembers, decode, known_members_of
 from ..messages.raft import Configuration
-from ..messages.remembered import FILE, KnownMembers, decode, known_members_of
 from ..ports.disk import Disk
 
 RETRY_S = 60

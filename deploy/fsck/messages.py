@@ -5,8 +5,8 @@ from collections.abc import Mapping, Sequence
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.check import ChunkReplicas, StateFinding
 from ..console import count
-from .copies import is_under_replicated
-from .reading import Replica
+from .checksum_check import Replica
+from .replica_check import is_under_replicated
 from .report import BYTES, COPIES, STATE, Finding
 
 WAIT = "The cluster replaces it; `--repair` waits until that is done"

@@ -16,9 +16,9 @@ from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Change, Create, GetAttributes, Lookup, Publish
 from ...servers.interface import MetaServers
-from ..disconnected.change_log import OfflineLog
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import request_of
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import LoggedChange
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})

@@ -5,7 +5,7 @@ If a move is interrupted, garbage collection deletes the surplus replica. Most o
 copied while it is still writable.
 
 ``moves.py`` decides which replicas to move. Re-replication has priority: no move starts while
-``copying.py`` is active. While a chunkserver is in maintenance, only drains continue.
+``rereplicator.py`` is active. While a chunkserver is in maintenance, only drains continue.
 """
 
 import logging

@@ -6,7 +6,7 @@ import sys
 import pytest
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.local import open_local
-from tidefs.client.mount import notices
+from tidefs.client.mount import conflict_notifier
 from tidefs.client.options import parse_options
 from tidefs.fs.codec import pack
 from tidefs.fs.errors import TideError
@@ -27,7 +27,7 @@ with open(sys.argv[1], "a") as file:
 
 @pytest.fixture
 async def local(monkeypatch):
-    monkeypatch.setattr(notices, "PAUSE_S", 0.01)
+    monkeypatch.setattr(conflict_notifier, "PAUSE_S", 0.01)
     return await open_local(Ports(TrioClock(), None, CrashDisk(SimulatedRandomness("")), None))
 
 
@@ -36,7 +36,7 @@ def conflict(path, kind=Kind.UPDATE_UPDATE):
 
 
 def start(nursery, local, *command):
-    made = notices.ConflictNotifier("/mnt", ROOT, command)
+    made = conflict_notifier.ConflictNotifier("/mnt", ROOT, command)
     made.watch(local)
     nursery.start_soon(made.run)
 
@@ -79,7 +79,7 @@ async def test_a_failure_is_logged_and_the_next_command_runs(
     local, nursery, caplog, monkeypatch, command, logged
 ):
     if "killed" in logged:
-        monkeypatch.setattr(notices, "TIMEOUT_S", 0.05)
+        monkeypatch.setattr(conflict_notifier, "TIMEOUT_S", 0.05)
     start(nursery, local, *command)
     for count in (1, 2):
 

@@ -10,7 +10,7 @@ from ...fs.messages.mount import ConnectionStatus, FlushLog, GetConnection, List
 from ...fs.process.quantities import format_size
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
-from .connection_words import describe_backlog
+from .connection_format import describe_backlog
 from .mount_client import MountClient
 
 POLL_S = 0.2

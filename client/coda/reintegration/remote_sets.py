@@ -15,7 +15,7 @@ from ..disconnected.local import Local
 from ..disconnected.logged import EntryKey
 from ..disconnected.records import LoggedChange
 from .groups import entries_affected
-from .questions import Queries, each
+from .queries import Queries, each
 
 LISTED_MAX = 2_000
 """In a directory with more names, each possible companion is looked up."""

@@ -9,7 +9,7 @@ from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
 from tidefs.client.coda.disconnected.overview import Overview
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.mount.control import Control
-from tidefs.deploy.admin.sending import send_all
+from tidefs.deploy.admin.reintegration import send_all
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.client.conftest import TrioClock

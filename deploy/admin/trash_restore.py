@@ -16,7 +16,7 @@ from pathlib import Path
 
 from ...fs import linux
 from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from .restoring import UNFINISHED
+from .snapshot_restore import UNFINISHED
 from .trash import Item, is_trash, sync_directory
 
 PAUSE_MAX_S = 30

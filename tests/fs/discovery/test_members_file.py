@@ -4,10 +4,10 @@ import pytest
 import trio
 from tidefs.fs.access.keyring import Keyring
 from tidefs.fs.discovery.members import Contact, Members
-from tidefs.fs.discovery.remembered import MembersFile, read_known_members
+from tidefs.fs.discovery.members_file import MembersFile, read_known_members
 from tidefs.fs.messages.access import Enrolled
-from tidefs.fs.messages.places import ServerAddress
-from tidefs.fs.messages.remembered import FILE, KnownMembers
+from tidefs.fs.messages.known_members import FILE, KnownMembers
+from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.ports.disk_real import RealDisk
 
 

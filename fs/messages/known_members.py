@@ -2,7 +2,7 @@
 
 import msgspec
 
-from .places import ServerAddress
+from .locations import ServerAddress
 from .raft import Configuration
 
 FILE = "members"

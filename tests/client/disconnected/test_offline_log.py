@@ -1,8 +1,8 @@
 """The log of changes: what it keeps, and its limit."""
 
 import pytest
-from tidefs.client.coda.disconnected import change_log
-from tidefs.client.coda.disconnected.change_log import Fill, OfflineLog
+from tidefs.client.coda.disconnected import offline_log
+from tidefs.client.coda.disconnected.offline_log import Fill, OfflineLog
 from tidefs.client.coda.disconnected.tree import Tree
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
@@ -24,7 +24,7 @@ def create(machine, name):
 
 
 def test_a_full_log_refuses_changes_before_anything_is_changed(machine, monkeypatch):
-    monkeypatch.setattr(change_log, "Fill", lambda *used: Fill(*used, 20, 1_000_000))
+    monkeypatch.setattr(offline_log, "Fill", lambda *used: Fill(*used, 20, 1_000_000))
     for number in range(15):
         create(machine, b"%d" % number)
     assert not machine.log.fill.warning
@@ -42,7 +42,7 @@ def test_a_full_log_refuses_changes_before_anything_is_changed(machine, monkeypa
 
 
 def test_the_bytes_of_the_log_are_limited_too(machine, monkeypatch):
-    monkeypatch.setattr(change_log, "Fill", lambda *used: Fill(*used, 1_000_000, 5_000))
+    monkeypatch.setattr(offline_log, "Fill", lambda *used: Fill(*used, 1_000_000, 5_000))
     for number in range(5):
         machine.do(meta.MakeSymlink(ROOT, b"%d" % number, b"x" * 1_000, 1, 2))
     assert machine.do(meta.MakeSymlink(ROOT, b"5", b"x", 1, 2)) is Code.NO_SPACE

@@ -8,9 +8,9 @@ from ...fs.ports.randomness import Randomness
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
 from .chunk_manager import ChunkManager
-from .lacking import UnderReplicatedChunks
 from .locations import Chunkserver
 from .rereplication import CopyOrder, UnderReplicated, due_need, next_copies
+from .under_replicated import UnderReplicatedChunks
 from .write_grants import candidate_of
 
 COPIES_AT_ONCE = 4

@@ -7,8 +7,8 @@ import trio
 from tidefs.fs.messages.meta import Commit, Patch, Unlink
 from tidefs.fs.messages.snapshots import SetTrash
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
-from tidefs.metaserver.service import trash_keeper
-from tidefs.metaserver.service.trash_keeper import SETTLES_S, TICK_S, TrashPurger
+from tidefs.metaserver.service import trash_purger
+from tidefs.metaserver.service.trash_purger import SETTLES_S, TICK_S, TrashPurger
 from tidefs.metaserver.state.entries import Noop, Reap
 
 DAY_S = 86_400
@@ -100,7 +100,7 @@ async def test_a_full_disk_takes_the_space_of_the_largest_trash(leading, autojum
 async def test_too_many_files_cost_only_the_volume_that_has_them(
     leading, autojump_clock, monkeypatch
 ):
-    monkeypatch.setattr(trash_keeper, "INODES_MAX", 12)
+    monkeypatch.setattr(trash_purger, "INODES_MAX", 12)
     leading.delete(1)
     for _ in range(3):
         leading.cluster.pass_days(0.1)

@@ -14,11 +14,11 @@ from ....fs.errors import Code, TideError
 from ....fs.ids import ROOT
 from ....fs.messages.meta import MakeDirectory
 from ...servers.interface import MetaServers
-from ..disconnected.change_log import OfflineLog
 from ..disconnected.conflicts import Action, Conflict, Conflicts, Redo, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import git_directory_of
 from ..disconnected.inode_numbers import InodeNumbers
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import NewFile
 from ..disconnected.tree import DEPTH_MAX, Tree
 from .attributes import may_still_write, with_base_data
