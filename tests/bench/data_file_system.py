@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import trio
-from tidefs.client.fuse.choice import Place, open_driver
+from tidefs.client.fuse.choice import MountTarget, open_driver
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.client.servers.counters import Counters
 from tidefs.client.servers.maybe_awaitable import MaybeAwaitable
@@ -84,7 +84,7 @@ async def serve(point: str, size_bytes: int, name: DriverName) -> None:
     """Mount, say so, and serve until it is unmounted."""
     tune_memory()
     file_system: Any = DataFileSystem(size_bytes)
-    driver, _ = open_driver(name, file_system, Place(point, "data", MountOptions()))
+    driver, _ = open_driver(name, file_system, MountTarget(point, "data", MountOptions()))
     sys.stdout.write("ready\n")
     sys.stdout.flush()
     await driver.serve_forever()

@@ -12,7 +12,7 @@ import sys
 import trio
 from tidefs.client.cache.attributes import Cached
 from tidefs.client.client import Identity, open_client
-from tidefs.client.fuse.choice import Place, open_driver
+from tidefs.client.fuse.choice import MountTarget, open_driver
 from tidefs.client.modes import DEFAULT_MODE, Validity, ValidityBasis, mode_named
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.fs.ports import Ports
@@ -38,7 +38,7 @@ async def serve(address: str, point: str) -> None:
             ports, Identity([address], "bench", os.getpid()), options, nursery
         )
         driver, client.vfs.kernel = open_driver(
-            DriverName.KERNEL, client.vfs, Place(point, "bench", options)
+            DriverName.KERNEL, client.vfs, MountTarget(point, "bench", options)
         )
         sys.stdout.write("ready\n")
         sys.stdout.flush()

@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 from group import group
 from growth_state import own_bytes
-from promises import LeaseHolder, give_up, open_promisee
+from leases import LeaseHolder, give_up, open_lease_holder
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import MIB
 from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
@@ -51,7 +51,7 @@ def _ports() -> Ports:
 
 async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[LeaseHolder]:
     ports = _ports()
-    found = [await open_promisee(ports, leader, nursery) for _ in range(count)]
+    found = [await open_lease_holder(ports, leader, nursery) for _ in range(count)]
     for one in found:
         nursery.start_soon(_keep_alive, one)
     return found

@@ -61,7 +61,7 @@ def give_up(incoming: Incoming) -> None:
     incoming.reply(Done())
 
 
-async def open_promisee(ports: Ports, address: str, nursery: trio.Nursery) -> LeaseHolder:
+async def open_lease_holder(ports: Ports, address: str, nursery: trio.Nursery) -> LeaseHolder:
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     peer = await connect(ports, address, hello, give_up, nursery)
     opened = await peer.call(OpenSession(ports.randomness.bytes(16), "bench", 1, leases=True))
@@ -82,12 +82,12 @@ def resident_kib(pid: int) -> int:
 class Bench:
     """One writer, and those who may be promised its file."""
 
-    def __init__(self, writer: Creator, pid: int, files: int, promisees: list[LeaseHolder]) -> None:
+    def __init__(self, writer: Creator, pid: int, files: int, holders: list[LeaseHolder]) -> None:
         self._writer = writer
         self._pid = pid
         self._files = files
         self._inode = 0
-        self._promisees = promisees
+        self._holders = holders
         self._sequence = 1
 
     async def write(self) -> Cost:
@@ -103,8 +103,8 @@ class Bench:
         """Have the files promised to so many."""
         question = ReadDirectory(self._writer.directory, 0, self._files)
         self._inode = (await self._writer.peer.call(question)).entries[0].attributes.inode
-        for promisee in self._promisees[:count]:
-            listing = await promisee.peer.call(question)
+        for holder in self._holders[:count]:
+            listing = await holder.peer.call(question)
             assert listing.leased
             assert len(listing.entries) == self._files
 
@@ -126,11 +126,11 @@ async def measure(address: str, sessions: int, files: int, rounds: int) -> None:
             await writer.create(0)
         pid = (await writer.peer.call(GetMember())).pid
         before = resident_kib(pid)
-        promisees = [await open_promisee(ports, address, nursery) for _ in range(sessions)]
-        for promisee in promisees:
-            nursery.start_soon(promisee.keep_alive)
+        holders = [await open_lease_holder(ports, address, nursery) for _ in range(sessions)]
+        for holder in holders:
+            nursery.start_soon(holder.keep_alive)
         connected = resident_kib(pid)
-        bench = Bench(writer, pid, files, promisees)
+        bench = Bench(writer, pid, files, holders)
         sys.stdout.write(
             f"| sessions promised {files:,} files | one write to one of them, ms |"
             " leader's CPU, ms |\n|---:|---:|---:|\n"

@@ -93,7 +93,7 @@ def test_without_rights_it_says_what_to_install(machine):
 def test_without_apt_it_says_what_to_install(machine):
     done = machine.set_up("pyfuse3")
     assert done.returncode == 1
-    assert "no apt-get" in done.stderr
+    assert "apt-get is not available" in done.stderr
     assert "libfuse3-dev" in done.stderr
 
 

@@ -9,8 +9,12 @@ from collections.abc import Iterator
 
 import click
 from tidefs.client.options import help_text
+from tidefs.deploy.admin.sources import HELP
 from tidefs.deploy.cli import COMMANDS, tidefs
 from tidefs.tests.docs.markdown_text import code_block, inline, table
+
+SOURCE = f"SOURCE is {HELP}."
+"""The help of many commands repeats this sentence; the page has it once."""
 
 
 def commands() -> Iterator[str]:
@@ -19,6 +23,7 @@ def commands() -> Iterator[str]:
         "`tidefs COMMAND --help` shows the same text, and `tidefs --version` the release. See also"
         " the [exit codes](exit-codes.md)."
     )
+    yield inline(SOURCE)
     rows = [(f"[`{name}`](#tidefs-{name})", line) for name, (_, line) in COMMANDS.items()]
     yield table(("command", "purpose"), rows)
     for name in COMMANDS:
@@ -46,7 +51,7 @@ def _command(path: list[str], command: click.Command) -> Iterator[str]:
 
 def _paragraphs(text: str | None) -> Iterator[str]:
     """Click prints a paragraph that begins with a backspace without wrapping it."""
-    for paragraph in filter(None, inspect.cleandoc(text or "").split("\n\n")):
+    for paragraph in filter(None, inspect.cleandoc(text or "").replace(SOURCE, "").split("\n\n")):
         if help_text() in paragraph:
             yield "The options of `-o` are listed under [mount options](mount-options.md)."
         elif paragraph.lstrip().startswith("\b"):

@@ -2,7 +2,6 @@
 
 import ast
 import inspect
-import re
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -10,23 +9,18 @@ from typing import Any, NamedTuple
 class Declaration(NamedTuple):
     name: str
     docstring: str
-    section: str
-    """The title of the last comment of the form ``# --- Title ---`` above the declaration."""
 
 
 def declarations(owner: Any) -> list[Declaration]:
     """The assignments in a module or a class, in their order."""
-    source = inspect.getsource(owner)
-    body = ast.parse(source).body
+    body = ast.parse(inspect.getsource(owner)).body
     if inspect.isclass(owner):
         body = body[0].body
     found = []
     for node, following in pairwise([*body, None]):
         match node:
             case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
-                above = "\n".join(source.splitlines()[: node.lineno])
-                titles = re.findall(r"^# --- (.+?) -+$", above, re.MULTILINE)
-                found.append(Declaration(name, _docstring(following), (titles or [""])[-1]))
+                found.append(Declaration(name, _docstring(following)))
     return found
 
 

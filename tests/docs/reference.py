@@ -1,7 +1,7 @@
 """Generates the reference pages whose source is the code: ``make reference``."""
 
+import re
 from collections.abc import Callable, Iterator
-from itertools import groupby
 
 import msgspec
 from tidefs.chunkserver.config import ChunkserverConfig
@@ -19,7 +19,23 @@ DIRECTORY = ROOT / "docs" / "reference"
 GENERATED = "<!-- Generated from the code by `make reference`. Do not edit. -->"
 SIZES = {"PiB": 1 << 50, "TiB": 1 << 40, "GiB": 1 << 30, "MiB": 1 << 20, "KiB": 1 << 10, "B": 1}
 DURATIONS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
-UNITS = {"KIB", "MIB", "GIB", "TIB"}
+LIMITS = {
+    "Files and directories": "FILE_MAX_BYTES NAME_MAX_BYTES SYMLINK_MAX_BYTES LINKS_MAX"
+    " XATTR_NAME_MAX_BYTES XATTR_VALUE_MAX_BYTES XATTRS_PER_INODE_MAX_BYTES INLINE_MAX_BYTES",
+    "Locks": "LOCKS_PER_INODE_MAX LOCKS_PER_SESSION_MAX LOCK_WAITS_PER_INODE_MAX",
+    "Volumes and snapshots": "VOLUMES_MAX VOLUME_NAME_MAX QUOTAS_MAX INDEXED_SNAPSHOTS_MAX"
+    " SNAPSHOTS_MAX SCHEDULED_MAX TRASH_MS",
+    "Cluster": "MEMBERS_MAX REPLICAS_MAX REPLICAS_DEFAULT CHUNK_BYTES CHECKSUM_BLOCK_BYTES"
+    " ACCESSES_MAX ACCESS_NAME_MAX LEASES_MAX FREE_SPACE_RESERVE_BYTES",
+    "Mounts": "CACHE_BYTES FILE_CACHE_BYTES DIRTY_MAX_BYTES WRITE_BACK_MS"
+    " WRITE_BACK_LOG_MAX_CHANGES WRITE_BACK_LOG_MAX_BYTES NFS_TTL_MIN_MS NFS_TTL_MAX_MS"
+    " KERNEL_READ_AHEAD_BYTES",
+    "Offline work": "OFFLINE_CHANGES_MAX OFFLINE_CHANGES_MAX_BYTES OFFLINE_INODES_MAX"
+    " HOARDED_INODES_MAX HOARD_PRIORITY_MAX UPLOAD_RETENTION_MS",
+    "Timeouts": "SESSION_LEASE_MS RAFT_ELECTION_MIN_MS CHUNKSERVER_DEAD_MS SOFT_TIMEOUT_MS"
+    " MOUNT_CONNECT_TIMEOUT_MS CALL_TIMEOUT_MS CONNECT_TIMEOUT_MS",
+}
+"""The constants that matter to users and administrators."""
 
 
 def mount_options() -> Iterator[str]:
@@ -127,21 +143,19 @@ def health_checks() -> Iterator[str]:
 def all_limits() -> Iterator[str]:
     yield "# Limits and defaults"
     yield (
-        "The first table has the limits of the file system, from `fs/replicated_limits.py`. The\n"
-        "others have the limits and timeouts of the processes, from `fs/limits.py`. Only values\n"
-        "with a [configuration key](configuration.md) or a [mount option](mount-options.md) can\n"
-        "be changed."
+        "Only values with a [configuration key](configuration.md) or a\n"
+        "[mount option](mount-options.md) can be changed. `fs/limits.py` and\n"
+        "`fs/replicated_limits.py` also define the internal batch sizes and timeouts."
     )
-    for module in (replicated_limits, limits):
-        constants = [one for one in declarations(module) if one.name not in UNITS]
-        public = [one for one in constants if not one.name.startswith("_")]
-        for section, members in groupby(public, lambda one: one.section):
-            rows = [
-                (_meaning(one), _value(one.name, getattr(module, one.name)), f"`{one.name}`")
-                for one in members
-            ]
-            yield f"## {section or 'File system'}"
-            yield table(("limit", "value", "constant"), rows)
+    constants = {
+        one.name: (_meaning(one), _value(one.name, getattr(module, one.name)))
+        for module in (replicated_limits, limits)
+        for one in declarations(module)
+        if one.docstring
+    }
+    for title, names in LIMITS.items():
+        yield f"## {title}"
+        yield table(("limit", "value"), [constants[name] for name in names.split()])
 
 
 def _value(name: str, value: int) -> str:
@@ -150,7 +164,7 @@ def _value(name: str, value: int) -> str:
     if name.endswith("_BYTES"):
         return _quantity(value, SIZES, " ")
     if name.endswith("_MS"):
-        return _quantity(value, DURATIONS, " ").replace(" m", " min").replace("mins", "ms")
+        return re.sub(" m$", " min", _quantity(value, DURATIONS, " "))
     return f"{value:,}"
 
 

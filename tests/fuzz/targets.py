@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any, Protocol
 
-from tidefs.client.fuse.protocol.negotiation import MESSAGE_MAX_BYTES, NegotiationError, agree
+from tidefs.client.fuse.protocol.negotiation import MESSAGE_MAX_BYTES, NegotiationError, negotiate
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.fuse.protocol.requests import OPCODE, MalformedRequestError, decode
 from tidefs.fs.codec import decode as decode_message
@@ -62,7 +62,7 @@ class KernelRequests:
         try:
             header, arguments = decode(self._buffer, len(message))
             if header[OPCODE] == Opcode.INIT:
-                agree(*arguments)
+                negotiate(*arguments)
         except (MalformedRequestError, NegotiationError):
             return False
         return True

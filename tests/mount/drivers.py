@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 import pytest
 import trio
-from tidefs.client.fuse.choice import MountedDriver, Place, open_driver
+from tidefs.client.fuse.choice import MountedDriver, MountTarget, open_driver
 from tidefs.client.options import DriverName, MountOptions
 from tidefs.client.vfs.interface import KernelCaches
 from tidefs.tests.mount.memory_file_system import Late, MemoryFileSystem
@@ -79,7 +79,7 @@ async def mounted(
 ) -> AsyncIterator[Mount]:
     directory.mkdir(exist_ok=True)  # noqa: ASYNC240 - nothing is mounted there yet
     served: Any = Late(file_system) if late else file_system
-    place = Place(str(directory), "test", MountOptions(devices=True, suid=True))
+    place = MountTarget(str(directory), "test", MountOptions(devices=True, suid=True))
     driver, caches = open_driver(name, served, place)
     mount = Mount(file_system, directory, driver, caches)
     ended = trio.Event()

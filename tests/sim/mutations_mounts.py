@@ -9,7 +9,7 @@ from tidefs.client.file_io.file import File
 from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
 from tidefs.client.modes import Validity
-from tidefs.client.modlog.log import ModificationLog, Record
+from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.reintegrate import Reintegrator
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.attributes import InodeAttributes
@@ -144,7 +144,7 @@ def _awaits_nobody(_others_may_have_leases: Any) -> Any:
 def _bytes_first(next_batch: Any) -> Any:
     """What was written goes out before the names that were made earlier."""
 
-    def batch(self: ModificationLog) -> list[Record]:
+    def batch(self: WriteBackLog) -> list[Record]:
         if not any(isinstance(record.request, Commit) for record in self._records):
             return next_batch(self)
         in_order = sorted(self._records, key=lambda record: not isinstance(record.request, Commit))
@@ -238,7 +238,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     "syncs-nothing": Mutation(patched=patching(Directories, "_sync", nothing), options=DYING),
     "tells-bytes-first": Mutation(
         patched=all_of(
-            patching(ModificationLog, "next_batch", _bytes_first),
+            patching(WriteBackLog, "next_batch", _bytes_first),
             patching(Reintegrator, "_send", _takes_its_time),
         ),
         options=DYING,

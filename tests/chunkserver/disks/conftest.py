@@ -6,5 +6,5 @@ from tidefs.chunkserver.storage import chunk_format, store
 
 @pytest.fixture(autouse=True)
 def _few_directories(monkeypatch):
-    monkeypatch.setattr(chunk_format, "FOLDERS", 2)
-    monkeypatch.setattr(store, "FOLDERS", 2)
+    monkeypatch.setattr(chunk_format, "DIRECTORIES", 2)
+    monkeypatch.setattr(store, "DIRECTORIES", 2)

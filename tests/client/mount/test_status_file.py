@@ -22,7 +22,7 @@ SERVER = f"""if True:
     from tidefs.client.mount import status_file
     from tidefs.client.fuse.mountinfo import Mount
     folder = Path(sys.argv[1])
-    status_file.runtime_folder = lambda: folder
+    status_file.runtime_directory = lambda: folder
     note = status_file.StatusFile(Mount(*{tuple(MOUNT)!r}), "kernel")
     print("ready", flush=True)
     for line in sys.stdin:

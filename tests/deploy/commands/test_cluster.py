@@ -307,7 +307,7 @@ class TestAdd:
         words = refused(Exit.USAGE, "add", group, f"--address={group.members[1].address}")
         assert "survive no more failures than 1" in words
         assert "adding 1 to a group of 1: the number of metaservers must be odd" in words
-        assert "have 1 or 3" in words
+        assert "use 1 or 3" in words
 
     def test_one_that_is_not_waiting(self, group_of, tmp_path_factory):
         group = group_of(1)

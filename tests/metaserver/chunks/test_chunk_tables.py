@@ -230,8 +230,8 @@ def orders_for(needs, servers, running=None, total=4, each=2):
 def test_the_chunk_with_fewest_copies_comes_first():
     servers = holding({1: 5, 2: 5})
     two = need_of(10, 5, servers.holders(10), 3, nobody)
-    one = two._replace(copies=1, missing=2, handle=11, holders=(1,))
-    none = two._replace(copies=0, missing=3, handle=12, holders=())
+    one = two._replace(available=1, missing=2, handle=11, holders=(1,))
+    none = two._replace(available=0, missing=3, handle=12, holders=())
     orders = orders_for([two, one, none], candidates(4))
     assert [order.handle for order in orders] == [11, 11, 10]
     assert all(order.target in (3, 4) for order in orders if order.handle == 10)
