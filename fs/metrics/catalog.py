@@ -198,7 +198,7 @@ GROUPS = (
     Group(
         "Mounts",
         "`tidefs_mount_wait_duration_seconds` is absent with `driver=pyfuse3`. The label"
-        " value `LocalRead` of `request` counts direct reads of a replica on the same"
+        " value LocalRead of `request` counts direct reads of a replica on the same"
         " machine. Files of up to 16 KiB are stored in the metadata, and do not count as"
         " chunks.",
         {

@@ -78,7 +78,7 @@ class Server(Machine):
         super().__init__(net, name, directory)
         self.address = net.address(name)
         self.disks = [Disk(self.directory / "system"), Disk(self.directory / "data")]
-        self.directory = self.disks[0].point / "cluster"
+        self.cluster_directory = self.disks[0].point / "cluster"
         self.home = self.disks[0].point
         self._supervisor = None
         self.power_on()
@@ -92,7 +92,7 @@ class Server(Machine):
         """Start the service, as systemd would."""
         with (self.directory / "supervisor.log").open("ab") as log:
             self._supervisor = self.start(
-                "up", self.directory, "--foreground", "--no-create", output=log
+                "up", self.cluster_directory, "--foreground", "--no-create", output=log
             )
 
     def boot(self):
@@ -127,13 +127,13 @@ class Server(Machine):
         """The machine reboots, and the directory of its metaserver is gone."""
         self.power_off()
         self.power_on()
-        for directory in self.directory.glob("meta-*"):
+        for directory in self.cluster_directory.glob("meta-*"):
             shutil.rmtree(directory)
         self.supervise()
 
     def servers_run(self):
         """Whether the supervisor has started a metaserver and a chunkserver."""
-        return len(open_cluster(self.directory).running()) == 2
+        return len(open_cluster(self.cluster_directory).running()) == 2
 
     def _signal(self, number):
         pids = self.net.pids(self.name)
@@ -145,7 +145,9 @@ class Server(Machine):
     def command(self, *words, check=True):
         """Run a command in which DIR stands for the cluster directory; return its output."""
         log.info("%s$ tidefs %s", self.name, " ".join(map(str, words)))
-        done = self.tidefs(*(self.directory if one == "DIR" else one for one in words), check=check)
+        done = self.tidefs(
+            *(self.cluster_directory if one == "DIR" else one for one in words), check=check
+        )
         return done.stdout + done.stderr
 
 

@@ -23,11 +23,11 @@ class Host(Machine):
     """A machine with a cluster directory. The word DIR in a command stands for that directory."""
 
     @property
-    def directory(self):
+    def cluster_directory(self):
         return self.directory / "tide"
 
     def run(self, line, *more, check=True):
-        words = [self.directory if word == "DIR" else word for word in line.split()]
+        words = [self.cluster_directory if word == "DIR" else word for word in line.split()]
         return self.tidefs(*words, *more, check=check)
 
     def join(self, inviter, *roles):
@@ -44,9 +44,9 @@ class Host(Machine):
         run(*self.net.inside(self.name, "ip", "address", "add", f"{new}/24", "dev", "eth0"))
 
     def servers(self):
-        return json.loads(self.tidefs("status", self.directory, "--json", check=False).stdout)[
-            "servers"
-        ]
+        return json.loads(
+            self.tidefs("status", self.cluster_directory, "--json", check=False).stdout
+        )["servers"]
 
     def all_work(self, number):
         """Whether `status` and `cluster status` agree that this many servers work."""
@@ -54,7 +54,8 @@ class Host(Machine):
         return (
             len(states) == number
             and set(states) <= {"leader", "follower", "up"}
-            and self.tidefs("cluster", "status", self.directory, check=False).returncode == 0
+            and self.tidefs("cluster", "status", self.cluster_directory, check=False).returncode
+            == 0
         )
 
     def use(self, source, work):
@@ -100,7 +101,7 @@ def hosts(stage):
         for host in made:
             if (host.directory / "files").is_mount():
                 subprocess.run([*TIDEFS, "umount", host.directory / "files"], check=False)
-            if host.directory.exists():
+            if host.cluster_directory.exists():
                 host.run("down DIR --force", check=False)
 
 
@@ -175,7 +176,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
 
     beta.run("down DIR")
     for name in ("meta-1", "chunk-1"):
-        shutil.rmtree(beta.directory / name)
+        shutil.rmtree(beta.cluster_directory / name)
     assert "tidefs cluster replace" in beta.run("up DIR", check=False).stderr
     beta.run("cluster replace DIR meta-1")
     assert "is a member of the group" in alpha.run("access remove DIR beta", check=False).stderr
@@ -193,7 +194,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
         lost.run("chunkserver remove DIR", old)
 
     delta.run("down DIR")
-    (delta.directory / "access" / "members").unlink()  # the chunkserver has its own memory
+    (delta.cluster_directory / "access" / "members").unlink()  # the chunkserver has its own memory
     delta.run("up DIR")
     wait_until(lambda: delta.all_work(7))
     assert laptop.reads(original)
@@ -221,7 +222,7 @@ def test_a_group_shrinks_grows_again_and_retires_its_first_machine(hosts, first,
     assert "`tidefs cluster remove DIR meta-1` on alpha" in said
     for command in ("status DIR", "cluster status DIR"):
         said = alpha.run(command, check=False).stdout
-        assert f"or replaced: `tidefs cluster remove {alpha.directory} meta-1`" in said
+        assert f"or replaced: `tidefs cluster remove {alpha.cluster_directory} meta-1`" in said
     alpha.run("chunkserver drain DIR chunk-1")
     alpha.run("chunkserver remove DIR chunk-1")
     alpha.run("cluster remove DIR meta-1")
@@ -238,11 +239,11 @@ def test_addresses_change(hosts, first, wait_until):
     alpha.renumber("10.77.0.101")
     refused = alpha.run("up DIR", check=False)
     assert refused.returncode == 7
-    assert f"tidefs cluster readdress {alpha.directory}" in refused.stderr
-    before = (alpha.directory / "cluster.toml").read_text()
+    assert f"tidefs cluster readdress {alpha.cluster_directory}" in refused.stderr
+    before = (alpha.cluster_directory / "cluster.toml").read_text()
     for wrong in ("10.77.0.99", "10.77.0.101:7000", "a=b b=a", "a=b a=c"):
         assert alpha.run(f"cluster readdress DIR {wrong}", check=False).returncode == 2
-    assert (alpha.directory / "cluster.toml").read_text() == before
+    assert (alpha.cluster_directory / "cluster.toml").read_text() == before
     alpha.run("cluster readdress DIR 10.77.0.101")
     grow(alpha, beta, gamma)
 
@@ -304,7 +305,7 @@ def test_servers_are_added_and_replaced_after_the_authority_was_replaced(hosts, 
         host.run("chunkserver add DIR")
 
     beta.run("down DIR")
-    shutil.rmtree(beta.directory / "meta-1")
+    shutil.rmtree(beta.cluster_directory / "meta-1")
     beta.run("up DIR", check=False)
     beta.run("cluster replace DIR meta-1")
 

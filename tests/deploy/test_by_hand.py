@@ -97,7 +97,7 @@ def test_a_group_of_three_and_a_new_machine(servers, tidefs_command, wait_until)
 
     refused = cluster("add", "--address", joiners[0].address, check=False)
     assert refused.returncode == Exit.USAGE
-    assert "have 3 or 5" in refused.stderr
+    assert "use 3 or 5" in refused.stderr
 
     lost = founders[2]
     lost.kill()

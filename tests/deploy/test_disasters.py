@@ -57,7 +57,9 @@ class Site:
         server.command("cluster", "add", "DIR", *itertools.chain(*addresses))
 
     def status(self, server):
-        return json.loads(server.tidefs("status", server.directory, "--json", check=False).stdout)
+        return json.loads(
+            server.tidefs("status", server.cluster_directory, "--json", check=False).stdout
+        )
 
     def alerts(self, server):
         return {alert["name"] for alert in self.status(server)["alerts"]}
@@ -81,7 +83,7 @@ class Site:
     def forget_lost_chunkservers(self, server, count):
         def down():
             listed = json.loads(
-                server.tidefs("chunkserver", "list", server.directory, "--json").stdout
+                server.tidefs("chunkserver", "list", server.cluster_directory, "--json").stdout
             )
             ids = [one["id"] for one in listed["chunkservers"] if one["state"] == "down"]
             return ids if len(ids) == count else None
@@ -166,7 +168,7 @@ def replace_the_disks_of_a_machine(site):
 def lose_two_metaservers(site):
     """One after the other, so that the survivor has every acknowledged record."""
     alpha, beta, gamma = site.servers
-    refused = gamma.tidefs("cluster", "recover", gamma.directory, "--yes", check=False)
+    refused = gamma.tidefs("cluster", "recover", gamma.cluster_directory, "--yes", check=False)
     assert refused.returncode
     for server in (alpha, beta):
         site.work.advance()
@@ -196,7 +198,7 @@ def regroup(site, survivor, said):
     site.work.advance()
     assert "RECOVERY_HOLD" in site.alerts(survivor)
     site.read_all(survivor)
-    checked = survivor.tidefs("fsck", survivor.directory, "--read", "--json", check=False)
+    checked = survivor.tidefs("fsck", survivor.cluster_directory, "--read", "--json", check=False)
     for finding in json.loads(checked.stdout)["findings"]:  # writes in progress at the loss
         assert "newer than the recovered metadata" in finding["reason"]
     survivor.command("backup", "accept", "DIR", "--yes")
@@ -211,7 +213,7 @@ def fail_a_disk(site):
     alpha.command("disk", "add", "DIR", "beta:chunk-1", path)
 
     def replicas_on_it():
-        disks = json.loads(alpha.tidefs("disk", "list", alpha.directory, "--json").stdout)
+        disks = json.loads(alpha.tidefs("disk", "list", alpha.cluster_directory, "--json").stdout)
         return sum(disk["chunks"] for disk in disks["disks"] if disk["path"] == str(path))
 
     wait_until(lambda: replicas_on_it() >= 5)
@@ -226,7 +228,9 @@ def fail_a_disk(site):
 
 def replace_the_authority(site):
     def authorities():
-        return {(one.directory / "access/authority.pem").read_text() for one in site.servers}
+        return {
+            (one.cluster_directory / "access/authority.pem").read_text() for one in site.servers
+        }
 
     old = authorities()
     site.servers[2].command("access", "replace-authority", "DIR", "--yes")

@@ -216,7 +216,7 @@ def test_an_interrupted_addition_is_completed(group, members, tidefs_command, wa
     assert "completing an interrupted addition: meta-4, meta-5" in done.stderr
     wait_until(lambda: len(members()) == 5)
     assert {one.server for one in new} <= {int(one["id"], 16) for one in members().values()}
-    assert "finishes" not in tidefs_command("up", group.directory).stderr
+    assert "completes its addition" not in tidefs_command("up", group.directory).stderr
 
 
 def test_one_becomes_three(make_cluster, tidefs_command, wait_until):

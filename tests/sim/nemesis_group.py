@@ -23,7 +23,7 @@ GROUP_FAULTS = (
     *("crash_new_leader", "change_members"),
 )
 
-LEASES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
+RAFT_PROMISES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
 """What the trace calls messages by which others rely on what is on the sender's disk."""
 
 
@@ -124,10 +124,10 @@ class GroupFaults(Faults):
         if leader is not None:
             self._stop_server(leader, machine=True)
 
-    def _crash_after_lease(self) -> None:
+    def _crash_after_promise(self) -> None:
         """The next time that a member sends such a message, its machine loses power."""
         member = self._random.choice(self._cluster.metaservers)
-        lease = self._random.choice(LEASES)
+        lease = self._random.choice(RAFT_PROMISES)
         traps = self._cluster.network.on_sent
         if member.host in traps:
             return
