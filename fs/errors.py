@@ -114,7 +114,7 @@ TABLE: dict[Code, Row] = {
     Code.FENCED: Row(errno.EIO, False, "another session has acquired the lock"),
     Code.NO_LOCKS: Row(errno.ENOLCK, False, "there are too many locks"),
     Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota is exceeded"),
-    Code.IN_USE: Row(errno.EBUSY, False, "a volume is mounted there"),
+    Code.IN_USE: Row(errno.EBUSY, False, "the resource is in use"),
     Code.BUSY: Row(errno.EBUSY, True, "busy"),
     Code.TIMED_OUT: Row(errno.ETIMEDOUT, True, "no answer in time"),
     Code.DISCONNECTED: Row(errno.ENOTCONN, True, "the connection broke"),
@@ -169,6 +169,8 @@ class TideError(Exception):
         return TABLE[self.code].retryable
 
     def __str__(self) -> str:
+        if self.code is Code.IN_USE and self.detail:
+            return self.detail  # the code has many unrelated causes, and the detail states which
         meaning = TABLE[self.code].meaning
         return f"{self.detail}: {meaning}" if self.detail else meaning
 

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tidefs.fs import log
-from tidefs.fs.errors import TideError
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.process.quantities import format_size, parse_duration, parse_size
 from tidefs.fs.rpc.backoff import Backoff
 
@@ -123,3 +123,8 @@ def test_once(caplog):
     once.recovered("a", "a is back")
     once.warn("a", "%s is down", "a")
     assert caplog.messages == ["a is down", "b is down", "a is back", "a is down"]
+
+
+def test_in_use_adds_no_unrelated_cause():
+    assert str(TideError(Code.IN_USE, "chunk-1 still runs")) == "chunk-1 still runs"
+    assert "volume" not in str(TideError(Code.IN_USE))
