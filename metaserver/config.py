@@ -94,13 +94,13 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     cluster."""
     session_lease: Duration = Duration(SESSION_LEASE_MS)
     """How long the session of a client stays valid without renewal. The locks and leases of an
-    unreachable client block other clients for about this long."""
+    unreachable client block other clients for about this long. Must not be 0."""
     heartbeat: Duration = Duration(HEARTBEAT_MS)
     """The interval at which chunkservers send heartbeats to the leader. They receive this value
-    when they register."""
+    when they register. Must not be 0."""
     chunkserver_dead: Duration = Duration(CHUNKSERVER_DEAD_MS)
     """How long a chunkserver may be silent before it counts as down. A new leader also waits this
-    long for the chunkservers to register."""
+    long for the chunkservers to register. Must not be 0."""
     repair_after: Duration = Duration(2 * CHUNKSERVER_DEAD_MS)
     """How long a chunkserver must be down before its replicas are re-replicated. A new leader also
     waits this long before it starts any re-replication."""
@@ -146,6 +146,9 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),
             ("log_segment", self.log_segment > LOG_RECORD_MAX_BYTES, _SEGMENT),
             ("raft_heartbeat", self.raft_heartbeat > 0, "must be at least 1ms"),
+            ("heartbeat", self.heartbeat > 0, "must be at least 1ms"),
+            ("session_lease", self.session_lease > 0, "must be at least 1ms"),
+            ("chunkserver_dead", self.chunkserver_dead > 0, "must be at least 1ms"),
             ("election_timeout", self.election_timeout >= 4 * self.raft_heartbeat, _TIMEOUT),
             (
                 "members",

@@ -46,6 +46,9 @@ def test_three_founders():
         ("[[members]]\nserver = 1\n", "'members[0].addresses' is missing"),
         ('raft_heartbeat = "100ms"\n', "election_timeout must be at least four times"),
         ('raft_heartbeat = "0ms"\n', "raft_heartbeat must be"),
+        ('heartbeat = "0s"\n', "file: heartbeat must be at least 1ms"),
+        ('session_lease = "0s"\n', "session_lease must be at least 1ms"),
+        ('chunkserver_dead = "0s"\n', "chunkserver_dead must be at least 1ms"),
         ("".join(member(n) for n in range(1, 11)), "members can have at most 9 entries"),
     ],
 )
