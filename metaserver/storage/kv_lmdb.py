@@ -8,6 +8,8 @@ Any build of py-lmdb works: with its own patch of LMDB or, with LMDB_PURE, witho
 always in the format of LMDB 0.9, so that all members can read them.
 """
 
+import errno
+import os
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, TypeVar
@@ -15,6 +17,7 @@ from typing import Any, TypeVar
 import lmdb
 
 from ...fs.errors import Code, TideError
+from ...fs.limits import MIB
 from ..state.kv import digest_of
 from .changed_keys import ChangedKeys
 from .scan_view import ScanView
@@ -37,6 +40,8 @@ KEYS_COMMITTED = 20_000
 """The number of changes in one commit: each commit rewrites their ancestor pages."""
 PAIRS_AT_ONCE = 128
 """The number of pairs that the digest hashes between pauses: about 0.3 ms."""
+FULL_BELOW_BYTES = MIB
+"""With less free space, a short write is attributed to a full disk."""
 
 
 class LmdbKeyValue:
@@ -44,7 +49,8 @@ class LmdbKeyValue:
 
     def __init__(self, directory: str) -> None:
         """Open the database. CORRUPT, naming the directory, if LMDB does not recognise the files.
-        NOT_SUPPORTED: this machine, or this build of LMDB, cannot open any database."""
+        NOT_SUPPORTED: this machine, or this build of LMDB, cannot open any database. NO_SPACE: the
+        files cannot be created."""
         self._env = _open(directory)
         self._directory = directory
         self._copy: LmdbCopy | None = None
@@ -284,7 +290,7 @@ def _open(directory: str) -> lmdb.Environment:
         except lmdb.MemoryError:
             continue
         except lmdb.Error as error:
-            raise TideError(Code.CORRUPT, f"the working copy in {directory}: {error}") from None
+            raise _failure(directory, error, otherwise=Code.CORRUPT) from None
     raise TideError(
         Code.NOT_SUPPORTED,
         f"the metadata in {directory} needs {MAP_BYTES[-1] >> 30} GiB of address space or more,"
@@ -307,7 +313,24 @@ def _format() -> dict[str, Any]:
     return {"lib_version": 0}
 
 
-def _failure(directory: str, error: lmdb.Error) -> TideError:
-    full = isinstance(error, lmdb.MapFullError | lmdb.DiskError) and "space" in str(error).lower()
-    code = Code.NO_SPACE if full else Code.DEVICE_ERROR
+def _failure(directory: str, error: lmdb.Error, otherwise: Code = Code.DEVICE_ERROR) -> TideError:
+    code = Code.NO_SPACE if _lacks_space(directory, error) else otherwise
     return TideError(code, f"the working copy in {directory}: {error}")
+
+
+def _lacks_space(directory: str, error: lmdb.Error) -> bool:
+    """Whether the cause is a full map, a full disk or an exceeded disk quota.
+
+    py-lmdb raises DiskError for ENOSPC. Most other errno values have no class, and their message
+    ends with the text of strerror(3). A commit that fills the disk in the middle of a write fails
+    with EIO (observed with LMDB 0.9 on tmpfs), so the free space decides in that case.
+    """
+    if isinstance(error, lmdb.MapFullError | lmdb.DiskError):
+        return True
+    if not str(error).endswith(os.strerror(errno.EIO)):
+        return str(error).endswith(os.strerror(errno.EDQUOT))
+    try:
+        space = os.statvfs(directory)
+    except OSError:
+        return False
+    return space.f_bavail * space.f_frsize < FULL_BELOW_BYTES

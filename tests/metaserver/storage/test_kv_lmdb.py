@@ -1,8 +1,10 @@
 """The LMDB store equals the one in memory, and loses nothing when it cannot commit."""
 
+import errno
 import os
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import lmdb
 import pytest
@@ -204,3 +206,38 @@ def test_its_files_are_of_one_format_whatever_the_environment_says(tmp_path):
     subprocess.run([sys.executable, "-c", code, tmp_path], env=environment, check=True)
     magic_and_version = (tmp_path / "data.mdb").read_bytes()[16:24]
     assert magic_and_version == (0xBEEFC0DE).to_bytes(4, "little") + (1).to_bytes(4, "little")
+
+
+def test_a_full_map_is_a_lack_of_space(tmp_path, monkeypatch):
+    monkeypatch.setattr(kv_lmdb, "MAP_BYTES", (128 * 1024,))
+    kv = LmdbKeyValue(str(tmp_path))
+    with pytest.raises(TideError, match="MDB_MAP_FULL") as caught:
+        kv.put(b"a", bytes(256 * 1024))
+    kv.close()
+    assert caught.value.code is Code.NO_SPACE
+
+
+@pytest.mark.parametrize(
+    ("number", "free_blocks", "code"),
+    [
+        (errno.EDQUOT, 10**6, Code.NO_SPACE),
+        (errno.EIO, 0, Code.NO_SPACE),
+        (errno.EIO, 10**6, Code.DEVICE_ERROR),
+        (errno.EBADF, 0, Code.DEVICE_ERROR),
+    ],
+)
+def test_a_lack_of_space_is_recognised_by_errno(monkeypatch, number, free_blocks, code):
+    space = SimpleNamespace(f_bavail=free_blocks, f_frsize=4096)
+    monkeypatch.setattr(os, "statvfs", lambda path: space)
+    error = lmdb.Error(f"mdb_txn_commit: {os.strerror(number)}")
+    assert kv_lmdb._failure("data", error).code is code
+
+
+def test_a_full_disk_at_opening_is_not_damage(tmp_path, monkeypatch):
+    def full(directory, **options):
+        raise lmdb.DiskError(f"{directory}: {os.strerror(errno.ENOSPC)}")
+
+    monkeypatch.setattr(lmdb, "open", full)
+    with pytest.raises(TideError) as caught:
+        LmdbKeyValue(str(tmp_path))
+    assert caught.value.code is Code.NO_SPACE
