@@ -31,7 +31,8 @@ class VolumeReport(msgspec.Struct):
 
     ``path`` is empty if the volume is detached, ``mode`` if it has no mode of its own. A quota of 0
     means unlimited; ``copies`` 0 means the replica count of the cluster. ``removed``: the volume is
-    being deleted.
+    being deleted. ``path_known`` is false, and ``path`` empty, if the limited access of this
+    machine hides the location.
     """
 
     name: str
@@ -43,6 +44,7 @@ class VolumeReport(msgspec.Struct):
     copies: int
     mode: str
     removed: bool
+    path_known: bool = True
 
     def as_builtins(self) -> Any:
         """Convert to JSON-compatible values."""
@@ -52,7 +54,8 @@ class VolumeReport(msgspec.Struct):
 async def reports(session: Session) -> list[VolumeReport]:
     """Report all volumes. The first one contains the root of the file system."""
     found = (await session.call(ListVolumes())).volumes
-    return [await _report(session, volume) for volume in found]
+    sees_root = any(volume.root == ROOT for volume in found)
+    return [await _report(session, volume, sees_root=sees_root) for volume in found]
 
 
 async def create(session: Session, name: str, path: str | None, settings: Settings) -> VolumeReport:
@@ -140,10 +143,11 @@ async def _inode(session: Session, path: str) -> int:
         return 0
 
 
-async def _report(session: Session, volume: Volume) -> VolumeReport:
+async def _report(session: Session, volume: Volume, *, sees_root: bool = True) -> VolumeReport:
+    path = await _path(session, volume, sees_root=sees_root)
     return VolumeReport(
         name=volume.name,
-        path=await _path(session, volume),
+        path=path or "",
         stored_bytes=volume.stored_bytes,
         bytes_max=volume.bytes_max,
         inodes=volume.inodes,
@@ -151,12 +155,22 @@ async def _report(session: Session, volume: Volume) -> VolumeReport:
         copies=volume.copies,
         mode=volume.mode,
         removed=volume.removed,
+        path_known=path is not None,
     )
 
 
-async def _path(session: Session, volume: Volume) -> str:
-    """Return the path of a volume; empty if it is not reachable from the root."""
+async def _path(session: Session, volume: Volume, *, sees_root: bool) -> str | None:
+    """Return the path of a volume; empty if it is not reachable from the root, and None if this
+    machine may not know the path."""
     if volume.root == ROOT:
         return "/"
-    above = await directory_path(session, volume.parent) if volume.parent else ""
+    if not volume.parent:
+        # The leader omits the parent for a machine that is limited to a directory.
+        return "" if sees_root else None
+    try:
+        above = await directory_path(session, volume.parent)
+    except TideError as error:
+        if error.code is not Code.WRONG_ROLE:
+            raise
+        return None
     return above and above.rstrip("/") + "/" + shown(volume.entry)

@@ -16,14 +16,20 @@ from ..console import table
 from ..exits import Exit, Failure
 
 MS_PER_S = 1_000
-HEADING = f"{'ASKED':>10}{'FROM MEMORY':>13}{'ROUND TRIPS':>13}{'RECALLS':>9}{'DIRTY BYTES':>14}"
+HEADING = f"{'ASKED':>10}{'FROM MEMORY':>13}{'ROUND TRIPS':>13}{'RECALLS':>9}{'DIRTY':>14}"
 LINES_PER_HEADING = 20
+_COUNTERS = ("operations", "waited", "round_trips")
 Statistics = dict[str, Any]
 
 
 @click.command()
 @click.argument("mount_point", metavar="MOUNT")
-@click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
+@click.option(
+    "--json",
+    "as_json",
+    is_flag=True,
+    help="Print the result as JSON; with --watch, one object per line.",
+)
 @click.option(
     "--watch",
     metavar="EVERY",
@@ -40,7 +46,7 @@ def stats(mount_point: str, as_json: bool, watch: str | None) -> None:
     TRIPS are requests to servers.
     """
     if watch is not None:
-        trio.run(_watch, lambda: read_json(mount_point, STATS), _every_s(watch))
+        trio.run(_watch, lambda: read_json(mount_point, STATS), _every_s(watch), as_json)
         return
     found = read_json(mount_point, STATS)
     click.echo(json.dumps(found, indent=2) if as_json else "\n".join(lines(found)))
@@ -88,25 +94,32 @@ def _part(asked: int, waited: int) -> str:
     return f"{100 * (asked - waited) / asked:.1f} %" if asked else "-"
 
 
-async def _watch(sample: Callable[[], Statistics], every_s: float) -> None:
+async def _watch(sample: Callable[[], Statistics], every_s: float, as_json: bool) -> None:
     """Print one line per interval until interrupted."""
     before = sample()
     for number in itertools.count():
-        if number % LINES_PER_HEADING == 0:
-            click.echo(
-                f"{'ASKED':>10}{'FROM MEMORY':>13}{'ROUND TRIPS':>13}{'RECALLS':>9}{'DIRTY':>14}"
-            )
+        if not as_json and number % LINES_PER_HEADING == 0:
+            click.echo(HEADING)
         await trio.sleep(every_s)
         now = sample()
-        click.echo(line(before, now))
+        click.echo(json.dumps(_interval(before, now)) if as_json else line(before, now))
         before = now
+
+
+def _interval(before: Statistics, now: Statistics) -> Statistics:
+    """Return the counts between two samples, and the current number of dirty bytes."""
+    counts = {
+        key: {name: total - before[key].get(name, 0) for name, total in now[key].items()}
+        for key in _COUNTERS
+    }
+    recalls = now["recalls"] - before["recalls"]
+    return {**counts, "recalls": recalls, "dirty_bytes": now["dirty_bytes"]}
 
 
 def line(before: Statistics, now: Statistics) -> str:
     """Format the difference between two samples."""
     asked, waited, trips = (
-        _sum(now[key].values()) - _sum(before[key].values())
-        for key in ("operations", "waited", "round_trips")
+        _sum(now[key].values()) - _sum(before[key].values()) for key in _COUNTERS
     )
     recalls = now["recalls"] - before["recalls"]
     part = _part(asked, waited)

@@ -75,13 +75,14 @@ def list_(path: Path, as_json: bool) -> None:
     metavar="TIME",
     callback=_duration,
     help="Restore everything that any process deleted within TIME, such as 10m, before the last"
-    " deletion.",
+    " deletion. Excludes --all.",
 )
 @click.option(
     "--all",
     "everything",
     is_flag=True,
-    help="Restore the latest version of every deleted file and directory at or below PATH.",
+    help="Restore the latest version of every deleted file and directory at or below PATH."
+    " Excludes --within.",
 )
 def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
     """Undo the last deletion at PATH: restore the file or tree that one process removed.
@@ -89,6 +90,8 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     PATH is the original path in a mount; it need not exist. Existing files are never replaced. If
     the command is interrupted, repeat it.
     """
+    if everything and within_ms is not None:
+        raise click.UsageError("give either --all or --within")
     with _os_errors("the trash cannot be read"):
         path = resolved(path)
         target = path if target is None else resolved(target)

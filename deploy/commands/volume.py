@@ -11,11 +11,12 @@ from ...fs.errors import TideError
 from ...fs.messages.volumes import Settings
 from ...fs.process.quantities import format_size, parse_duration, parse_size
 from ..admin import volumes
+from ..admin.connection_format import DAY_S, HOUR_S, MINUTE_S
 from ..admin.session import in_session
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..admin.volumes import VolumeReport
-from ..console import table
+from ..console import count, table
 from ..exits import Exit, Failure
 
 NONE = "none"
@@ -163,6 +164,9 @@ def list_(source: str, as_json: bool) -> None:
     """List the volumes with their usage, quota and settings.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
+
+    WHERE is `nowhere` for a detached volume, and `-` if the limited access of this machine hides
+    the location.
     """
     found = in_session(Target(source), volumes.reports)
     if as_json:
@@ -182,8 +186,8 @@ def list_(source: str, as_json: bool) -> None:
     "trash_ms",
     metavar="TIME",
     callback=_time,
-    help=f"How long deleted files are retained in .trash, such as 7d (initially 1d); {NONE}"
-    " disables the trash.",
+    help="How long deleted files are retained in .trash, such as 7d (initially 1d), rounded up to"
+    f" whole seconds; {NONE} disables the trash.",
 )
 def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     """Change the settings of the volume NAME.
@@ -193,9 +197,9 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     Omitted settings are unchanged. Replicas are added or deleted in the background.
     """
     if trash_ms is not None:
-        target, seconds = Target(source), trash_ms // 1000
+        target, seconds = Target(source), -(-trash_ms // 1000)  # rounded up: 0 disables the trash
         in_session(target, lambda session: volumes.set_trash(session, name, seconds))
-        how = f"for {seconds / 3_600:,.3g} hours" if seconds else "no more"
+        how = f"for {_exact_duration(seconds)}" if seconds else "no more"
         click.echo(f"volume {name} keeps deleted files {how}")
     if any(value is not None for value in chosen.values()):
         _change(source, name, _chosen(**chosen))
@@ -256,6 +260,12 @@ def remove(source: str, name: str, force: bool) -> None:
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
 
 
+def _exact_duration(seconds: int) -> str:
+    """Format a duration in the largest unit that needs no rounding."""
+    units = (DAY_S, "day"), (HOUR_S, "hour"), (MINUTE_S, "minute"), (1, "second")
+    return next(count(seconds // unit_s, name) for unit_s, name in units if seconds % unit_s == 0)
+
+
 def _location(path: str | None, nowhere: bool) -> str | None:
     if nowhere == (path is not None):
         raise Failure(Exit.USAGE, "give either a PATH in the file system or --detached")
@@ -274,6 +284,7 @@ def _sentence(one: VolumeReport) -> str:
 
 
 def _row(one: VolumeReport) -> list[str]:
+    where = (one.path or "nowhere") if one.path_known else "-"
     return [
         one.name,
         format_size(one.stored_bytes),
@@ -282,5 +293,5 @@ def _row(one: VolumeReport) -> list[str]:
         f"{one.inodes_max:,}" if one.inodes_max else "-",
         str(one.copies or "-"),
         one.mode or "-",
-        "being deleted" if one.removed else one.path or "nowhere",
+        "being deleted" if one.removed else where,
     ]
