@@ -36,7 +36,9 @@ from .node import run_node
     "config_path",
     required=True,
     type=click.Path(dir_okay=False),
-    help="The configuration file (TOML).",
+    help="The TOML configuration file of this chunkserver. It must set `cluster` (the cluster id),"
+    " `server` (the server id), `data` (the data directory), `listen` (the addresses) and"
+    " `metaservers` (the addresses of the metaservers).",
 )
 def chunkserver(config_path: str) -> None:
     """Run one chunkserver in the foreground, for a service manager.

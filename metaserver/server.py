@@ -36,22 +36,29 @@ from .storage.store_lmdb import LmdbStores
     "config_path",
     required=True,
     type=click.Path(dir_okay=False),
-    help="The configuration file (TOML).",
+    help="The TOML configuration file of this metaserver. It must set `cluster` (the cluster id),"
+    " `server` (the server id), `data` (the data directory) and `listen` (the addresses).",
 )
 @click.option(
     "--format",
     "formatting",
     is_flag=True,
-    help="Format the empty data directory of a founding member listed in `members`, and exit.",
+    help="Initialise the empty data directory for a new cluster, and exit. The initial Raft group"
+    " consists of the metaservers in the configuration key `members`, or of this metaserver alone."
+    " A formatted directory is left unchanged.",
 )
 @click.option(
-    "--join", is_flag=True, help="With --format: prepare to join an existing group instead."
+    "--join",
+    is_flag=True,
+    help="With --format: initialise the data directory for an existing cluster. Once started, the"
+    " metaserver waits until `tidefs cluster add` or `tidefs cluster replace` makes it a member.",
 )
 def metaserver(config_path: str, formatting: bool, join: bool) -> None:
     """Run one metaserver in the foreground, for a service manager.
 
-    It exits at SIGTERM or SIGINT. To start a whole cluster on this machine, use `tidefs up`: it
-    also writes the configuration files.
+    A metaserver stores and replicates the metadata of the file system. It exits on SIGTERM or
+    SIGINT. To start a whole cluster on this machine, use `tidefs up`, which also writes the
+    configuration files.
     """
     if join and not formatting:
         raise click.UsageError(

@@ -24,7 +24,8 @@ _servers = click.argument("servers", metavar="NAME|ID...", nargs=-1, required=Tr
     " store file data. Labels define failure domains: with labels such as rack=a, the replicas of"
     f" a chunk are placed in different racks.\n\nSOURCE is {HELP}. A chunkserver on another"
     " machine is named HOST:chunk-1, or just HOST.\n\n`tidefs chunkserver --config FILE` runs one"
-    " chunkserver in the foreground from the configuration file FILE, for a service manager.",
+    " chunkserver in the foreground from the TOML configuration file FILE, for a service manager."
+    " `tidefs chunkserver --config FILE --help` lists the required keys.",
 )
 def chunkserver() -> None:
     """The command group. Its help text is in the decorator."""
