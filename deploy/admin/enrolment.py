@@ -1,7 +1,7 @@
 """Enrols other machines in a cluster: access requests to the leader, and invitation tokens."""
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from hashlib import sha256
 from typing import TypeVar
 
@@ -9,7 +9,6 @@ import msgspec
 
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import SECRET_BYTES, new_token
-from ...fs.errors import Code, TideError
 from ...fs.messages.access import Access, AddAccess, ListAccess
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.raft import ChangeMembers, GetMember, MemberStatus
@@ -18,6 +17,7 @@ from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster import access as files
 from ..local_cluster.mount_refs import started
+from .access_limits import widening_warning
 from .session import Session, in_session
 from .target import Target
 
@@ -41,22 +41,8 @@ def with_leader(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
         if cluster is None or cluster.has_remote()
         else started(cluster.directory, echo)
     )
-    with running, owner_rights():
+    with running:
         return in_session(target, work)
-
-
-@contextmanager
-def owner_rights() -> Iterator[None]:
-    """Explain the refusal of a request that only an owner of the cluster may send."""
-    try:
-        yield
-    except TideError as error:
-        if error.code is Code.WRONG_ROLE and "Access" in error.detail:
-            error.detail = (
-                "this machine may not send requests about the access of machines and their servers:"
-                " use a machine that has a metaserver"
-            )
-        raise
 
 
 def authority_of(target: Target) -> str:
@@ -100,7 +86,7 @@ async def authorise(session: Session, target: Target, access: Access) -> str:
     members.
 
     The current addresses of the local members are recorded first, because the metaservers pass each
-    other's addresses on to the machine.
+    other's addresses on to the machine. A warning is printed if the machine loses any limit.
     """
     cluster = target.cluster
     if cluster is not None:
@@ -109,7 +95,10 @@ async def authorise(session: Session, target: Target, access: Access) -> str:
         await session.call(ChangeMembers(own, []))
     secret = RealRandomness().bytes(SECRET_BYTES)
     token = sha256(secret).digest()
+    warning = await widening_warning(session, target.name, access)
     await session.call(AddAccess(msgspec.structs.replace(access, token=token)))
+    if warning:
+        echo(warning)
     source = _source_of(await session.call(GetMember()), target)
     return f"{new_token(secret, authority_of(target).encode())}@{source}"
 

@@ -14,7 +14,7 @@ from ...fs.messages.hello import METASERVER
 from ..exits import Exit, Failure
 from ..local_cluster import access
 from ..local_cluster.cluster_file import Member
-from .enrolment import UPGRADE_FIRST, owner_rights
+from .enrolment import UPGRADE_FIRST
 from .session import Session, in_session
 from .target import Target
 
@@ -47,5 +47,4 @@ def allow(target: Target, new: Sequence[Member]) -> None:
                 raise
             raise Failure(Exit.FAILURE, UPGRADE_FIRST) from None
 
-    with owner_rights():
-        in_session(target, work)
+    in_session(target, work)

@@ -176,7 +176,8 @@ def add(
     """Grant a machine access to a secured cluster.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
-    name of your choice for the machine. If NAME already has access, that access is revoked.
+    name of your choice for the machine. If NAME already has access, that access is revoked. Its
+    limits are not inherited: repeat their options. A warning names each limit that is removed.
 
     The command prints a `tidefs mount` command to run on the machine. The token in it is valid
     once; the machine exchanges it for an identity, which it stores. Without options, the machine

@@ -1,6 +1,7 @@
 """``tidefs access`` on a cluster whose servers do not run: what it does, says and refuses."""
 
 import re
+import shlex
 
 import pytest
 from click.testing import CliRunner
@@ -83,3 +84,16 @@ def test_a_user_without_an_account_is_given_by_number(directory):
     assert _user("0") == _user("root")
     for wrong in ("4294967295", "-1", "5:", "5:4294967295", "no-such-user", ""):
         run("add", directory, "laptop", "--user", wrong, code=Exit.USAGE)
+
+
+def test_removed_limits_are_named_with_the_command_that_restores_them(directory):
+    run("enable", directory, "--address", "127.0.0.1")
+    limits = ["--volume", "root", "--user", "2002:7,9", "--read-only", "--for", "48h"]
+    assert "warning" not in run("add", directory, "laptop", *limits)
+    said = run("add", directory, "laptop")
+    assert f"were removed: {' '.join(limits)}; the new token grants full access" in said
+    restoring = shlex.split(re.search(r"replace the new token:  tidefs access (.*)", said)[1])
+    assert restoring == ["add", str(directory), "laptop", *limits]
+    assert "warning" not in run(*restoring)
+    said = run("add", directory, "laptop", "--path", "/", "--user", "2002:7", "--for", "90d")
+    assert "were removed: --read-only\n" in said
