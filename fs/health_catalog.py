@@ -289,6 +289,13 @@ GROUPS = (
                 " majority are lost, run `tidefs cluster recover`",
             ),
             Check(
+                "NO_ACCESS",
+                ERROR,
+                "The metaservers refuse this machine: its access is missing, revoked or expired",
+                "Run the command that the message names, usually `tidefs access add`, on a machine"
+                " that has a metaserver",
+            ),
+            Check(
                 "ADDRESS_MISSING",
                 WARNING,
                 "This machine does not have the address on which the servers of this directory"

@@ -7,12 +7,13 @@ import msgspec
 
 from ...client.fuse import mountinfo
 from ...client.mount import status_file
+from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import ServerStatus, Status
 from ...fs.messages.mount import ConnectionStatus
-from ..exits import Failure
+from ..exits import Failure, failure_of
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_directories import is_fenced, is_lost
@@ -104,13 +105,12 @@ class Report(msgspec.Struct):
         return built
 
 
-def report_of(source: str, status: Status | None, unreachable: str, remedy: str = "") -> Report:
-    """Build the report from the leader's status. If ``status`` is None, ``unreachable`` is the
-    reason."""
+def report_of(source: str, status: Status | Alert) -> Report:
+    """Build the report from the leader's status, or from the alert that explains its absence."""
     report = Report(
         source=source,
         cluster="",
-        reachable=status is not None,
+        reachable=not isinstance(status, Alert),
         healthy=False,
         replicas=0,
         inodes=0,
@@ -124,8 +124,8 @@ def report_of(source: str, status: Status | None, unreachable: str, remedy: str 
         mounts=[],
         problems=[],
     )
-    if status is None:
-        report.add(Alert("NO_LEADER", ERROR, unreachable, remedy))
+    if isinstance(status, Alert):
+        report.add(status)
         return report
     report.cluster = status.cluster
     report.replicas = status.replicas_wanted
@@ -152,10 +152,25 @@ def report_of(source: str, status: Status | None, unreachable: str, remedy: str 
     return report
 
 
-def report_without_leader(source: str, why: str, view: GroupView) -> Report:
+def report_without_leader(source: str, error: TideError, view: GroupView) -> Report:
     """Build the report for a cluster without a reachable leader, listing the members that
     answered."""
-    if not view.up():
+    report = report_of(source, _no_status_alert(error, view))
+    _add_seen(report, view)
+    return report
+
+
+def _no_status_alert(error: TideError, view: GroupView) -> Alert:
+    why = failure_of(error).message
+    if error.code is Code.ACCESS_DENIED:
+        if "`tidefs " in why:  # the metaserver has named the remedy
+            return from_sentence("NO_ACCESS", ERROR, why, separator=". " if ". " in why else ": ")
+        return Alert("NO_ACCESS", ERROR, why, "enrol this machine with `tidefs access add`")
+    if error.code is Code.WRONG_PROTOCOL:
+        remedy = "check the address, and upgrade the side that runs the older release"
+    elif error.code in (Code.WRONG_CLUSTER, Code.WRONG_ROLE):
+        remedy = "name a metaserver of this cluster"
+    elif not view.up():
         why = f"no metaserver answers: {why}"
         remedy = "check the address, and start a majority of the metaservers"
     elif view.configuration is None:
@@ -171,9 +186,7 @@ def report_without_leader(source: str, why: str, view: GroupView) -> Report:
             f"{START_OTHERS}; only if their disks are lost, run `tidefs cluster recover DIR` on a"
             " surviving machine"
         )
-    report = report_of(source, None, why, remedy)
-    _add_seen(report, view)
-    return report
+    return Alert("NO_LEADER", ERROR, why, remedy)
 
 
 def _of_server(server: ServerStatus) -> ServerReport:

@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import GetStatus
 from ..local_cluster.cluster_file import Member
@@ -181,6 +181,8 @@ def _problems(target: Target, view: GroupView, planned: Collection[int]) -> list
     if view.leader is None:
         error = no_leader_error(view)
         found.append(target.with_names(error.detail or str(error)))
+    if view.denial() is not None:
+        return found  # the state of the members is unknown to this machine
     for one in _in_order(target, view):
         if one.status is not None or one.server not in planned:
             found += _local_problems(target, view, one) or _problem_of(target, view, one)
@@ -235,6 +237,8 @@ def _problem_of(target: Target, view: GroupView, one: MemberView) -> list[str]:
 
 
 def _silence(name: str, view: GroupView, one: MemberView) -> str:
+    if one.error is not None and one.error.code is Code.ACCESS_DENIED:
+        return f"{name} refuses this machine ({one.why})"
     if not 0 <= _lag(view, one.server)[1] < RECENT_CONTACT_MS:
         return f"{name} does not answer ({one.why})"
     return (

@@ -39,6 +39,8 @@ RETRYABLE = frozenset(
     {Code.NOT_LEADER, Code.DISCONNECTED, Code.TIMED_OUT, Code.BUSY, Code.UNAVAILABLE}
 )
 """Transient errors, which occur during an election or a membership change."""
+ACCESS_REFUSALS = frozenset({Code.ACCESS_DENIED, Code.WRONG_ROLE})
+"""The errors of a running metaserver for a request that this machine's access does not allow."""
 
 
 class MemberView(NamedTuple):
@@ -100,6 +102,11 @@ class GroupView(NamedTuple):
         """Whether all members fail with permanent errors, so that waiting is pointless."""
         errors = [one.error for one in self.members]
         return all(error is not None and error.code not in RETRYABLE for error in errors)
+
+    def denial(self) -> TideError | None:
+        """The error of a member that denies this machine access, if no member accepts it."""
+        errors = [] if self.up() else [one.error for one in self.members if one.error is not None]
+        return next((error for error in errors if error.code is Code.ACCESS_DENIED), None)
 
     def find(self, server: int) -> MemberView | None:
         """The member with this id."""
@@ -337,6 +344,8 @@ class _RetryTimer:
 
 def no_leader_error(view: GroupView) -> TideError:
     """Return an error that explains why the group has no leader."""
+    if (denial := view.denial()) is not None:
+        return denial
     up = view.up()
     configuration = view.configuration
     if configuration is None:

@@ -14,6 +14,7 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.monitoring import GetSamples, Sample
 from ...fs.messages.raft import GetMetrics
 from ...fs.metrics.catalog import PREFIX, help_of, labelled, type_of
+from .group_view import ACCESS_REFUSALS
 from .rpc_client import RpcClient
 from .target import Target
 
@@ -30,16 +31,28 @@ class MemberMetrics(NamedTuple):
 
 
 async def collect(target: Target, client: RpcClient) -> list[MemberMetrics]:
-    """Query all known members in parallel."""
-    members = [one for one in (await target.observer(client).observe()).members if one.server]
+    """Query all known members in parallel. Raises the refusal if the access of this machine does
+    not allow the query: a member that refuses is not down."""
+    view = await target.observer(client).observe()
+    if (denial := view.denial()) is not None:
+        raise denial
+    members = [one for one in view.members if one.server]
     found: dict[int, MemberMetrics] = {}
+    refusals: list[TideError] = []
 
     async def query(server: int, addresses: list[str]) -> None:
-        found[server] = await _query(target, client, server, addresses)
+        try:
+            found[server] = await _query(target, client, server, addresses)
+        except TideError as error:
+            found[server] = MemberMetrics(server, target.names().get(server, ""), None, [])
+            if error.code in ACCESS_REFUSALS:
+                refusals.append(error)
 
     async with trio.open_nursery() as nursery:
         for one in members:
             nursery.start_soon(query, one.server, one.addresses)
+    if refusals and all(one.values is None for one in found.values()):
+        raise refusals[0]
     return [found[one.server] for one in members]
 
 
@@ -47,10 +60,7 @@ async def _query(
     target: Target, client: RpcClient, server: int, addresses: list[str]
 ) -> MemberMetrics:
     name = target.names().get(server, "")
-    try:
-        values = (await client.call(addresses, GetMetrics())).values
-    except TideError:  # it is reported as down
-        return MemberMetrics(server, name, None, [])
+    values = (await client.call(addresses, GetMetrics())).values
     try:
         _, payload = await client.exchange(addresses, GetSamples())
         return MemberMetrics(server, name, values, decode(list[Sample], payload))

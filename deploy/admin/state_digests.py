@@ -8,7 +8,7 @@ import trio
 from ...fs.errors import TideError
 from ...fs.messages.raft import Digest, GetDigest
 from ..console import count
-from .group_view import NOT_IN_GROUP, GroupObserver, GroupView, MemberView
+from .group_view import ACCESS_REFUSALS, NOT_IN_GROUP, GroupObserver, GroupView, MemberView
 from .target import Target
 
 DIGEST_TIMEOUT_MS = 120_000
@@ -47,7 +47,8 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
     """Request state checksums until all running members have reported one for the same log index.
 
     A difference at one index is reported immediately. If the state changes too often, the result is
-    that the states could not be compared.
+    that the states could not be compared. Raises the refusal if the access of this machine does not
+    allow the comparison.
     """
     members = [
         one
@@ -57,9 +58,12 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
     servers = {one.server for one in members}
     compared = _Compared({})
     latest: dict[int, Digest] = {}
-    errors: dict[int, str] = {}
+    errors: dict[int, TideError] = {}
     for _ in range(VERIFY_ROUNDS):
         answers, errors = await _digests(observer, members)
+        for error in errors.values():
+            if error.code in ACCESS_REFUSALS:
+                raise error
         latest |= answers
         compared.note(answers)
         if compared.differ() is not None or compared.agree(servers) is not None or errors:
@@ -75,9 +79,9 @@ async def compare(target: Target, observer: GroupObserver, view: GroupView) -> V
 
 async def _digests(
     observer: GroupObserver, members: list[MemberView]
-) -> tuple[dict[int, Digest], dict[int, str]]:
+) -> tuple[dict[int, Digest], dict[int, TideError]]:
     answers: dict[int, Digest] = {}
-    errors: dict[int, str] = {}
+    errors: dict[int, TideError] = {}
 
     async def of_one(one: MemberView) -> None:
         try:
@@ -85,7 +89,7 @@ async def _digests(
                 one.addresses, GetDigest(), timeout_ms=DIGEST_TIMEOUT_MS
             )
         except TideError as error:
-            errors[one.server] = error.detail or str(error)
+            errors[one.server] = error
 
     async with trio.open_nursery() as nursery:
         for one in members:
@@ -94,7 +98,7 @@ async def _digests(
 
 
 def _verdict(
-    target: Target, servers: set[int], compared: _Compared, errors: dict[int, str]
+    target: Target, servers: set[int], compared: _Compared, errors: dict[int, TideError]
 ) -> tuple[bool | None, str]:
     if (index := compared.differ()) is not None:
         states = ", ".join(
@@ -110,7 +114,9 @@ def _verdict(
         members = count(len(servers), "member")
         return True, f"the states of {members} are the same after log entry {index:,}"
     if errors:
-        whys = "; ".join(f"{target.name_of(server)}: {why}" for server, why in errors.items())
+        whys = "; ".join(
+            f"{target.name_of(server)}: {error.detail or error}" for server, error in errors.items()
+        )
         return None, f"the states were not compared: {whys}"
     return None, (
         f"the states could not be compared: they changed during each of {VERIFY_ROUNDS} attempts;"

@@ -67,7 +67,9 @@ def _command(name: str, line: str) -> Callable[[Callable[..., Any]], click.Comma
 @_source
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
 @click.option(
-    "--verify", is_flag=True, help="Also compare checksums of the replicated state of all members."
+    "--verify",
+    is_flag=True,
+    help="Also compare checksums of the replicated state of all members. Needs full access.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, verify: bool) -> None:

@@ -34,7 +34,7 @@ from ..local_cluster.mount_refs import live_refs
 @click.command(
     help="Show the servers, free space, replication and health checks of a cluster.\n\nExit code"
     " 0: the cluster is healthy. 1: there is a problem. 3: there is no leader, or no metaserver"
-    f" answers.\n\nSOURCE is {HELP}."
+    f" answers. 5: this machine has no access.\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as JSON.")
@@ -43,7 +43,7 @@ from ..local_cluster.mount_refs import live_refs
     "as_metrics",
     is_flag=True,
     help="Print the metrics of the cluster and its metaservers in the Prometheus text format,"
-    " instead of the status.",
+    " instead of the status. Needs full access.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:
@@ -84,11 +84,10 @@ def build_report(target: Target) -> tuple[Report, Exit]:
 
     status, view = run_with_client(target.connection_settings, query)
     if isinstance(status, TideError):
-        failure = failure_of(status)
-        report = report_without_leader(target.name, failure.message, view)
-        exit_code = Exit(failure.exit_code)
+        report = report_without_leader(target.name, status, view)
+        exit_code = Exit(failure_of(status).exit_code)
     else:
-        report, exit_code = report_of(target.name, status, ""), Exit.OK
+        report, exit_code = report_of(target.name, status), Exit.OK
         add_full_disks(report, view)
         target.learn_servers(status)
     if target.cluster is not None:

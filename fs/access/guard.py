@@ -25,7 +25,13 @@ from ..ports.clock import Clock
 from ..ports.network import UNAUTHENTICATED, Principal
 from ..rpc.peer import Handler, Incoming, Peer
 from .audit import Audit
-from .rights import CHUNKSERVER_REQUESTS, UNAUTHENTICATED_REQUESTS, HiddenError, forbidden_request
+from .rights import (
+    CHUNKSERVER_REQUESTS,
+    UNAUTHENTICATED_REQUESTS,
+    HiddenError,
+    forbidden_request,
+    refusal_message,
+)
 
 RECHECK_INTERVAL_S = 1.0
 CONNECTIONS_MAX = 1_000
@@ -158,10 +164,7 @@ class Guard:
         if principal.role == CLIENT:
             refused = forbidden_request(request, self._peers.get(peer))
             if refused is not None:
-                raise TideError(
-                    Code.WRONG_ROLE,
-                    f"this machine may not send {refused}: use one with unlimited access",
-                )
+                raise TideError(Code.WRONG_ROLE, refusal_message(refused))
         elif principal.role == CHUNKSERVER and type(request) not in CHUNKSERVER_REQUESTS:
             name = type(request).__name__
             raise TideError(Code.WRONG_ROLE, f"a chunkserver may not send {name}")

@@ -35,6 +35,7 @@ from ..messages import (
     volumes,
 )
 from ..messages.base import METHODS, Request
+from .refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
 
 UNAUTHENTICATED_REQUESTS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
 """The requests that a peer without an identity may send."""
@@ -128,3 +129,12 @@ def forbidden_request(request: Request[Any], record: access.Access | None) -> st
     if isinstance(request, meta.Compound):
         kinds += [METHODS[step.method] for step in request.steps if step.method in METHODS]
     return next((kind.__name__ for kind in kinds if kind not in allowed), None)
+
+
+def refusal_message(name: str) -> str:
+    """Return the cause and remedy for a request that ``forbidden_request`` has named."""
+    if any(kind.__name__ == name for kind in OWNER_ONLY_REQUESTS):
+        return NEEDS_OWNER
+    if any(kind.__name__ == name for kind in UNLIMITED_ONLY_REQUESTS):
+        return NEEDS_FULL_ACCESS
+    return f"a client may not send {name}"

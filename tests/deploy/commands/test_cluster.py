@@ -17,11 +17,18 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
+from tidefs.fs.access.rights import refusal_message
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.meta import GetStatus
-from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
+from tidefs.fs.messages.raft import (
+    ChangeMembers,
+    GetDigest,
+    GetMember,
+    GetMetrics,
+    TransferLeadership,
+)
 from tidefs.tests import patient_clock
 from tidefs.tests.deploy.fake_group import CLUSTER, FakeGroup
 
@@ -565,6 +572,46 @@ class TestTheWholeCluster:
         assert "# TYPE tidefs_elections_total counter" in lines
         assert f'tidefs_elections_total{{server="{first}"}} 1.5' in lines
         assert sum(line.startswith("tidefs_raft_term{") for line in lines) == 2
+
+
+class TestAccess:
+    """A refusal is not reported as a fault of the cluster."""
+
+    @pytest.mark.parametrize("release", ["0.2", "0.3"])
+    @pytest.mark.parametrize(
+        ("kind", "words"),
+        [(GetMetrics, ["status", "--metrics"]), (GetDigest, ["cluster", "status", "--verify"])],
+    )
+    def test_limited_access(self, group_of, release, kind, words):
+        name = kind.__name__
+        text = f"this machine may not send {name}" if release == "0.2" else refusal_message(name)
+        group = group_of(3)
+        for one in group.members:
+            one.rules[kind] = lambda member, request: TideError(Code.WRONG_ROLE, text)
+        result = CliRunner().invoke(tidefs, [*words, group.members[0].address])
+        assert result.exit_code == Exit.FAILURE
+        assert result.output.startswith("tidefs: this command needs full access")
+        assert name not in result.output
+
+    @pytest.mark.parametrize(
+        ("words", "exit_code"),
+        [
+            (["status"], Exit.MISSING_PREREQUISITE),
+            (["status", "--metrics"], Exit.MISSING_PREREQUISITE),
+            (["cluster", "status"], Exit.UNREACHABLE),
+        ],
+    )
+    def test_unknown_access(self, group_of, words, exit_code):
+        text = "this machine has no access any more: create a new token with `tidefs access add`"
+        down, running, _ = group_of(3).members
+        down.stop()
+        running.rules[GetMember] = lambda member, request: TideError(Code.ACCESS_DENIED, text)
+        result = CliRunner().invoke(tidefs, [*words, f"{down.address},{running.address}"])
+        assert result.exit_code == exit_code
+        assert text in result.output
+        assert ("NO_ACCESS" in result.output) == (words == ["status"])
+        assert "answer" not in result.output
+        assert "majority" not in result.output
 
 
 @pytest.mark.parametrize("command", ["status", "add", "remove", "replace", "transfer"])

@@ -62,7 +62,7 @@ def test_the_catalog_lists_every_check_and_no_other():
 
 def test_problems_of_an_earlier_release_become_alerts():
     status = meta.Status("c", 1, 1, 0, 1, 0, 3, 0, 0, [], ["it is down"], notes=["a note"])
-    built = report_of("source", status, "").as_builtins()
+    built = report_of("source", status).as_builtins()
     assert (built["healthy"], built["problems"]) == (False, ["it is down"])
     assert built["notes"] == ["a note"]
     assert built["alerts"] == [

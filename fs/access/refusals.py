@@ -1,0 +1,11 @@
+"""The messages for a client whose access does not allow a request. Pure."""
+
+NEEDS_FULL_ACCESS = (
+    "this command needs full access, but the access of this machine is limited: use a machine that"
+    " was enrolled without --volume, --path, --user and --read-only"
+)
+NEEDS_OWNER = (
+    "this command needs the access of an owner of the cluster: use a machine that has a metaserver"
+)
+RELEASED_REFUSAL = "this machine may not send "
+"""The start of both messages in release 0.2. The name of the request follows."""
