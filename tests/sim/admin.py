@@ -1,9 +1,8 @@
-"""The administrator: changes who belongs to the group of metaservers, and has one chunkserver after
-the other emptied, while everything goes on.
+"""The simulated administrator: changes the Raft membership and drains chunkservers under load.
 
-It does what the cluster commands do, one thing at a time: finds the leader from any member, asks
-it, and asks again until it hears that it was done. Whatever it asks for is within the rules, so
-that in a healthy group it must be done in the end.
+Like the cluster commands, it performs one operation at a time: it finds the leader through any
+member, sends the request, and retries until the request succeeds. All its requests are valid, so a
+healthy group must eventually complete them.
 """
 
 import random
@@ -32,22 +31,22 @@ DRAINS = 10
 DRAINED_MAX_S = 6.0
 REFUSED_AT_START_S = 2.0
 LINGER_MAX_S = 3.0
-"""A member that was removed goes on running for a while, and must not disturb."""
+"""A removed member keeps running for up to this long, and must not disrupt the group."""
 
 KNOWN_AFTER_S = 5.0
-"""Longer than clients and chunkservers need to hear of new members, or are cut off from all: who
-knows none of the members any more cannot find them."""
+"""Longer than clients and chunkservers need to learn of new members, or are partitioned from all
+members: a process that knows no current member cannot find the group."""
 
 TRY_AGAIN = frozenset(
     {Code.DISCONNECTED, Code.TIMED_OUT, Code.NOT_LEADER, Code.UNAVAILABLE, Code.BUSY}
 )
 
 MakeMember = Callable[[Cluster, int], Awaitable[Server]]
-"""A new metaserver with that id on a host of its own, formatted to join, not started."""
+"""Creates a metaserver with the given id on its own host, formatted to join and not started."""
 
 
 class Admin(Process):
-    """Asked by the nemesis, it does one thing at a time."""
+    """Performs one operation at a time, at the request of the nemesis."""
 
     def __init__(self, cluster: Cluster, make_member: MakeMember) -> None:
         super().__init__(cluster, "admin")
@@ -56,7 +55,7 @@ class Admin(Process):
         self._chance = random.Random(f"{cluster.seed} drains")
         founders = cluster.metaservers
         self._known_by_all = founders[0] if len(founders) == 1 else None
-        """A mount that has been cut off since its start knows nobody else."""
+        """A mount that has been partitioned since its start knows no other member."""
         self._next_id = 1 + max(member.place.server for member in cluster.metaservers)
         self._asked = trio.Event()
         self._idle = trio.Event()
@@ -64,7 +63,7 @@ class Admin(Process):
         self._peers: dict[str, Peer] = {}
         self._doing = "nothing"
         self._members_before = 0
-        """How many there were before the change that is under way; 0: none is."""
+        """The member count before the change in progress; 0 if there is no such change."""
 
     def start(self) -> None:
         """Begin to wait for work."""
@@ -79,27 +78,28 @@ class Admin(Process):
         self.cluster.nursery.start_soon(self.live, scope, life)
 
     def ask(self) -> None:
-        """Something is to be changed, if nothing is under way."""
+        """Request an operation, unless one is in progress."""
         if self.idle:
             self._idle = trio.Event()
             self._asked.set()
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is under way."""
+        """Whether no operation is in progress."""
         return self._idle.is_set()
 
     async def wait_idle(self) -> None:
-        """Until what was asked for is done."""
+        """Wait until the requested operation is complete."""
         await self._idle.wait()
 
     def doing(self) -> str:
-        """What it waits for, for the reader of a failure."""
+        """The current activity, for failure reports."""
         return f"the administrator does {self._doing}"
 
     @property
     def can_spare_one(self) -> bool:
-        """Whether a majority is left without any one, before and after what is under way."""
+        """Whether a majority survives the loss of any one member, before and after the current
+        change."""
         members = self.cluster.metaservers
         fewest = min(len(members), self._members_before or len(members))
         return fewest >= 3 and not any(member.lost for member in members)
@@ -113,7 +113,7 @@ class Admin(Process):
             self._members_before = 0
             self._idle.set()
 
-    # --- what there is to do -------------------------------------------------------------------
+    # --- operations ----------------------------------------------------------------------------
 
     async def _something(self, ports: Ports, nursery: trio.Nursery) -> None:
         members = list(self.cluster.metaservers)
@@ -124,7 +124,7 @@ class Admin(Process):
         if count > 3:
             ways.append((0, 2, False))
         if count >= 3:
-            # Not of the only one: who was cut off just then would know nobody any more.
+            # Never replace a sole member: a partitioned process would then know no member.
             ways += [(1, 1, False), (1, 1, True), (0, 0, False), (0, 0, False)]
         add, remove, lose = self._random.choice(ways)
         old = self._random.sample([one for one in members if one is not self._known_by_all], remove)
@@ -151,7 +151,7 @@ class Admin(Process):
         await self._try(ports, nursery, request)
 
     async def _empty_chunkservers(self, ports: Ports, nursery: trio.Nursery) -> None:
-        """With as many as there are copies that is refused."""
+        """Drain random chunkservers. This is refused if their number equals the replica count."""
         drained: list[int] = []
         for _ in range(DRAINS):
             await trio.sleep(self._chance.uniform(0, DRAINED_MAX_S))
@@ -162,7 +162,7 @@ class Admin(Process):
         await self._until_done(ports, nursery, DrainChunkservers(every, undo=True))
 
     async def _try(self, ports: Ports, nursery: trio.Nursery, request: Request[Any]) -> None:
-        """Once: it may not be possible now, and nothing depends on it."""
+        """Send the request without retries: it may be refused, and nothing depends on it."""
         self._note(repr(request))
         for address in self._addresses():
             try:
@@ -173,7 +173,8 @@ class Admin(Process):
                 return
 
     async def _lose_disk(self, member: Server) -> None:
-        """Its disk is gone. On an empty one it must refuse to start: it could vote twice."""
+        """Destroy a member's disk. It must refuse to start on an empty disk: it could vote
+        twice."""
         self._note(f"lose the disk of {member.host}")
         member.lose_disk()
         if self._random.random() < 0.5:
@@ -200,7 +201,7 @@ class Admin(Process):
 
         self.cluster.postman.after(self._random.uniform(0, LINGER_MAX_S), stop)
 
-    # --- asking --------------------------------------------------------------------------------
+    # --- requests ------------------------------------------------------------------------------
 
     async def _until_done(self, ports: Ports, nursery: trio.Nursery, request: Request[Any]) -> None:
         while True:

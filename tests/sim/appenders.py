@@ -1,9 +1,9 @@
-"""Applications on several machines that append records to one file with O_APPEND: each that was
-acknowledged is there exactly once, whole, and in the order in which it was written.
+"""Applications on several machines that append records to one file with O_APPEND.
 
-What was not acknowledged may be there once or not at all; and in part, when its client died, or
-power was lost, before it was synced. Some empty the file meanwhile, as a log is rotated that is
-copied and truncated: the next record is the first one then.
+Each acknowledged record must be present exactly once, complete, and in the order in which it was
+written. An unacknowledged record may be present once or not at all. It may be partial if its client
+died, or power was lost, before it was synced. Some applications truncate the file meanwhile, as in
+log rotation by copy and truncate: the next record is then the first in the file.
 """
 
 import os
@@ -25,7 +25,7 @@ from .sharers import LostError, Sharer
 from .user import OpenFile, User
 
 MAGIC = b"\xabrecord\xba"
-HEADER = struct.Struct(">8sIIII")  # magic, who, which, length, checksum
+HEADER = struct.Struct(">8sIIII")  # magic, writer, sequence number, length, checksum
 HOLE = re.compile(rb"\0{%d,}" % HEADER.size)
 """No record has so many zeros in a row."""
 IN_A_ROW_MAX = 4
@@ -33,19 +33,19 @@ EMPTIED_IN = 0.2
 
 
 class Record(NamedTuple):
-    """What somebody appended. ``which`` counts up."""
+    """The identity of a record: the writer ``who`` and its sequence number ``which``."""
 
     who: int
     which: int
 
     def pack(self, length: int) -> bytes:
-        """So many bytes, none of which others have."""
+        """The record as ``length`` bytes that differ from those of every other record."""
         body = (b"%d.%d " % self * length)[: length - HEADER.size]
         return HEADER.pack(MAGIC, *self, length, zlib.crc32(body)) + body
 
 
 class Journal:
-    """One file."""
+    """The model of one file that is appended to."""
 
     def __init__(self, path: Path, *, sync: bool) -> None:
         self.path = path
@@ -55,20 +55,21 @@ class Journal:
         self._unsure: set[Record] = set()
         self._gone: set[Record] = set()
         self.losses: Counter[FileSystem] = Counter()
-        """How often somebody on a mount was told that bytes are lost. The others there are not."""
+        """The number of data losses reported on each mount. Only one application receives each
+        report."""
 
     def attempt(self, record: Record, length: int) -> None:
-        """It is about to be appended."""
+        """Register a record that is about to be appended."""
         self._lengths[record] = length
 
     def acknowledge(self, records: list[Record]) -> None:
-        """They are there."""
+        """Mark records as required to be in the file."""
         self._acknowledged |= {*records} - self._unsure
 
     @contextmanager
     def emptying(self) -> Iterator[None]:
-        """The file is truncated meanwhile. What was acknowledged before is gone then, and of what
-        else was begun by the end nobody knows."""
+        """The context of a truncation. It removes the records that were acknowledged before it; the
+        fate of all other records begun by its end is unknown."""
         before, self._acknowledged = self._acknowledged, set()
         try:
             yield
@@ -78,7 +79,7 @@ class Journal:
             self._unsure |= self._lengths.keys()
 
     def check(self, data: bytes) -> None:
-        """ViolationError when these bytes of the file cannot be."""
+        """Raise ViolationError if ``data`` is not a possible content of the file."""
         found, rest = parse(data)
         times = Counter(found)
         twice = sorted(record for record in times if times[record] > 1)
@@ -96,7 +97,7 @@ class Journal:
                 raise ViolationError(f"{self.path}: those of {who} are in another order: {order}")
         unknown = [self._lengths[one] for one in self._lengths.keys() - times.keys() - self._gone]
         for hole in HOLE.finditer(data):
-            if hole.end() - hole.start() > sum(unknown):  # power cuts take neighbours together
+            if hole.end() - hole.start() > sum(unknown):  # a power loss can drop adjacent records
                 raise ViolationError(f"{self.path}: a hole at {hole.start()}, which nobody made")
         lost = sum(unknown)
         if rest > lost:
@@ -104,7 +105,7 @@ class Journal:
 
 
 def parse(data: bytes) -> tuple[list[Record], int]:
-    """The whole records in order, and how many bytes are in none of them."""
+    """The complete records in order, and the number of bytes outside them."""
     found, at, rest = [], 0, 0
     while at < len(data):
         record, length = _record_at(data, at)
@@ -130,7 +131,7 @@ def _record_at(data: bytes, at: int) -> tuple[Record | None, int]:
 
 
 class Appender(Sharer):
-    """One of those who append."""
+    """An application that appends records."""
 
     flags = os.O_RDWR | os.O_APPEND
 
@@ -151,9 +152,9 @@ class Appender(Sharer):
         self._empties = empties
         self._next = 0
         self._written: list[Record] = []
-        """And not acknowledged yet, in this life."""
+        """The records written and not yet acknowledged since the client started."""
         self._losses = 0
-        """There were so many when the first of them was written."""
+        """The mount's loss count when the first unacknowledged record was written."""
 
     async def prepare(self, user: User) -> None:
         if self._number == 0:
@@ -210,7 +211,7 @@ class Appender(Sharer):
         self._next += 1
         length = self._random.randint(HEADER.size, self._length_max)
         self._journal.attempt(record, length)
-        # The kernel's idea of the end is as good as any.
+        # The offset that the kernel passes is irrelevant for O_APPEND.
         write = partial(file.write, self._random.randrange(1_000), record.pack(length))
         await self._ask(f"append #{file.inode} {record} {length}", write)
         return record

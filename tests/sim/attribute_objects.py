@@ -1,6 +1,6 @@
-"""What a file's mode and time are in a history when nobody interferes. Pure.
+"""The sequential specification of a file's mode and modification time. Pure.
 
-Both are one object: a single call may set both, and a stat(2) tells both at once.
+Both form one object: a single call may set both, and stat(2) returns both at once.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -9,7 +9,7 @@ OK = "ok"
 
 
 class Shown(NamedTuple):
-    """As stat(2) shows them. ``None``: as before anybody set it."""
+    """The attributes as stat(2) returns them. ``None``: not set yet."""
 
     mode: int | None = None
     mtime_s: int | None = None
@@ -34,7 +34,7 @@ State: TypeAlias = Shown | tuple[()]
 
 
 def do(state: State, what: SetAttributes | Show) -> tuple[State, object]:
-    """The state afterwards, and the answer."""
+    """Return the next state and the result."""
     shown = Shown(*state)
     if isinstance(what, Show):
         return shown, shown

@@ -1,4 +1,4 @@
-"""Witnesses of attributes: mode and time, by path and through open files, and one extended one."""
+"""Witnesses of attributes: mode and time, by path and through open files, and one xattr."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -26,7 +26,7 @@ DOINGS = ("set", "set", "set", "write", "write", "clear", *LOOKS)
 
 
 class AttributeWitness(Witness):
-    """One of them."""
+    """An application that sets and reads attributes, and records the history."""
 
     async def prepare(self, user: User) -> None:
         if self._is_first:

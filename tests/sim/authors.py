@@ -36,16 +36,16 @@ T = TypeVar("T")
 
 DIRECTORY: Path = (b"work",)
 SUBDIRECTORY = b"other"
-"""With several volumes it is the root of the second one."""
+"""With several volumes, this directory is the root of the second volume."""
 SHARED_DOCUMENTS = 3
-"""Each author has one more document, which nobody else writes."""
+"""Each author has one more document, which only that author writes."""
 DATABASES = 2
 SIZES = (100, 3_000, 20_000, 40_000)
 """The last two need chunks."""
 LARGE_UPLOAD_S = 45
 """On a slow link one file takes this long: more than any fixed timeout of a request."""
 SENT_MAX_RATIO = 1.5
-"""After the last fault, the link carries that file at most so many times."""
+"""After the last fault, the link carries the large file at most this many times."""
 
 
 @dataclass
@@ -121,7 +121,7 @@ class Author(Sharer):
                 await self._wait(1.0)
 
     async def finish(self) -> None:
-        """Files that are still open stay open until the reconnection."""
+        """Close the remaining open files, but only after the reconnection."""
         if self._held:
             self._doing = "waits for the reconnection, with open files"
             await met_servers(self._cluster, self._host)
@@ -177,7 +177,7 @@ class Author(Sharer):
         await self._edit_in_place(document, Style.IN_PLACE)
 
     async def _transact(self) -> None:
-        """Connected clients take turns, as the locks of a database make them."""
+        """Run a transaction. Connected clients are serialised, as database locks would ensure."""
         database = self._choose(self._databases)
         if self._state is not State.DISCONNECTED and self._is_open_elsewhere(database):
             raise NotNowError
@@ -271,7 +271,7 @@ class Author(Sharer):
         await self._complete(edit)
 
     def _has_same_names(self, edit: Edit) -> bool:
-        """After a reconnection the name of the companion may be that of another author's file."""
+        """After a reconnection, the name of the companion may refer to another author's file."""
         return len(self._versions.timeline.states_in(self._host, edit.opened, inf)) == 1
 
     async def _abandon(self, opened: OpenEdit) -> None:
@@ -313,7 +313,7 @@ class Author(Sharer):
         await self._rename(temporary, path, RenameFlags.NONE)
 
     async def _write_anew(self, path: Path, version: Version) -> None:
-        """As vim does. After an error the backup gets its name back."""
+        """Save as vim does. After an error, the backup is renamed to the original name."""
         backup = _suffixed(path, f".{version.number}~")
         await self._rename(path, backup, RenameFlags.NONE)
         try:
@@ -396,7 +396,7 @@ class Author(Sharer):
         if not await self._try(text, is_refused):
             raise ViolationError(f"{self.name}: {text} between volumes did not give EXDEV")
 
-    # --- parts ---------------------------------------------------------------------------------
+    # --- helpers -------------------------------------------------------------------------------
 
     @property
     def _state(self) -> State | None:
@@ -458,7 +458,8 @@ class Author(Sharer):
     async def _try(
         self, text: str, ask: Callable[[], Awaitable[T]], opened: OpenEdit | None = None
     ) -> T:
-        """As ``_ask``; NotNowError for an error that other clients or a fault explain."""
+        """Like ``_ask``, but raise NotNowError for an error that other clients or a fault
+        explain."""
 
         async def tried() -> T:
             try:

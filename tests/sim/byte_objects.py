@@ -1,11 +1,11 @@
-"""What the bytes of a file are in a history when nobody interferes. Pure.
+"""The sequential specification of file data. Pure.
 
-A file is a row of *units* of the same length. Each write(2) fills some of them with a tag of its
-own, so that what is read tells whose it is; what nobody wrote is zeros, and has the tag 0.
+A file is a sequence of *units* of equal length. Each write(2) fills some units with a unique tag,
+so that a read identifies the write. Unwritten units are zeros and have the tag 0.
 
-Whether a write(2) of several units may be seen in part is up to the caching mode. Where it may
-not, the file is one object, and its state the tuple of its tags. Where it may, each unit is an
-object of its own (``unit_by_unit``), with the state () when the file ends before it, else (tag,).
+The consistency mode determines whether a write(2) of several units is atomic. If it is, the file is
+one object, whose state is the tuple of its tags. Otherwise each unit is a separate object
+(``unit_by_unit``), with the state () if the file ends before the unit, and (tag,) otherwise.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator
@@ -15,16 +15,16 @@ from .linearizability import NEVER, PERHAPS, Operation
 
 OK = "ok"
 SPLIT = 1e-4
-"""Between the calls of parts of an operation: moments are whole numbers, and no two are equal."""
+"""The offset between the calls of the parts of an operation: timestamps are distinct integers."""
 
 AGAIN = 0.1
-"""Between the call of an operation and that of its repetition."""
+"""The offset between the call of an operation and the call of its repetition."""
 
 Tags: TypeAlias = tuple[int, ...]
 
 
 class Put(NamedTuple):
-    """pwrite(2) of so many units."""
+    """pwrite(2) of ``units`` units."""
 
     file: str
     first: int
@@ -40,14 +40,14 @@ class Append(NamedTuple):
 
 
 class Cut(NamedTuple):
-    """ftruncate(2) to so many units, which may be more than there are."""
+    """ftruncate(2) to ``units`` units, which may extend the file."""
 
     file: str
     units: int
 
 
 class Replace(NamedTuple):
-    """All there was gives way to so many units: a close(2), in a mode with sessions."""
+    """Replace the contents with ``units`` units: close(2) in a mode with session semantics."""
 
     file: str
     units: int
@@ -55,7 +55,7 @@ class Replace(NamedTuple):
 
 
 class Get(NamedTuple):
-    """pread(2) of so many units: the tags, fewer at the end of the file."""
+    """pread(2) of ``units`` units. Returns their tags, fewer at the end of the file."""
 
     file: str
     first: int
@@ -63,7 +63,7 @@ class Get(NamedTuple):
 
 
 class Size(NamedTuple):
-    """stat(2) or fstat(2): how many units there are."""
+    """stat(2) or fstat(2). Returns the number of units."""
 
     file: str
 
@@ -72,16 +72,16 @@ What: TypeAlias = Put | Append | Cut | Replace | Get | Size
 
 
 SMALL = ("inline", "own")
-"""How the names of files begin that live in their inodes."""
+"""The name prefixes of files with inline data."""
 
 
 def needs_chunks(what: object) -> bool:
-    """Whether it writes bytes that go to chunkservers."""
+    """Whether the operation writes data to chunkservers."""
     return isinstance(what, Put | Append) and not what.file.startswith(SMALL)
 
 
 class AtUnit(NamedTuple):
-    """What an operation does to one unit, or says of it."""
+    """The projection of an operation on one unit."""
 
     what: Put | Cut | Get | Size
     unit: int
@@ -92,12 +92,12 @@ ON_BYTES = (*ON_FILES, AtUnit)
 
 
 def place(what: What | AtUnit) -> tuple[str, int]:
-    """Which object it is about: a file, or a unit of a file."""
+    """The object that an operation accesses: a file, or a unit of a file."""
     return (what.what.file, what.unit) if isinstance(what, AtUnit) else (what.file, -1)
 
 
 def do(tags: Tags, what: What | AtUnit) -> tuple[Tags, object]:
-    """The state afterwards, and the answer."""
+    """Return the next state and the result."""
     if isinstance(what, AtUnit):
         return _do_at_unit(tags, what.what, what.unit)
     answer: object = OK
@@ -136,19 +136,19 @@ def _do_at_unit(tag: Tags, what: Put | Cut | Get | Size, unit: int) -> tuple[Tag
             return tag, bool(tag)
 
 
-# --- histories, taken apart --------------------------------------------------------------------
+# --- splitting histories -----------------------------------------------------------------------
 
 
 def unit_by_unit(
     history: Iterable[Operation], units_of: Callable[[str], int]
 ) -> Iterator[Operation]:
-    """The same history, where of some files each unit is an object of its own.
+    """The same history, with each unit of some files as a separate object.
 
-    ``units_of``: how many units such a file has; 0: it is one object.
+    ``units_of``: the number of units of such a file; 0 if the file is one object.
 
-    A write(2) that never returned may be there in part in either case: its client sent some of its
-    blocks before it died, or gave up after some. So it becomes writes of single units, each of
-    which may have happened. (A unit is sent as a whole: see ``byte_witness.py``.)
+    In either case, a write(2) that never returned may be partially applied: its client sent some
+    blocks and then died or abandoned the write. Such a write is therefore split into optional
+    writes of single units. (A unit is sent atomically: see ``byte_witness.py``.)
     """
     for operation in history:
         for each in _parts(operation):
@@ -162,11 +162,12 @@ def unit_by_unit(
 def sent_twice(
     history: Iterable[Operation], files: Container[str], *, servers_fail: bool
 ) -> Iterator[Operation]:
-    """The same history, and each write(2) to these files once more that may have been sent twice.
+    """The same history, with a duplicate of each write(2) to ``files`` that may have been sent
+    twice.
 
-    So it is in modes that write through and promise nothing, when a server fails or another client
-    truncates the file meanwhile: until the call returns, what it writes may be seen, be gone, and
-    be seen again. (``docs/reference/posix.md``, known exceptions.)
+    This happens in write-through modes without leases, if a server fails or another client
+    truncates the file meanwhile: until the call returns, its data may appear, disappear and
+    reappear. (``docs/reference/posix.md``, known exceptions.)
     """
     operations = list(history)
     cuts = [each for each in operations if isinstance(each.what, Cut)]
@@ -192,7 +193,7 @@ def _overlap(one: Operation, other: Operation) -> bool:
 
 
 def _parts(operation: Operation) -> Iterator[Operation]:
-    """What of it may be there without the rest."""
+    """The parts of an operation that may take effect independently."""
     what = operation.what
     if not isinstance(what, Put) or operation.answer is not NEVER:
         yield operation
@@ -211,7 +212,7 @@ def _apart(operation: Operation, units: int) -> Iterator[Operation]:
 
 
 def _answer_at(what: What, answer: Any, unit: int) -> Any:
-    """What an answer about the file says of one unit."""
+    """The projection of a result on one unit."""
     if answer in (NEVER, PERHAPS):
         return answer
     if isinstance(what, Get) and isinstance(answer, tuple):

@@ -1,12 +1,12 @@
-"""Witnesses of bytes: who writes, appends, truncates, reads and asks for the size of a few files.
+"""Witnesses of file data: applications that write, append to, truncate, read and stat a few files.
 
-The files differ in where their bytes are: in the inode, in one chunk, in two chunks, and first in
-the one and then in the other. All of them are opened for each call by some, and kept open by
-others, some of them with O_APPEND.
+The files differ in where their data is stored: inline, in one chunk, in two chunks, or first inline
+and then in a chunk. Some witnesses open the files for each call; others keep them open, some with
+O_APPEND.
 
-A unit that is written in place lies in one block with a checksum, or in the inode: it is sent in
-one piece, and is there as a whole or not at all, whoever dies. One that is appended may be sent in
-pieces; the size, which is committed behind them, says when it is there.
+A unit that is written in place lies within one checksum block, or in the inode. It is sent in one
+piece, and is written atomically whichever process dies. An appended unit may be sent in pieces; it
+becomes visible with the size, which is committed after the pieces.
 """
 
 import os
@@ -27,13 +27,13 @@ from .user import User
 from .witness import Witness, is_done, make
 
 READ_MAX_UNITS = 48
-"""Of a file that is only appended to: no more than what one request of a kernel may ask for."""
+"""The read length for append-only files: at most the size of one kernel request."""
 TAG = struct.Struct(">I")
 
 
 class SharedFile(NamedTuple):
-    """``units``: of so many bytes each it is made of; 0: it is only appended to. ``in_parts``:
-    each unit is an object of its own."""
+    """``units``: the number of units of ``unit_bytes`` bytes; 0 for an append-only file.
+    ``in_parts``: each unit is a separate object."""
 
     name: str
     unit_bytes: int
@@ -46,11 +46,11 @@ class SharedFile(NamedTuple):
         return (self.name.encode(),)
 
     def packed(self, tag: int, count: int) -> bytes:
-        """So many units of one tag."""
+        """``count`` units filled with one tag."""
         return TAG.pack(tag) * (self.unit_bytes * count // TAG.size)
 
     def tags(self, data: bytes) -> tuple[int | str, ...]:
-        """Of each unit; words where it has none."""
+        """The tag of each unit, or a description of a unit that has no uniform tag."""
         pieces = [data[at : at + self.unit_bytes] for at in range(0, len(data), self.unit_bytes)]
         return tuple(self._tag(piece) for piece in pieces)
 
@@ -63,13 +63,13 @@ class SharedFile(NamedTuple):
         return f"{len(piece)} of {self.unit_bytes} bytes, of {found[:4]}"
 
     def units_in(self, size: int) -> int | str:
-        """So many units have so many bytes."""
+        """The number of units in ``size`` bytes, or a description if that is not an integer."""
         units, rest = divmod(size, self.unit_bytes)
         return f"{size} bytes" if rest else units
 
 
 def shared_files(*, whole: bool, on_chunks: bool) -> list[SharedFile]:
-    """What there is. ``whole``: each call is to be seen as a whole, whatever it is about."""
+    """The files to use. ``whole``: every call must be atomic, whatever range it covers."""
     files = [SharedFile("inline", 1_500, 4, appends=False)]
     if on_chunks:
         block = CHECKSUM_BLOCK_BYTES
@@ -85,7 +85,7 @@ def shared_files(*, whole: bool, on_chunks: bool) -> list[SharedFile]:
 
 
 class ByteWitness(Witness):
-    """One of them. ``flags``: whether what it writes is appended."""
+    """An application that accesses file data. ``flags`` determines whether it appends."""
 
     may_be_done_in_part = True
 
@@ -114,7 +114,7 @@ class ByteWitness(Witness):
         else:
             await self._do_something_to(shared)
 
-    # --- looking -------------------------------------------------------------------------------
+    # --- reading -------------------------------------------------------------------------------
 
     async def _look_at(self, shared: SharedFile) -> None:
         if self._random.random() < 0.25:
@@ -169,7 +169,7 @@ class ByteWitness(Witness):
         await self._witness(what, truncate, is_done)
 
     def _some_units(self, shared: SharedFile) -> tuple[int, int]:
-        """All of them, or a half: the first one, and how many."""
+        """Choose all units or half of them; return the first unit and the count."""
         if not shared.units:
             return 0, READ_MAX_UNITS
         half = shared.units // 2

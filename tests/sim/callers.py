@@ -1,9 +1,9 @@
-"""Clients that speak with the metaservers directly, all about the same few names and registers,
-and record what they are told: the history must be linearizable.
+"""Clients that call the metaservers directly and record a history that must be linearizable.
 
-Changes go through the product's own metadata client, which follows the leader and sends again.
-Reads go the same way, or straight to any member, whether it leads or not, and whatever it has
-missed: every answer has to be strong. A straight read that fails is forgotten.
+All callers use the same few names and registers. Mutations go through the product's metadata
+client, which follows the leader and retries. Reads go the same way, or directly to any member, even
+a follower or a lagging one: every reply must be strongly consistent. A direct read that fails is
+dropped from the history.
 """
 
 import random
@@ -44,15 +44,15 @@ XATTR = b"user.value"
 RESTART_AFTER_S = 2.0
 READ_TIMEOUT_MS = 1_500
 FIRST_TAG = 1_000
-"""Tags are numbers of owners; this much each caller may give out."""
+"""Tags are owner ids; each caller has a range of this size."""
 
 ANSWERS = frozenset({Code.EXISTS, Code.NO_ENTRY, Code.NO_ATTRIBUTE})
-"""Errors that say something about the object."""
+"""Errors that report the state of the object."""
 
 NO_ANSWER = frozenset(
     {Code.DISCONNECTED, Code.TIMED_OUT, Code.NOT_LEADER, Code.UNAVAILABLE, Code.BUSY}
 )
-"""Errors of a member that cannot give a strong answer now."""
+"""Errors of a member that cannot give a strongly consistent reply at present."""
 
 
 class Metaservers(Protocol):
@@ -68,7 +68,7 @@ FLAGS = {
 }
 
 Mount = Callable[[Ports, Callable[[Metaservers], Awaitable[None]], str], Awaitable[None]]
-"""Has a session for the named host, runs the function with it, and ends it in good order."""
+"""Opens a session for the named host, runs the function with it, and closes it cleanly."""
 
 
 class Places(NamedTuple):
@@ -79,7 +79,7 @@ class Places(NamedTuple):
 
 
 async def prepare(metaservers: Metaservers, root: int) -> Places:
-    """Make the directories and registers, before anything goes wrong."""
+    """Create the directories and registers, before any fault is injected."""
     directories, registers = {}, {}
     for name in DIRECTORIES:
         made = await metaservers.call(
@@ -97,7 +97,8 @@ def _create(parent: int, name: bytes, uid: int) -> meta.Create:
 
 
 class Caller(Process):
-    """One client, and how much it has yet to ask. Lives again some time after it was killed."""
+    """One client with a number of operations to perform. It restarts some time after it is
+    killed."""
 
     def __init__(
         self,
@@ -124,7 +125,7 @@ class Caller(Process):
         self._doing = "has not begun"
 
     def start(self) -> None:
-        """Begin a new life."""
+        """Start the process."""
         ports, scope = self.begin(self.no_disk())
         self.cluster.nursery.start_soon(self._live, ports, scope)
 
@@ -133,7 +134,7 @@ class Caller(Process):
         self.cluster.postman.after(RESTART_AFTER_S, self.start)
 
     def doing(self) -> str:
-        """What it waits for, for the reader of a failure."""
+        """The current activity, for failure reports."""
         return f"{self.host} {self._doing}"
 
     async def _live(self, ports: Ports, scope: trio.CancelScope) -> None:
@@ -271,7 +272,7 @@ class Caller(Process):
 
 
 class Straight:
-    """Connections to single members."""
+    """Direct connections to individual members."""
 
     def __init__(self, ports: Ports, nursery: trio.Nursery) -> None:
         self._ports = ports
@@ -279,7 +280,7 @@ class Straight:
         self._peers: dict[str, Peer] = {}
 
     async def call(self, address: str, request: Request[Any]) -> Any:
-        """The answer of the member there; TideError when there is none soon."""
+        """Return the reply of the member at ``address``; raise TideError after a short timeout."""
         peer = self._peers.get(address)
         if peer is None or peer.closed:
             hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()

@@ -1,4 +1,4 @@
-"""Many seeds in several processes: who runs which, which are run twice, and what is told."""
+"""Runs many seeds in several processes: scheduling, repeated runs and reporting."""
 
 import os
 import subprocess
@@ -18,13 +18,13 @@ PROGRESS_SEEDS = 25
 
 
 class Campaign:
-    """One command's worth of seeds."""
+    """The seeds of one invocation."""
 
     def __init__(
         self, command: Sequence[str], arguments: Sequence[str], *, keep_going: bool
     ) -> None:
-        """``command`` starts a process that reads seeds and writes outcomes; ``arguments``: what a
-        person adds to replay one."""
+        """``command`` starts a process that reads seeds and writes outcomes. ``arguments``: the
+        options that are needed to replay a seed."""
         self._command = command
         self._arguments = arguments
         self._keep_going = keep_going
@@ -34,7 +34,8 @@ class Campaign:
         self._began_s = time.monotonic()
 
     def run(self, seeds: range, jobs: int, twice_every: int) -> bool:
-        """Run them all; whether all is well. Stops at the first that fails, if it is to."""
+        """Run the seeds; return whether all passed. Stop at the first failure unless
+        ``keep_going``."""
         twice = {seed for seed in seeds if twice_every and (seed - seeds[0]) % twice_every == 0}
         workers = [
             _Worker(self._command, HASH_SEEDS[number % len(HASH_SEEDS)])
@@ -68,7 +69,7 @@ class Campaign:
         self._show_progress(self._passed + len(self._failed), count, outcome)
 
     def _show_progress(self, done: int, count: int, outcome: Outcome) -> None:
-        """One line that is written over on a terminal; elsewhere a line now and then."""
+        """Show progress: one updated line on a terminal, otherwise a line at intervals."""
         gone_s = time.monotonic() - self._began_s
         text = f"{done} of {count} seeds, {gone_s:.0f} s: {outcome.summary()}"
         if sys.stderr.isatty():
@@ -125,7 +126,7 @@ class _Worker:
 
 
 class _Runs:
-    """What is left to be run. The two runs of one seed go to workers with different hash seeds."""
+    """The remaining runs. The two runs of one seed go to workers with different hash seeds."""
 
     def __init__(self, seeds: Sequence[int], twice: Container[int]) -> None:
         self._once = deque(seed for seed in seeds if seed not in twice)
@@ -138,7 +139,7 @@ class _Runs:
 
 
 def _outcomes(workers: Sequence[_Worker], runs: _Runs) -> Iterator[Outcome]:
-    """As they come."""
+    """Yield the outcomes in order of completion."""
     with ThreadPoolExecutor(len(workers)) as threads:
         running: dict[Future[Outcome], int] = {}
         idle = list(range(len(workers)))

@@ -1,7 +1,7 @@
 """A client machine: one mount without FUSE, and the applications that work on it.
 
-An application may move on to another client after some steps, with everything closed. Its tree
-then shows whether one client sees what another one published.
+After some steps, an application may close its files and move to another client. Its tree then shows
+whether one client sees what another has published.
 """
 
 from collections.abc import Awaitable, Callable
@@ -22,16 +22,16 @@ from .watched_disk import WatchedDisk
 from .workload import Worker
 
 RESTART_AFTER_S = 16.0
-"""Longer than anything that a dead client sent can still be under way, and than its session."""
+"""Longer than the messages of a dead client can be in flight, and than its session lease."""
 RESTARTS_S = (0.1, 2.0, RESTART_AFTER_S)
-"""The same of one that goes on where it was, with what is on its disk."""
+"""The restart delays of a client that resumes from the state on its disk."""
 
 MountLife = Callable[[Ports, Callable[[FileSystem], Awaitable[None]], str], Awaitable[None]]
-"""Mounts on the named host, runs the function on the vfs, and unmounts in good order."""
+"""Mounts on the named host, runs the function on the vfs, and unmounts cleanly."""
 
 
 class Application:
-    """A worker, how much it has yet to do, and where it goes."""
+    """A worker, its remaining steps, and its route between clients."""
 
     def __init__(
         self,
@@ -75,17 +75,18 @@ class ClientHost(Process):
     def __init__(
         self, cluster: Cluster, host: str, mount: MountLife, *, goes_on: bool = False
     ) -> None:
-        """``goes_on``: whether it works without servers, and so needs none at its start."""
+        """``goes_on``: whether the client can work offline, and so can start without servers."""
         super().__init__(cluster, host)
         self._goes_on = goes_on
         self._is_behind = False
-        """It must meet servers before anybody works here: else who repeats what was in flight has a
-        conflict with himself. And they may still carry that out, for it may wait for others."""
+        """Whether the client must reconnect before applications resume. Otherwise an application
+        that repeats an in-flight operation conflicts with itself. The servers may also still apply
+        that operation, because it may be waiting for other clients."""
         self._died_at_s = 0.0
         self.lost_power = False
-        """Whether its last life has ended so."""
+        """Whether the last run of the process ended in a power loss."""
         self.when_it_dies: list[Callable[[], None]] = []
-        """Called for applications that have ended here."""
+        """Callbacks for applications that have finished on this client."""
         self.applications: list[Application] = []
         self.mounted = False
         self.finished = trio.Event()
@@ -97,12 +98,12 @@ class ClientHost(Process):
         self._arrivals = trio.Event()
 
     def start(self) -> None:
-        """Begin a new life."""
+        """Start the process."""
         ports, scope = self._begin()
         self.cluster.nursery.start_soon(self._live, ports, scope)
 
     async def once(self, work: Callable[[User], Awaitable[None]]) -> None:
-        """Mount, do this, unmount."""
+        """Mount, run ``work``, and unmount."""
         ports, scope = self._begin()
 
         async def visit(vfs: FileSystem) -> None:
@@ -111,18 +112,18 @@ class ClientHost(Process):
         await self.live(scope, partial(self._mount, ports, visit, self.host))
 
     def _begin(self) -> tuple[Ports, trio.CancelScope]:
-        """On the disk of the life before."""
+        """Begin a run of the process on the disk of the previous run."""
         cluster = self.cluster
         self._watched = WatchedDisk(self.disk, self.host, cluster.trace, cluster.postman)
         return self.begin(self._watched)
 
     def release(self) -> None:
-        """Unmount once nobody works here; there will be no more arrivals."""
+        """Unmount once all applications have left; no more will arrive."""
         self._released.set()
         self._arrivals.set()
 
     def receive(self, application: Application) -> None:
-        """An application moves here."""
+        """Accept an application that moves to this client."""
         self.applications.append(application)
         self._arrivals.set()
 
@@ -150,14 +151,14 @@ class ClientHost(Process):
         self.cluster.postman.after(delay_s, self.start)
 
     def die_writing(self, writes: int, *, machine: bool) -> None:
-        """End in the middle of the write that comes after so many others."""
+        """Die in the middle of a disk write, ``writes`` writes from now."""
         assert self._watched is not None
         self._watched.on_death = partial(self.stop, machine=machine)
         seed = f"{self.cluster.seed} {self.host} write {self.lives} {writes}"
         self.disk.die_after_writes(writes, SimulatedRandomness(seed))
 
     def live_on(self) -> None:
-        """Take ``die_writing`` back."""
+        """Cancel ``die_writing``."""
         self.disk.write_on()
 
     async def _live(self, ports: Ports, scope: trio.CancelScope) -> None:

@@ -1,14 +1,14 @@
-"""Decides whether mounts of a mode that caches have kept close-to-open. Pure.
+"""Checks that mounts of a caching mode provide close-to-open consistency. Pure.
 
-What others do need not be seen at once, but: who opens a file after it was closed reads what was
-closed, or what came later; names and attributes are no older than the mode says; and what a mount
-did itself it sees at once.
+Changes by other mounts need not be visible at once, but: an open after a close reads the closed
+data or newer data; names and attributes are no older than the mode allows; and a mount sees its own
+changes at once.
 
-The first two say *when* an operation may take effect on the servers: a write at any moment from its
-call until the close that covers it has returned, an answer at any moment since the open that it
-rests on. With these as the bounds of a call, a history must be linearizable, as in other modes: see
-``linearizability.py``. What a mount reads of its own and has not closed yet says nothing about the
-servers, and is left out there; here it is checked that it is the newest that the mount wrote.
+The first two rules bound *when* an operation may take effect on the servers: a write between its
+call and the return of the close that covers it, a read at any time since the open that it depends
+on. With these intervals, a history must be linearizable, as in other modes: see
+``linearizability.py``. A read of a mount's own unclosed data reveals nothing about the servers and
+is omitted from that history; this module checks that it returns the mount's newest write.
 """
 
 from collections.abc import Iterator
@@ -18,15 +18,15 @@ from .linearizability import PERHAPS, Operation
 from .objects import OK, Read, Write
 
 TRUST_MIN_S, TRUST_MAX_S = 3.0, 60.0
-"""Names and attributes are believed for so long: see ``docs/reference/modes.md``."""
+"""The bounds of the time to live of names and attributes: see ``docs/reference/modes.md``."""
 CLOCKS_DIFFER = 0.02
-"""That much of a time may be wrong, by who counts it."""
+"""The relative error allowed for a duration, depending on the clock that measures it."""
 
 
 class Written:
-    """One register was written ``through`` a mount, and is that one's own until it may be lost. It
-    is on the servers from some moment between ``called`` and ``published`` on; infinity: nobody
-    knows whether it ever gets there."""
+    """A write of one register ``through`` a mount, which owns the write until it may be lost. It
+    reaches the servers between ``called`` and ``published``; infinity means that it may never reach
+    them."""
 
     __slots__ = ("called", "mount", "published", "register", "returned", "through", "value")
 
@@ -39,38 +39,38 @@ class Written:
 
 
 class Book:
-    """What all mounts did, by moments in seconds of which no two are equal."""
+    """The operations of all mounts, with distinct timestamps in seconds."""
 
     def __init__(self, *, clocks_jump: bool = False) -> None:
-        """``clocks_jump``: so nobody knows for how long something has not changed."""
+        """``clocks_jump``: clocks are stepped, so the time since the last change is unknown."""
         self._clocks_jump = clocks_jump
         self._last_s = 0.0
         self._written: dict[str, list[Written]] = {}
         self._cuts: list[tuple[str, float, float]] = []
         self._read: list[Operation] = []
         self.wrong: list[str] = []
-        """What contradicts what the same mount did before."""
+        """The results that contradict earlier operations of the same mount."""
 
     def moment(self, now_s: float) -> float:
-        """A new one."""
+        """Return a new, unique timestamp."""
         self._last_s = max(now_s, self._last_s + 1e-9)
         return self._last_s
 
     # --- writing -------------------------------------------------------------------------------
 
     def write(self, mount: int, register: str, value: int, called: float) -> Written:
-        """It is being written: set ``returned`` when that is so."""
+        """Record the start of a write. The caller sets ``returned`` when the write returns."""
         written = Written(mount, register, value, called)
         self._written.setdefault(register, []).append(written)
         return written
 
     def forget(self, written: Written) -> None:
-        """It was refused, and came to nothing."""
+        """Remove a write that was refused and had no effect."""
         self._written[written.register].remove(written)
 
     def cut(self, prefix: str, called: float, returned: float) -> None:
-        """The file with registers of this prefix was truncated, wherever. What was being written
-        meanwhile may have been sent twice: ``docs/reference/posix.md``, known exceptions."""
+        """Record a truncation, on any mount, of the file with registers of this prefix. Concurrent
+        writes may have been sent twice: ``docs/reference/posix.md``, known exceptions."""
         self._cuts.append((prefix, called, returned))
 
     def publish(self, mount: int, prefix: str, called: float, returned: float) -> None:
@@ -80,9 +80,10 @@ class Book:
                 written.published = returned
 
     def lose(self, mount: int, prefix: str = "") -> None:
-        """What it wrote and did not publish may be there or not, at any time later."""
+        """Record that the mount's unpublished writes may take effect at any later time, or
+        never."""
         for written in self._unpublished(mount, prefix):
-            written.mount = 0  # so it is nobody's own any more
+            written.mount = 0  # no mount owns the write any more
 
     def _unpublished(self, mount: int, prefix: str) -> Iterator[Written]:
         for register, found in self._written.items():
@@ -94,7 +95,7 @@ class Book:
     def read(
         self, mount: int, register: str, value: object, since: float, called: float, now: float
     ) -> None:
-        """It was ``value``, which is to be that of some moment since ``since``."""
+        """Record a read of ``value``, which must have been current at some time since ``since``."""
         all_of_it = self._written.get(register, [])
         sources = [each for each in all_of_it if each.value == value]
         own = [each for each in all_of_it if each.mount == mount and each.returned < called]
@@ -108,8 +109,8 @@ class Book:
             self._read.append(Operation(f"mount {mount}", Read(register), since, now, value))
 
     def trusted_since(self, prefix: str, now: float) -> float:
-        """Of which moment an answer about names or attributes may be that is given ``now``: it was
-        believed for as long as nothing had changed, within bounds."""
+        """The earliest time that a result about names or attributes returned ``now`` may reflect.
+        The time to live equals the time since the last change, within bounds."""
         changes = [
             (each.called, each.returned)
             for register, found in self._written.items()
@@ -126,10 +127,10 @@ class Book:
         last_s = min(last_s, now - (TRUST_MAX_S if self._clocks_jump else TRUST_MIN_S))
         return max(0.0, last_s - CLOCKS_DIFFER * (now - last_s))
 
-    # --- judging -------------------------------------------------------------------------------
+    # --- checking ------------------------------------------------------------------------------
 
     def operations(self) -> list[Operation]:
-        """What must be linearizable."""
+        """The history that must be linearizable."""
         found = [*self._read]
         for written in (each for several in self._written.values() for each in several):
             what = Write(written.register, written.value)
@@ -157,8 +158,8 @@ def _is_before(first: Written, second: Written) -> bool:
 
 
 def _with_moments_of_their_own(operations: list[Operation]) -> list[Operation]:
-    """Several answers may rest on one open, and several writes on one close: in a history no two
-    moments are equal."""
+    """Make all timestamps distinct, as a history requires. Several reads may depend on one open,
+    and several writes on one close."""
     step = 1e-12
     return [
         each._replace(

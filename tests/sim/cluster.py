@@ -1,8 +1,8 @@
 """A whole cluster in one process: metaservers, chunkservers, clients without FUSE.
 
-Each process has a cancel scope. To kill it, its ports are cut off first, then the scope is
-cancelled: what its tasks do while they unwind reaches nobody. A killed process leaves its disk's
-page cache behind, a crashed machine only what was synced, and a new boot id.
+Each process has a cancel scope. To kill a process, its ports are disconnected first and then the
+scope is cancelled, so its tasks have no effect while they unwind. A killed process leaves its
+disk's page cache intact; a crashed machine retains only synced data, and gets a new boot id.
 """
 
 import logging
@@ -44,29 +44,29 @@ DRIFT_MAX = 0.49 / CLOCK_DRIFT_PARTS
 """Two clocks differ by a little less than the one part in CLOCK_DRIFT_PARTS that leases allow."""
 
 UPTIME_MAX_S = 1e6
-"""Monotonic clocks of different machines, or of one machine before and after a crash, have
-nothing to do with each other."""
+"""The monotonic clocks of different machines, or of one machine before and after a crash, are
+unrelated."""
 
 START_AGAIN_S = 1.0
 DISK_LATENCY_S = 0.0005
 FAST_DISKS_EVERY = 4
-"""With one seed in so many, disks take no time: then logs and journals are synced in place."""
+"""For one seed in this many, disks have no latency: logs and journals are then synced inline."""
 ENDED = (Exception, KilledError)
 """What a dying process may end with."""
 
 
 @dataclass
 class Lies:
-    """What is broken on purpose, by role: for tests that the simulator notices."""
+    """Deliberate defects by role, for testing that the simulator detects them."""
 
     metaserver: Lie = honest
     chunkserver: Lie = honest
     close_publishes_late: bool = False
-    """A client's close answers at once, and what it should publish comes later."""
+    """A client's close returns at once and publishes the data later."""
 
 
 class Cluster:
-    """Everything that one run is made of. Servers are added, then started."""
+    """All components of one run. Servers are added, then started."""
 
     def __init__(self, seed: int, trace: Trace, watch: GroupWatch, nursery: trio.Nursery) -> None:
         self.seed = seed
@@ -86,13 +86,13 @@ class Cluster:
         self.clients: list[ClientHost] = []
         self.callers: list[Caller] = []
         self.mounts: dict[str, Client] = {}
-        """Those that work without servers, by host, in their newest life."""
+        """The latest instance of each client that can work offline, by host."""
         self.states: list[tuple[float, str, State]] = []
-        """When which of them got into which state."""
+        """The connectivity transitions of those clients: (time, host, new state)."""
         self.accesses: dict[str, Access] = {}
-        """Of the hosts with limited access."""
+        """The access of each host with limited access."""
         self.mount_roots: dict[str, MountRoot] = {}
-        """Of the hosts that may mount only a part of the tree."""
+        """The mount root of each host that may mount only a part of the tree."""
         self.admin: Admin
         nursery.start_soon(self.postman.run_forever)
 
@@ -103,25 +103,25 @@ class Cluster:
         return [*self.servers(), *self.clients, *self.callers]
 
     def leader(self) -> "Server | None":
-        """The member that led last, as far as anybody can know; it may be down."""
+        """The most recent known leader; it may be down."""
         return next((one for one in self.metaservers if one.host == self.watch.leader), None)
 
     def addresses(self) -> list[str]:
-        """Where the members are, as a person would write it into a configuration file now."""
+        """The current addresses of the members, as they would appear in a configuration file."""
         return [address for place in self.places() for address in place.addresses]
 
     def places(self) -> list[ServerAddress]:
-        """The members' places, for those who have not lost theirs."""
+        """The addresses of the members that have not lost their disks."""
         return [member.place for member in self.metaservers if not member.lost]
 
     def new_life(self) -> int:
-        """A number for each life of each process: its randomness differs each time."""
+        """A unique number for each start of a process, so that its randomness differs each time."""
         self.lives += 1
         return self.lives
 
 
 class Process:
-    """One host with one process on it: ``up`` while that lives."""
+    """One host with one process, which is ``up`` while the process runs."""
 
     def __init__(self, cluster: Cluster, host: str) -> None:
         self.cluster = cluster
@@ -142,7 +142,7 @@ class Process:
         return ready_tasks().is_frozen(self.host)
 
     def begin(self, disk: Disk) -> tuple[Ports, trio.CancelScope]:
-        """What a new life is lived with; hand both to ``live``."""
+        """The ports and the cancel scope for a new run of the process; ``live`` takes the scope."""
         assert self._scope is None, f"{self.host} lives already"
         self._scope = trio.CancelScope()
         self.lives += 1
@@ -152,12 +152,12 @@ class Process:
         return Ports(self.clock, SimulatedRandomness(seed), disk, self.port), self._scope
 
     def no_disk(self) -> WatchedDisk:
-        """For a process that keeps nothing: an empty one."""
+        """An empty disk, for a process without persistent state."""
         disk = CrashDisk(SimulatedRandomness(f"{self.cluster.seed} {self.host} disk"))
         return WatchedDisk(disk, self.host, self.cluster.trace, self.cluster.postman)
 
     async def live(self, scope: trio.CancelScope, life: Callable[[], Awaitable[None]]) -> bool:
-        """Run ``life`` to its end or to ``stop``; whether it came to its end."""
+        """Run ``life`` until it returns or ``stop`` is called; return whether it completed."""
         before = HOST.set(self.host)
         with scope:
             try:
@@ -165,8 +165,8 @@ class Process:
             except BaseException as error:
                 if not scope.cancel_called:
                     raise
-                # Whatever a dying process still did is nobody's business any more; but what
-                # cancels the whole run must go on.
+                # Exceptions of a dying process are ignored, but a cancellation of the whole run
+                # must propagate.
                 rest: BaseException | None = error
                 if isinstance(error, BaseExceptionGroup):
                     rest = error.split(ENDED)[1]
@@ -179,12 +179,12 @@ class Process:
         return not scope.cancel_called
 
     def pause(self) -> None:
-        """The process makes no step (SIGSTOP, a virtual machine that is moved) while time goes on:
-        what is sent to it arrives, and waits."""
+        """Suspend the process (SIGSTOP, migration of a virtual machine) while time advances.
+        Messages to it arrive and are queued."""
         ready_tasks().freeze(self.host)
 
     def resume(self) -> None:
-        """It goes on, if it was paused."""
+        """Resume the process if it is paused."""
         if self.paused:
             ready_tasks().thaw(self.host)
 
@@ -202,7 +202,7 @@ class Process:
 
 
 def draw_drift(chance: random.Random) -> float:
-    """How wrong a clock is: often as wrong as it may be."""
+    """A random clock drift, often the maximum allowed."""
     return chance.choice((-DRIFT_MAX, DRIFT_MAX, chance.uniform(-DRIFT_MAX, DRIFT_MAX)))
 
 
@@ -219,14 +219,14 @@ class Server(Process):
         lie: Lie = honest,
         data_start: int | None = None,
     ) -> None:
-        """``server``: its id; ``data_start``: where the bytes begin in chunk files, None: it holds
-        none."""
+        """``server``: the server id. ``data_start``: the offset of the data in chunk files; None if
+        the server stores no chunks."""
         super().__init__(cluster, host)
         self.place = ServerAddress(server, host, [f"tcp:{host}:1"])
         self.retired = False
-        """It was removed from the group: it may end by itself."""
+        """Whether the server was removed from the group, and so may exit by itself."""
         self.lost = False
-        """Its disk is gone: it must not start."""
+        """Whether the server has lost its disk, and so must not start."""
         self._run = run
         self._lie = lie
         self.data_start = data_start
@@ -235,19 +235,19 @@ class Server(Process):
         self._serving = False
 
     def start(self) -> None:
-        """Begin a new life on the same disk."""
+        """Start the process on the same disk."""
         self._watched = self.watched()
         ports, scope = self.begin(self._watched)
         self.cluster.nursery.start_soon(self._live, ports, scope)
 
     def watched(self) -> WatchedDisk:
-        """The disk port for one life."""
+        """The disk port for one run of the process."""
         return WatchedDisk(
             self.disk, self.host, self.cluster.trace, self.cluster.postman, self._lie
         )
 
     def lose_disk(self) -> None:
-        """The machine is gone with its disk; another one of its name has an empty disk."""
+        """Replace the machine by one with the same name and an empty disk."""
         if self.up:
             self.stop(machine=True)
         self.lost = True
@@ -264,8 +264,8 @@ class Server(Process):
         return {int(path.rpartition("/")[2], 16) for path in names}
 
     def chunk_files(self) -> list[tuple[str, bytes]]:
-        """Path and bytes of each chunk held, when all that was ever written here is synced; but not
-        of those whose checksums are known to the running server only."""
+        """The path and data of each stored chunk, provided that the disk has no unsynced writes.
+        Chunks whose checksums are only in the server's memory are omitted."""
         if any(inode.dirty for inode in self.disk._files.values()):
             return []
         found = []
@@ -294,13 +294,14 @@ class Server(Process):
                 raise ViolationError(f"{self.host} ended by itself")
 
     def started(self, _addresses: object = None) -> None:
-        """The server serves: from now on nothing may end it. (As a trio.TaskStatus.)"""
+        """Record that the server is serving and must not exit from now on. (As a
+        trio.TaskStatus.)"""
         if self.lost:
             raise ViolationError(f"{self.host} serves on an empty disk, though it was a member")
         self._serving = True
 
     def _try_again(self, error: TideError) -> None:
-        """It had no room to start in, and said so: a service manager would start it again."""
+        """Restart a server that failed to start for lack of space, as a service manager would."""
         self.cluster.trace.note("fault", f"{self.host} does not start: {error}")
         self.stop(machine=False)
 
@@ -326,7 +327,7 @@ class Server(Process):
 
 
 def first(error: BaseException) -> TideError:
-    """The TideError inside of a group of them."""
+    """The first TideError in an exception group."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
     assert isinstance(error, TideError)
@@ -334,7 +335,7 @@ def first(error: BaseException) -> TideError:
 
 
 class ErrorLog(logging.Handler):
-    """Warnings go to the trace; an error in the log is a violation (it is a bug of ours)."""
+    """Writes warnings to the trace. A logged error is a violation, because it indicates a bug."""
 
     def __init__(self, trace: Trace) -> None:
         super().__init__(logging.WARNING)

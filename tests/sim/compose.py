@@ -1,5 +1,4 @@
-"""The product's own compositions, on simulated ports: the only file here that knows how it is put
-together."""
+"""Assembles the product on simulated ports; no other file here depends on how it is composed."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
@@ -95,7 +94,7 @@ def _metaserver(cluster: Cluster, number: int, options: "Options", lies: Lies) -
 
 
 async def _format(member: Server, founders: list[ServerAddress] | None) -> None:
-    """Before the machine is given to anybody: power does not fail meanwhile."""
+    """Format a member's disk before the run starts, so that no power loss interrupts it."""
     identity = handshake.Identity(CLUSTER_ID, METASERVER, member.place.server)
     await format_directory(member.disk, identity, "data", founders)
 
@@ -123,7 +122,8 @@ def _chunkserver(cluster: Cluster, number: int, options: "Options", lies: Lies) 
 def metaserver_config(
     options: "Options", own: ServerAddress, members: list[ServerAddress]
 ) -> MetaserverConfig:
-    """Repair and garbage collection come soon, so that runs see them."""
+    """A configuration with short repair and garbage collection delays, so that runs exercise
+    both."""
     return MetaserverConfig(
         cluster=CLUSTER_ID,
         server=own.server,
@@ -146,7 +146,8 @@ def metaserver_config(
 
 
 class KnownLease:
-    """What a client knows of the session that it is in: 0 when it was told that it is over."""
+    """A client's view of its session. The id is 0 once the client knows that the session has
+    ended."""
 
     def __init__(self, meta: MetaClient) -> None:
         self._meta = meta
@@ -162,7 +163,7 @@ class KnownLease:
 
 
 def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
-    """How a client lives."""
+    """The life cycle of a client."""
 
     async def life(ports: Ports, serve: Callable[[FileSystem], Awaitable[None]], host: str) -> None:
         async with trio.open_nursery() as nursery:
@@ -194,7 +195,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
 
 
 def open_session(cluster: Cluster) -> Mount:
-    """How a caller lives: a session, without a mount."""
+    """The life cycle of a caller: a session without a mount."""
 
     async def life(ports: Ports, work: Callable[[Metaservers], Awaitable[None]], host: str) -> None:
         async with trio.open_nursery() as nursery:
@@ -211,7 +212,7 @@ def open_session(cluster: Cluster) -> Mount:
 
 
 def _publish_late(vfs: Vfs, nursery: trio.Nursery) -> None:
-    """A broken client: close answers at once, and publishes a while later."""
+    """Inject a defect: close returns at once, and publishes a while later."""
     files, contents = vfs.file_operations, vfs.contents
     assert isinstance(contents, PagedFiles)
     flush, release = contents._flush, files._release_modified

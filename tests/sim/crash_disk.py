@@ -1,24 +1,25 @@
-"""A disk in memory that forgets: the disk port with a page cache, crashes, bit rot and full disks.
+"""An in-memory disk port with a page cache, crashes, bit rot and limited capacity.
 
-Faults it injects, and why each is one that a real disk has:
+It injects these faults, all of which real disks have:
 
-- ``crash``: the machine loses power. Of each 4 KiB page that was written and not synced, stable
-  storage holds the old content, the new one, or a mixture of 512-byte sectors of both. A file
-  whose size changed has the old size, the new one, or one in between. Of the names that were made,
-  renamed or removed and whose directory was not synced, a prefix (in the order done) is there.
-- ``kill``: only the process dies; the page cache stays. Files it had open cannot be used any more.
-- ``die_after_writes``: the process dies in the middle of a write, of which a prefix is done. From
-  then on whatever it does with the disk raises ``Died``, until ``kill``.
-- ``flip_bit``: stable storage rots, and nobody is told.
-- ``capacity_bytes``: the disk is full; a write that meets it leaves what still fitted.
-- ``cold_percent``: so often a read must wait for the disk, whatever it held in memory before.
-- ``failing``: paths whose sync fails with DEVICE_ERROR. As on Linux (Documentation/filesystems/
-  vfs.rst, "Handling errors during writeback") the pages are clean afterwards: they read as written,
-  also for the next process, no later sync writes them, and a crash of the machine shows what was
-  there before.
+- ``crash``: the machine loses power. For each 4 KiB page that was written and not synced, stable
+  storage holds the old content, the new content, or a mixture of 512-byte sectors of both. A file
+  whose size changed has the old size, the new size, or one in between. Of the creations, renames
+  and removals whose directory was not synced, a prefix (in execution order) survives.
+- ``kill``: only the process dies; the page cache survives. Its open files become unusable.
+- ``die_after_writes``: the process dies in the middle of a write, of which a prefix is applied. All
+  its further disk operations raise ``Died``, until ``kill``.
+- ``flip_bit``: stable storage is silently corrupted.
+- ``capacity_bytes``: the disk is full; a write that reaches the limit stores the part that fits.
+- ``cold_percent``: the percentage of reads that must wait for the disk, even for data that was
+  cached.
+- ``failing``: paths whose sync fails with DEVICE_ERROR. As on Linux
+  (Documentation/filesystems/vfs.rst, "Handling errors during writeback") the pages are clean
+  afterwards: they read as written, also for the next process, no later sync writes them, and a
+  crash of the machine restores the old content.
 
-Never injected: a synced page that changes without ``flip_bit``, a sector that holds neither the
-old nor the new bytes.
+Never injected: a synced page that changes without ``flip_bit``, a sector that holds neither the old
+nor the new bytes.
 """
 
 from collections.abc import Sequence
@@ -40,7 +41,7 @@ class Died(BaseException):
 
 
 class Inode:
-    """One file's bytes: as the page cache has them, and as stable storage does."""
+    """The data of one file, in the page cache and on stable storage."""
 
     def __init__(self) -> None:
         self.cache = bytearray()
@@ -50,13 +51,13 @@ class Inode:
         self.writes = 0
 
     def touch(self, start: int, stop: int) -> None:
-        """The bytes from ``start`` to ``stop`` differ from stable storage from now on."""
+        """Mark the bytes from ``start`` to ``stop`` as dirty."""
         self.writes += 1
         for page in range(start // PAGE_BYTES, -(-stop // PAGE_BYTES)):
             self.dirty[page] = self.writes
 
     def resize(self, length: int) -> None:
-        """Set the size in the page cache; what is new reads as zeros."""
+        """Set the size in the page cache; an extension reads as zeros."""
         old = len(self.cache)
         if length < old:
             self.touch(length, max(old, len(self.stable)))
@@ -67,24 +68,24 @@ class Inode:
             self.cache.extend(bytes(length - old))
 
     def page(self, page: int) -> bytes:
-        """A page of the cache, whole, with zeros behind the end."""
+        """One page of the cache, padded with zeros beyond the end of the file."""
         return _page(self.cache, page)
 
     def commit(self, length: int, pages: dict[int, tuple[int, bytes]]) -> None:
-        """``pages`` (number of the write, content) and the size are on stable storage now."""
+        """Put ``pages`` (write number, content) and the size on stable storage."""
         _resize(self.stable, length)
         for page, (_write, content) in pages.items():
             _put(self.stable, page, content)
         self.clean(pages)
 
     def clean(self, pages: dict[int, tuple[int, bytes]]) -> None:
-        """No sync writes these ``pages`` again, unless they were changed meanwhile."""
+        """Mark ``pages`` as clean, unless they were changed meanwhile."""
         for page, (write, _content) in pages.items():
             if self.dirty.get(page) == write:
                 del self.dirty[page]
 
     def crash(self, randomness: Randomness) -> None:
-        """Settle on what stable storage holds after the power failed."""
+        """Determine the content of stable storage after a power loss."""
         self.stable = self._survivor(randomness)
         self.cache = bytearray(self.stable)
         self.dirty.clear()
@@ -108,11 +109,11 @@ class Inode:
 
 
 class Change(NamedTuple):
-    """A change of names that is not on stable storage: all of it, or nothing of it."""
+    """An atomic namespace change that is not on stable storage yet."""
 
     removed: str | None
     made: str | None
-    # None with ``made``: a directory, with ``removed`` also: one that was moved
+    # None with ``made``: a new directory; with ``removed`` as well: a renamed directory
     inode: Inode | None
 
 
@@ -187,7 +188,7 @@ class CrashFile:
         return True
 
     def drop_cached(self) -> None:
-        """What is in memory is what the device has."""
+        """Do nothing: the simulated page cache stands for the device."""
 
     def size(self) -> int:
         self._check()
@@ -217,7 +218,8 @@ class CrashFile:
 
 
 class CrashDisk:
-    """The disk port in memory. ``randomness`` decides what is cold; a crash is given its own."""
+    """The in-memory disk port. ``randomness`` selects the cold reads; a crash has its own
+    source."""
 
     def __init__(
         self,
@@ -298,7 +300,7 @@ class CrashDisk:
         self._changes.append(Change(path, new_path, inode))
 
     def _rename_directory(self, path: str, new_path: str) -> None:
-        """What it holds goes with it, also what is not on stable storage."""
+        """Rename a directory with its contents, including those not on stable storage."""
         assert not self.exists(new_path), f"{new_path} is in the way of {path}"
         self._need_directory(new_path)
         self._files = {_moved(name, path, new_path): inode for name, inode in self._files.items()}
@@ -345,13 +347,13 @@ class CrashDisk:
     # --- faults ------------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """The process is gone; the machine and its page cache are not."""
+        """Simulate the death of the process; the machine and its page cache survive."""
         self.lives += 1
         self.dead = False
         self._writes_left = None
 
     def crash(self, randomness: Randomness) -> None:
-        """The machine is gone, and is up again with what stable storage held."""
+        """Simulate a power loss and a reboot with the content of stable storage."""
         self.kill()
         self._boots += 1
         for change in self._changes[: randomness.below(len(self._changes) + 1)]:
@@ -381,11 +383,11 @@ class CrashDisk:
         self._dying = randomness
 
     def write_on(self) -> None:
-        """Take ``die_after_writes`` back."""
+        """Cancel ``die_after_writes``."""
         self._writes_left = None
 
     def flip_bit(self, path: str, offset: int, bit: int = 0) -> None:
-        """Turn one bit of a file around, in the page cache and on stable storage."""
+        """Flip one bit of a file, in the page cache and on stable storage."""
         inode = self._files[path]
         for content in (inode.cache, inode.stable):
             if offset < len(content):
@@ -396,7 +398,7 @@ class CrashDisk:
         return sorted(self._files)
 
     def content(self, path: str) -> bytes:
-        """What a file has."""
+        """The content of a file in the page cache."""
         return bytes(self._files[path].cache)
 
     # --- for the files -------------------------------------------------------------------------
@@ -406,7 +408,7 @@ class CrashDisk:
             raise Died
 
     def fails(self, inode: Inode) -> bool:
-        """Whether a file is called by a path in ``failing``; it may have been opened by another."""
+        """Whether the file has a path in ``failing``; it may have been opened by another path."""
         return any(self._files.get(path) is inode for path in self.failing)
 
     def cold(self) -> bool:
@@ -419,14 +421,15 @@ class CrashDisk:
             await trio.lowlevel.checkpoint()
 
     def count_write(self) -> Randomness | None:
-        """None while the process lives on; else what draws how much of this write is done."""
+        """Count a write. If the process dies in it, return the randomness for the partial
+        length."""
         if self._writes_left is None:
             return None
         self._writes_left -= 1
         return None if self._writes_left else self._dying
 
     def take_space(self, inode: Inode, offset: int, length: int) -> int:
-        """Allocate pages for a write, in order; how many of its bytes found room."""
+        """Allocate pages for a write, in order; return how many of its bytes fit."""
         if not length:
             return 0
         for page in range(offset // PAGE_BYTES, -(-(offset + length) // PAGE_BYTES)):
@@ -438,7 +441,7 @@ class CrashDisk:
         return length
 
     def give_back(self, pages: int) -> None:
-        """So many pages are free again."""
+        """Free a number of pages."""
         self._used_bytes -= pages * PAGE_BYTES
 
     def _need_directory(self, path: str) -> None:
@@ -493,7 +496,8 @@ def _moved(name: str, path: str, new_path: str) -> str:
 
 
 def _moved_change(change: Change, path: str, new_path: str) -> Change:
-    """One of what is in the directory, of which the directory's own name is no part."""
+    """A change within a directory, after the directory is renamed. Its own name is not
+    rewritten."""
 
     def moved(name: str | None) -> str | None:
         return _moved(name, path, new_path) if name is not None and name != path else name

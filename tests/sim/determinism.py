@@ -1,17 +1,17 @@
-"""Makes a run of trio repeat itself step for step; the only file that knows trio's private names.
+"""Makes a run of trio deterministic; the only file that uses trio's private names.
 
-It can also stop the tasks of one host while time goes on (SIGSTOP, a paused virtual machine): the
-queue of ready tasks is one that keeps theirs back.
+It can also suspend the tasks of one host while time advances (SIGSTOP, a paused virtual machine):
+the queue of ready tasks withholds them.
 
-trio shuffles the tasks that are ready in each round of its loop. Hypothesis needs that shuffle to
-be repeatable, and trio keeps two private names for it: a switch that sorts the batch before the
-shuffle, and the random generator that shuffles. Beside them a run needs a clock that goes on to
-whatever is due next whenever every task waits.
+trio shuffles the ready tasks in each round of its loop. Hypothesis needs that shuffle to be
+repeatable, and trio has two private names for the purpose: a switch that sorts the batch before the
+shuffle, and the random generator that shuffles. A run also needs a clock that jumps to the next
+deadline whenever all tasks are blocked.
 
-What else could make two runs differ is the business of the simulated program: iterating over a
-set of strings or objects (their order changes with PYTHONHASHSEED and with addresses), threads,
-and reading the real clock. ``run.py`` finds those: it runs each seed in two processes with
-different hash seeds and compares the traces.
+The simulated program must avoid the other sources of nondeterminism: iterating over a set of
+strings or objects (the order depends on PYTHONHASHSEED and on addresses), threads, and the real
+clock. ``run.py`` detects them: it runs each seed in two processes with different hash seeds and
+compares the traces.
 """
 
 import random
@@ -27,7 +27,7 @@ from trio._core import _run as trio_loop
 T = TypeVar("T")
 
 HOST: ContextVar[str] = ContextVar("HOST", default="")
-"""Of which host's process a task is a part. Tasks take it over from who starts them."""
+"""The host whose process a task belongs to. A task inherits the value from its parent."""
 
 
 IDLE_S = 0.1
@@ -35,20 +35,20 @@ IDLE_MAX = 100
 
 
 class Agenda(Protocol):
-    """What is to happen at given times, outside of all tasks."""
+    """Events that are scheduled for given times, outside all tasks."""
 
     @property
     def due_s(self) -> float:
-        """When the next thing is due; infinity when there is none."""
+        """The time of the next event; infinity if there is none."""
         ...
 
     def act(self) -> None:
-        """Do all that is due. Must not raise."""
+        """Run all events that are due. Must not raise."""
         ...
 
 
 class VirtualClock(trio.abc.Clock):
-    """Stands still while a task can take a step; then it is as late as the next thing is due."""
+    """A clock that is stopped while any task is runnable, and otherwise jumps to the next event."""
 
     def __init__(self) -> None:
         self._now_s = 0.0
@@ -56,14 +56,14 @@ class VirtualClock(trio.abc.Clock):
         self.agenda: Agenda | None = None
 
     def start_clock(self) -> None:
-        """It starts by itself."""
+        """Do nothing: the clock needs no start."""
 
     def current_time(self) -> float:
         return self._now_s
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """trio asks this when every task waits; the answer is that the time has come, unless
-        somebody waits for just that (``wait_all_tasks_blocked``)."""
+        """Called by trio when all tasks are blocked. Advance to the next event, unless a task is in
+        ``wait_all_tasks_blocked``."""
         if trio_loop.GLOBAL_RUN_CONTEXT.runner.waiting_for_idle:
             return IDLE_S
         due_s = self.agenda.due_s if self.agenda is not None else inf
@@ -76,7 +76,7 @@ class VirtualClock(trio.abc.Clock):
         return 0
 
     def _wait_for_trio(self) -> float:
-        """For what trio itself does at its end. Else nothing will ever happen any more."""
+        """Wait for trio's own shutdown work. Any other wait without a deadline is a deadlock."""
         self._idle += 1
         if self._idle > IDLE_MAX:
             raise RuntimeError("every task waits, and nothing will ever happen")
@@ -84,13 +84,13 @@ class VirtualClock(trio.abc.Clock):
 
 
 def virtual_clock() -> VirtualClock | None:
-    """That of this run; None when trio was started by somebody else."""
+    """The clock of this run; None if trio was started with another clock."""
     clock = trio.lowlevel.current_clock()
     return clock if isinstance(clock, VirtualClock) else None
 
 
 class Ready(deque[trio.lowlevel.Task]):
-    """trio's queue of the tasks that are ready, but for those of frozen hosts."""
+    """trio's queue of ready tasks, which withholds the tasks of frozen hosts."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -104,12 +104,12 @@ class Ready(deque[trio.lowlevel.Task]):
             kept_back.append(task)
 
     def freeze(self, host: str) -> None:
-        """No task of this host takes another step (after one that is due already)."""
+        """Suspend the tasks of a host. A step that is already scheduled still runs."""
         assert host not in self._kept_back, f"{host} is frozen already"
         self._kept_back[host] = []
 
     def thaw(self, host: str) -> None:
-        """They go on."""
+        """Resume the tasks of a host."""
         self.extend(self._kept_back.pop(host))
 
     def is_frozen(self, host: str) -> bool:
@@ -124,9 +124,9 @@ def ready_tasks() -> Ready:
 
 
 def run(main: Callable[[], Awaitable[T]], seed: int) -> T:
-    """What ``main`` returns or raises, run on virtual time that starts at 0.
+    """Run ``main`` in virtual time that starts at 0, and return its result.
 
-    The order in which ready tasks take their steps is drawn from ``seed``.
+    ``seed`` determines the order in which ready tasks run.
     """
     before = trio_loop._ALLOW_DETERMINISTIC_SCHEDULING
     trio_loop._ALLOW_DETERMINISTIC_SCHEDULING = True  # type: ignore[misc]
@@ -148,7 +148,7 @@ def run(main: Callable[[], Awaitable[T]], seed: int) -> T:
 
 
 def names_are_there() -> bool:
-    """Whether this trio still has the private names that ``run`` turns."""
+    """Whether this version of trio has the private names that ``run`` uses."""
     return (
         isinstance(getattr(trio_loop, "_r", None), random.Random)
         and isinstance(getattr(trio_loop, "_ALLOW_DETERMINISTIC_SCHEDULING", None), bool)

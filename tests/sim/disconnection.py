@@ -1,4 +1,4 @@
-"""What must hold of mounts that work without servers, once everything is healed."""
+"""The invariants of mounts that can work offline, checked after all faults have healed."""
 
 import re
 from collections.abc import Iterator
@@ -21,18 +21,18 @@ LOOK_AGAIN_S = 0.5
 OF_REMOVED = (Kind.UPDATE_REMOVE, Kind.UPDATE_UPDATE)
 """The conflicts of a file that was removed, or replaced."""
 KEPT = re.compile(r"(?<!\S)aside/[\w.-]*\w")
-"""A file in the directory of the cache, in a text for people."""
+"""Matches the path of a quarantined file in a message."""
 
 
 def disconnections(cluster: Cluster) -> Iterator[tuple[str, Disconnection]]:
-    """What each mount has that works without servers."""
+    """The host and the ``Disconnection`` of each mount that can work offline."""
     for host, mount in cluster.mounts.items():
         if mount.disconnection is not None:
             yield host, mount.disconnection
 
 
 def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> None:
-    """Note from now on when a mount gets into another state."""
+    """Record all further connectivity transitions of a mount."""
     connectivity = disconnection.servers.connectivity
     enter = connectivity.enter
 
@@ -46,13 +46,13 @@ def note_states(cluster: Cluster, host: str, disconnection: Disconnection) -> No
 
 
 async def all_sent(cluster: Cluster) -> None:
-    """Return once all such mounts are connected, and the servers have all their changes."""
+    """Wait until all offline-capable mounts are connected and have reintegrated their changes."""
     while unsent(cluster):  # noqa: ASYNC110 - the log tells nobody
         await trio.sleep(LOOK_AGAIN_S)
 
 
 def unsent(cluster: Cluster) -> list[str]:
-    """Which mounts have changes that no server knows, in words."""
+    """Descriptions of the mounts that are not connected or have unsent changes."""
     found = []
     for host, mount in disconnections(cluster):
         changes, state = len(mount.local.log), mount.servers.state
@@ -62,23 +62,22 @@ def unsent(cluster: Cluster) -> list[str]:
 
 
 def is_behind(cluster: Cluster, host: str) -> bool:
-    """Whether the servers may have done something for a mount that it has not noted. If it starts
-    without them, it does not know that."""
+    """Whether the servers may have applied a change that the mount has not recorded. If the mount
+    restarts offline, it does not know of that change."""
     mount = cluster.mounts.get(host)
     if mount is None or mount.disconnection is None:
         return False
     session = mount.meta._links.session
     is_asking = session is not None and session.is_busy
     servers, journal = mount.disconnection.servers, mount.disconnection.local.journal
-    if is_asking and session.is_over:  # it does itself what was in flight, if it lives to log it
+    if is_asking and session.is_over:  # it emulates in-flight requests, if it survives to log them
         is_asking = not mount.disconnection.local.log or bool(journal._changed)
     is_learning = not servers.emulates and bool(journal._changed)  # it died in the write
     return is_asking or bool(servers._replies) or is_learning
 
 
 def died_taking_over(disconnection: Disconnection | None) -> bool:
-    """Whether a mount was killed in the write that stores its changes, when it began to work
-    without servers."""
+    """Whether a mount was killed in the write that stores its changes as it goes offline."""
     if disconnection is None or disconnection.servers.emulates:
         return False
     return bool(disconnection.local.log) and bool(disconnection.local.journal._changed)
@@ -95,8 +94,8 @@ def _has_unsent(cluster: Cluster, host: str) -> bool:
 
 
 async def catch_up(cluster: Cluster, host: str, vfs: FileSystem) -> None:
-    """Return once a mount has looked at everything while it was connected: so it knows what the
-    servers have done for its earlier life."""
+    """Wait until a mount has scanned the whole tree while connected, and so knows which changes the
+    servers applied before its restart."""
     while True:
         await met_servers(cluster, host)
         user = User(vfs, ())
@@ -109,8 +108,8 @@ async def catch_up(cluster: Cluster, host: str, vfs: FileSystem) -> None:
 
 
 async def check_agreement(cluster: Cluster) -> None:
-    """All who are mounted see the same. After power failures some may have bytes in their cache
-    that the chunkservers have lost, because nobody has synced them."""
+    """Check that all mounts see the same tree. After a power loss, some may have cached data that
+    the chunkservers lost because it was never synced."""
     has_bytes = not cluster.conditions.power_was_lost
     firsts: dict[Path, tuple[str, Snapshot]] = {}
     bases = sorted({root.path for root in cluster.mount_roots.values()}) or [()]
@@ -128,7 +127,8 @@ async def check_agreement(cluster: Cluster) -> None:
 
 
 async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
-    """A mount may notice a cut only when it is healed, and be without servers once more."""
+    """Scan the tree. A mount may detect a partition only after it has healed, and go offline
+    again."""
     try:
         return await Snapshot.take(user, cluster.conditions.excuse)
     except TideError as error:
@@ -147,7 +147,8 @@ def _differences(one: Snapshot, other: Snapshot, *, has_bytes: bool) -> Iterator
 
 
 def _shown(seen: Seen | None, *, has_bytes: bool) -> object:
-    """What does not depend on the mount: inodes have other numbers where they were made."""
+    """The properties that do not depend on the mount. Inode numbers differ on the creating
+    mount."""
     if seen is None:
         return None
     known = seen.attributes
@@ -156,7 +157,7 @@ def _shown(seen: Seen | None, *, has_bytes: bool) -> object:
 
 
 def all_conflicts(cluster: Cluster) -> list[tuple[str, Conflict]]:
-    """With the hosts that tell of them."""
+    """All conflicts, each with the host that reports it."""
     return [
         (host, conflict)
         for host, mount in disconnections(cluster)
@@ -165,7 +166,7 @@ def all_conflicts(cluster: Cluster) -> list[tuple[str, Conflict]]:
 
 
 def listed_files(cluster: Cluster) -> dict[str, bytes]:
-    """What people find on the machines themselves, because the list of conflicts names it."""
+    """The quarantined files on the client machines that the conflict lists name."""
     disks = {client.host: client.disk for client in cluster.clients}
     found = {}
     for host, conflict in all_conflicts(cluster):
@@ -175,8 +176,9 @@ def listed_files(cluster: Cluster) -> dict[str, bytes]:
 
 
 def check_no_conflicts(cluster: Cluster) -> None:
-    """Nobody has changed what somebody else did. But a mount that died before it had noted that a
-    file is removed, and had bytes of it that no server has, takes that for the work of others."""
+    """Check a run without concurrent changes for conflicts. One is allowed: a mount that had unsent
+    data of a file, and died before it recorded the file's removal, attributes the removal to
+    another client."""
     for host, conflict in all_conflicts(cluster):
         if cluster.conditions.was_behind and conflict.kind in OF_REMOVED:
             continue

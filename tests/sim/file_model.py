@@ -1,14 +1,15 @@
-"""What a file's bytes may be, after every promise and every accident. Pure.
+"""A model of the possible contents of a file, given the guarantees and the faults so far. Pure.
 
-Each write is a *layer* above the *stable* bytes. A layer is
+Each write is a *layer* above the *stable* data. A layer is
 
-- DIRTY until close or fsync: only the writing client promised it, and only for its own life;
-- PUBLISHED after close: everybody sees it, but it may still be in page caches only;
-- SYNCED after fsync: it is there whatever happens.
+- DIRTY until close or fsync: guaranteed only by the writing client, and only while it runs;
+- PUBLISHED after close: visible to all clients, but possibly only in page caches;
+- SYNCED after fsync: durable under every fault.
 
-An accident makes layers *shaky*: a byte in a shaky layer may be the old one or the new one, after
-a power failure also zero. An fsync mends what the writer still held open; what nobody held any
-more, or what a failed close or fsync was about, stays shaky until it is written again.
+A fault makes layers *shaky*: a byte in such a layer may have its old or its new value, or zero
+after a power failure. An fsync makes the layer certain again if the writer still had the file open.
+If the file was closed, or a close or fsync of the layer failed, the range stays shaky until it is
+rewritten.
 """
 
 from dataclasses import dataclass, field
@@ -19,7 +20,7 @@ ZEROS = bytes(PAGE_BYTES)
 
 
 class Pages:
-    """Bytes of a sparse file; zeros where nothing was written."""
+    """The data of a sparse file; unwritten ranges read as zeros."""
 
     def __init__(self) -> None:
         self._pages: dict[int, bytearray] = {}
@@ -43,7 +44,7 @@ class Pages:
             taken += count
 
     def cut(self, size: int) -> None:
-        """Zeros from ``size`` on."""
+        """Discard the data from ``size`` on."""
         last, start = divmod(size, PAGE_BYTES)
         for page in [page for page in self._pages if page > last]:
             del self._pages[page]
@@ -52,7 +53,7 @@ class Pages:
 
 
 class Level(IntEnum):
-    """How far a write has come."""
+    """The durability of a write."""
 
     DIRTY = 0
     PUBLISHED = 1
@@ -85,16 +86,19 @@ class Layer:
 
 @dataclass
 class FileModel:
-    """One file. ``size`` is what its client sees, ``durable_size`` what the servers promised."""
+    """One file. ``size`` is what its client sees, ``durable_size`` what the servers have
+    committed."""
 
     size: int = 0
     durable_size: int = 0
     stable: Pages = field(default_factory=Pages)
     layers: list[Layer] = field(default_factory=list)
     sizes: set[tuple[int, int]] | None = None
-    """Possible ones (least, most), between a crash and the next look: a write may be half done."""
+    """The possible size ranges (least, most) after a crash, until the size is observed: a write may
+    be partial."""
     unsettled: bool = False
-    """After a failure the client may still show what the servers never got: no look settles it."""
+    """After a failure the client may show data that the servers never received, so an observed size
+    is not final."""
 
     # --- what the client does ------------------------------------------------------------------
 
@@ -107,7 +111,7 @@ class FileModel:
             self.sizes = self.sizes | grown
 
     def cut(self, size: int) -> None:
-        """The size was set, and that was acknowledged: it is in the log."""
+        """Record an acknowledged truncation, which is in the operation log."""
         for layer in self.layers:
             layer.data = layer.data[: max(0, size - layer.offset)]
         self.layers = [layer for layer in self.layers if layer.data]
@@ -133,23 +137,24 @@ class FileModel:
                 layer.shaky = layer.zero = False
         self._fold()
 
-    # --- what happens to it --------------------------------------------------------------------
+    # --- faults --------------------------------------------------------------------------------
 
     def failed(self) -> None:
-        """A write, close or fsync ended with an error: nothing is known of what was not synced."""
+        """Record a failed write, close or fsync: the state of all unsynced data is unknown."""
         for layer in self._unsynced():
             layer.shaky = layer.lost = True
         self.sizes = self._possible_sizes() | {(self.size, self.size)}
         self.unsettled = True
 
     def servers_lost_power(self, *, held_open: bool) -> None:
-        """A machine with chunks crashed. ``held_open``: an fsync may still come."""
+        """Record the crash of a chunkserver machine. ``held_open``: an fsync may still follow."""
         for layer in self._unsynced():
             layer.shaky = layer.zero = True
             layer.lost = layer.lost or not held_open
 
     def client_died(self) -> None:
-        """What it had not published may be half there; nobody will sync the rest."""
+        """Record the death of the client: unpublished writes may be partial, and no fsync will
+        follow."""
         self.sizes = self._possible_sizes()
         self.unsettled = False
         for layer in self._unsynced():
@@ -159,14 +164,14 @@ class FileModel:
                 layer.lost = True
 
     def let_go(self) -> None:
-        """The last close: what is shaky now will not be synced again."""
+        """Record the last close: layers that are shaky now will never be synced."""
         for layer in self._unsynced():
             layer.lost = layer.lost or layer.shaky
 
-    # --- what is seen --------------------------------------------------------------------------
+    # --- observations --------------------------------------------------------------------------
 
     def see_size(self, size: int) -> str | None:
-        """What is wrong with this size, if anything; one of several possible ones is adopted."""
+        """Describe why an observed size is wrong, or return None and adopt it."""
         allowed = self.sizes or {(self.size, self.size)}
         if not any(least <= size <= most for least, most in allowed):
             return f"the size is {size}, allowed is {sorted(allowed)}"
@@ -178,12 +183,12 @@ class FileModel:
         return None
 
     def see_bytes(self, offset: int, length: int, seen: bytes) -> str | None:
-        """What is wrong with the answer to read(offset, length), if anything."""
+        """Describe why the result of read(offset, length) is wrong, or return None."""
         if self.sizes is not None and seen and len(seen) < length:
             if wrong := self.see_size(offset + len(seen)):
                 return f"a read of {length} at {offset} ends early: {wrong}"
         elif self.sizes is not None:
-            length = len(seen)  # the size stays open: the read did not show where the file ends
+            length = len(seen)  # the size stays unknown: the read did not reach the end of the file
         length = max(0, min(length, self.size - offset))
         if len(seen) != length:
             return f"{len(seen)} bytes at {offset}, expected {length} (size {self.size})"
@@ -201,7 +206,7 @@ class FileModel:
         return None
 
     def expected(self, offset: int, length: int) -> bytes:
-        """The bytes if no accident mattered."""
+        """The data of a range if no fault has affected it."""
         found = self.stable.read(offset, length)
         for layer in self.layers:
             begin, end = max(layer.offset, offset), min(layer.end, offset + length)
@@ -220,7 +225,7 @@ class FileModel:
         return self.sizes is None and not self.layers
 
     def describe(self, position: int) -> str:
-        """The layers over one byte, for the reader of a failure."""
+        """Describe the layers over one byte, for failure reports."""
         over = [
             f"{layer.level.name.lower()}{' shaky' * layer.shaky}{' lost' * layer.lost}"
             f" {layer.data[position - layer.offset]:#04x}"
@@ -252,7 +257,7 @@ class FileModel:
         return allowed
 
     def _fold(self) -> None:
-        """Certain layers become stable bytes, as long as nothing uncertain lies below them."""
+        """Merge synced layers into the stable data, unless an uncertain layer lies below them."""
         kept: list[Layer] = []
         for index, layer in enumerate(self.layers):
             if any(above.buries(layer) for above in self.layers[index + 1 :]):

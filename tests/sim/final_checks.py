@@ -1,7 +1,7 @@
-"""What must hold once everything is healed and quiet: the servers, looked at from outside.
+"""The invariants of the servers, checked by RPC once all faults have healed and the load has ended.
 
-Every chunk has its copies again; what was synced is byte for byte the same on every replica that
-the leader names; and all members of the group have the same state.
+Every chunk has its full replica count; synced data is identical on every replica that the leader
+lists; and all members of the group have the same state.
 """
 
 from collections.abc import Sequence
@@ -38,7 +38,7 @@ AGREE_AFTER_MAX_S = 30.0
 
 
 async def check_servers(cluster: Cluster, workers: Sequence[Worker | Rival | Sharer]) -> None:
-    """Look at all servers. ``workers`` know which bytes were synced."""
+    """Check all servers. The models of ``workers`` determine which data was synced."""
     visitor = Process(cluster, "inspector")
     ports, scope = visitor.begin(visitor.no_disk())
 
@@ -59,7 +59,7 @@ async def check_servers(cluster: Cluster, workers: Sequence[Worker | Rival | Sha
 
 
 class Inspector:
-    """Speaks with the servers as a client does, without a mount."""
+    """Queries the servers as a client does, without a mount."""
 
     def __init__(self, ports: Ports, nursery: trio.Nursery, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -77,7 +77,7 @@ class Inspector:
         return peer
 
     async def _ask_leader(self, request: Request[Any]) -> Any:
-        """The leader's answer, whoever that is."""
+        """Send a request to the current leader and return the reply."""
         while True:
             for address in self._cluster.addresses():
                 try:
@@ -88,13 +88,13 @@ class Inspector:
             await trio.sleep(POLL_S)
 
     async def wait_until_well(self) -> None:
-        """Return once the leader sees nothing wrong; a violation if that takes too long."""
+        """Wait until the leader reports no problem; a timeout is a violation."""
         said = ""
         with trio.move_on_after(WELL_AFTER_MAX_S):
             while True:
                 status = await self._ask_leader(GetStatus())
-                # What was repaired is still told for a while, to people.
-                # A scenario chooses its replica count on purpose.
+                # Repaired damage is still reported to operators for a while. A scenario chooses its
+                # replica count on purpose.
                 problems = [
                     one.sentence()
                     for one in status.alerts
@@ -109,11 +109,12 @@ class Inspector:
         raise ViolationError(f"still not well after {WELL_AFTER_MAX_S:.0f} s: {said}")
 
     async def wait_until_led(self) -> None:
-        """Return once somebody leads, and has applied all that was ever agreed on."""
+        """Wait until there is a leader that has applied all committed entries."""
         await self._ask_leader(GetStatus())
 
     async def compare_members(self) -> None:
-        """Return once all members have applied the same log, and have the same state then."""
+        """Wait until all members have applied the same log, and check that their states are
+        equal."""
         said = ""
         with trio.move_on_after(AGREE_AFTER_MAX_S):
             while True:
@@ -144,9 +145,10 @@ class Inspector:
         return found
 
     async def compare_replicas(self, worker: Worker | Rival | Sharer) -> bool:
-        """Each replica of a file all of whose bytes were synced has exactly these bytes.
+        """Check that each replica of a fully synced file holds exactly the expected data.
 
-        False when rot was met that nobody had read yet: it is known and will be repaired now.
+        Return False if this read was the first to detect bit rot, which the servers will now
+        repair.
         """
         self._rot_was_met = False
         for path, node in worker.tree.paths():

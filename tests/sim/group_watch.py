@@ -1,8 +1,8 @@
-"""What must hold in the group at every moment, looked at from inside of the members.
+"""The invariants of the Raft group, checked continuously from inside the members.
 
-Raft's figure 3, as far as it shows from outside of the core: at most one leader in a term
-(election safety), and the entry that was applied at an index is the same everywhere and for ever
-(state machine safety), through crashes, snapshots and replays.
+These are the properties of figure 3 of the Raft paper that are observable outside the core: at most
+one leader per term (election safety), and the same entry applied at an index on all members at all
+times (state machine safety), across crashes, snapshots and replays.
 """
 
 from collections.abc import Callable
@@ -16,14 +16,14 @@ from .trace import Trace
 
 
 class Applied(NamedTuple):
-    """What somebody applied at an index first."""
+    """The entry that was first applied at an index, and the host that applied it."""
 
     checksum: int
     host: str
 
 
 class GroupWatch:
-    """One run's. The members' hosts are known by the task that reports."""
+    """The Raft monitor of one run. The reporting task identifies the member's host."""
 
     def __init__(self, trace: Trace) -> None:
         self.locks = LockWatch(trace)
@@ -31,15 +31,15 @@ class GroupWatch:
         self._leaders: dict[int, str] = {}
         self._applied: dict[int, Applied] = {}
         self.drivers: dict[str, Any] = {}
-        """The driver of the latest life of each member."""
+        """The driver of the latest run of each member."""
         self.on_leader: Callable[[str], None] | None = None
-        """Told the host of each new leader."""
+        """Called with the host of each new leader."""
         self.term = 0
         self.leader = ""
-        """The host that led in the highest term that anybody has led in."""
+        """The leader of the highest term that has had a leader."""
 
     def leads(self, term: int) -> None:
-        """The host whose task this is leads in ``term``."""
+        """Record that the host of the current task leads in ``term``."""
         host = HOST.get()
         first = self._leaders.setdefault(term, host)
         if first != host:
@@ -51,8 +51,8 @@ class GroupWatch:
                 self.on_leader(host)
 
     def applied(self, index: int, checksum: int) -> bool:
-        """The host whose task this is applies the entry of that checksum at ``index``; whether it
-        is the first one to do so."""
+        """Record that the host of the current task applies the entry with this checksum at
+        ``index``; return whether it is the first to do so."""
         host = HOST.get()
         is_new = index not in self._applied
         first = self._applied.setdefault(index, Applied(checksum, host))
@@ -64,10 +64,10 @@ class GroupWatch:
 
     @property
     def elections(self) -> int:
-        """In how many terms somebody led."""
+        """The number of terms that have had a leader."""
         return len(self._leaders)
 
     def _violation(self, text: str) -> ViolationError:
-        with suppress(RuntimeError):  # no loop: a test of its own
+        with suppress(RuntimeError):  # no event loop in unit tests
             self._trace.note("raft", text)
         return ViolationError(text)

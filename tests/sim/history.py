@@ -1,4 +1,4 @@
-"""Records what callers ask and are told, in the order of the simulator's one loop."""
+"""Records the calls and results of callers, in the order of the simulator's single event loop."""
 
 from typing import Any
 
@@ -17,24 +17,26 @@ class History:
         self.lives = Lives(only_looks, needs_chunks)
 
     def call(self, client: str, what: Any) -> int:
-        """An operation begins; the number names it. It never returns unless that is said."""
+        """Record a call and return its number. It is pending until ``returned`` is called."""
         moment = self._next_moment()
         self._operations[moment] = Operation(client, what, moment)
         return moment
 
     def returned(self, number: int, answer: Any, moment: int | None = None) -> None:
-        """It was answered; ``moment``: then, though what the answer was comes to light now."""
+        """Record the result. ``moment``: an earlier return time, for a result that is learnt
+        late."""
         operation = self._operations[number]
         assert operation.answer is NEVER, operation
         returned = self._next_moment() if moment is None else moment
         self._operations[number] = operation._replace(returned=returned, answer=answer)
 
     def passed(self) -> int:
-        """This moment, for ``returned``."""
+        """Return a timestamp for a later call of ``returned``."""
         return self._next_moment()
 
     def happened_since(self, moment: float, client: str, what: Any, answer: Any) -> None:
-        """Nobody asked for it, but it was done between that moment and now."""
+        """Record an operation that no caller requested, and that happened between ``moment`` and
+        now."""
         called = moment + 0.5
         while called in self._operations:
             called += 0.001
@@ -42,15 +44,16 @@ class History:
 
     @property
     def now(self) -> float:
-        """The last moment at which anything happened."""
+        """The timestamp of the latest event."""
         return self._moment
 
     def came_to_nothing(self, number: int) -> None:
-        """It was refused for a reason that tells nothing of the object, and had no effect."""
+        """Remove an operation that had no effect, and whose error reveals nothing about the
+        object."""
         del self._operations[number]
 
     def operations(self) -> list[Operation]:
-        """In the order in which they were called."""
+        """The operations in call order."""
         return [self._operations[called] for called in sorted(self._operations)]
 
     def _next_moment(self) -> int:

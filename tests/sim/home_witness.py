@@ -1,7 +1,7 @@
-"""Witnesses that are mostly at home: each mount has directories and files that others look at now
-and then. So it makes most of its changes first, and tells the servers later.
+"""Witnesses that work mostly in their mount's own directories and files, which others read rarely.
 
-When it dies, what others see must be a beginning of what it did: see ``lives.py``.
+A mount therefore applies most changes locally and writes them back later. If it dies, other mounts
+must see a prefix of its changes: see ``lives.py``.
 """
 
 import os
@@ -24,11 +24,12 @@ T = TypeVar("T")
 LOOKS_ELSEWHERE_IN = 0.03
 BYTES_IN = 0.3
 STRANGE_IN = 0.05
-"""So often it does what will be refused. Then the servers are asked, and told all before that."""
+"""The share of operations that are likely to be refused. Such an operation goes to the servers, and
+flushes the write-back log first."""
 
 
 class HomeWitness(NameWitness, ByteWitness):
-    """One of them."""
+    """An application that works on names and data in its home directories."""
 
     _rename_flags = (RenameFlags.NONE, RenameFlags.NONE, RenameFlags.NOREPLACE)
 
@@ -42,8 +43,8 @@ class HomeWitness(NameWitness, ByteWitness):
         *,
         on_chunks: bool,
     ) -> None:
-        """``homes``: so many there are; it lives in number ``number % homes``. ``on_chunks``: there
-        is a large file, too."""
+        """``homes``: the number of homes; this witness uses ``number % homes``. ``on_chunks``: each
+        home also has a large file."""
         super().__init__(cluster, name, number, history, [])
         self._on_chunks = on_chunks
         self._home, self._homes = number % homes, homes
@@ -51,7 +52,7 @@ class HomeWitness(NameWitness, ByteWitness):
         self._appends = self._only_looks = False
         self.flags = os.O_RDWR
         self._there: set[str] = set()
-        """Names that are used, as far as this one knows."""
+        """The names that exist, as far as this witness knows."""
         self._be_in(self._home)
 
     async def prepare(self, user: User) -> None:

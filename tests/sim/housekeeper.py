@@ -1,8 +1,8 @@
-"""Who keeps house: volumes get other copies and quotas, and come and go, and chunkservers are
-emptied and used again, while others work.
+"""A simulated operator who manages volumes and chunkservers while applications run.
 
-What it does must never harm anybody: but for a quota that is too small, which is said honestly, as
-a full disk is. In the end it takes all quotas away, and all that it made.
+It creates and removes volumes, changes their replica counts and quotas, and drains and undrains
+chunkservers. This must never affect applications, except that an exceeded quota is reported like a
+full disk. At the end it removes all quotas and everything that it created.
 """
 
 import random
@@ -36,17 +36,17 @@ SCRATCH = "scratch"
 HARMLESS = frozenset(
     {Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.IN_USE, Code.NOT_SUPPORTED}
 )
-"""What it hears when it was killed in the middle of something, and does it again; and when a
-chunkserver cannot be emptied now."""
+"""The errors of an operation that is repeated after a kill, and of a chunkserver that cannot be
+drained at present."""
 
 
 def new_volume(name: str, copies: int) -> CreateVolume:
-    """At a name of its own in the root."""
+    """A request that creates a volume under its own name in the root directory."""
     return CreateVolume(name, ROOT, name.encode(), 0o755, 0, 0, Settings(copies=copies))
 
 
 class Housekeeper(Process):
-    """A caller that changes volumes. Lives again some time after it was killed."""
+    """A caller that changes volumes. It restarts some time after it is killed."""
 
     def __init__(self, cluster: Cluster, mount: Mount, copies_max: int) -> None:
         super().__init__(cluster, "keeper")
@@ -60,7 +60,7 @@ class Housekeeper(Process):
         self._doing = "has not begun"
 
     def start(self) -> None:
-        """Begin a new life."""
+        """Start the process."""
         ports, scope = self.begin(self.no_disk())
         self.cluster.nursery.start_soon(self._live, ports, scope)
 
@@ -69,7 +69,7 @@ class Housekeeper(Process):
         self.cluster.postman.after(RESTART_AFTER_S, self.start)
 
     def doing(self) -> str:
-        """What it waits for, for the reader of a failure."""
+        """The current activity, for failure reports."""
         return f"{self.host} {self._doing}"
 
     async def _live(self, ports: Ports, scope: trio.CancelScope) -> None:
@@ -111,7 +111,7 @@ class Housekeeper(Process):
                 await self._ask(metaservers, RemoveVolume(scratch[0].root, force=force))
 
     async def _drain(self, metaservers: Metaservers) -> None:
-        """Empty one chunkserver, and use the one before again."""
+        """Drain one chunkserver, and return the previous one to service."""
         await self._ask(metaservers, DrainChunkservers(self._drained, undo=True))
         found = await self._ask(metaservers, ListChunkservers())
         if found and found.servers:
@@ -119,7 +119,7 @@ class Housekeeper(Process):
             await self._ask(metaservers, DrainChunkservers(self._drained))
 
     async def _tighten(self, metaservers: Metaservers, volume: Volume) -> None:
-        """For a moment there is room for hardly anything."""
+        """Briefly set a quota that leaves almost no space."""
         self.cluster.conditions.disk_was_full = True
         space = self._random.choice((1, 1_000, 100_000))
         tight = Settings(bytes_max=volume.stored_bytes + space, inodes_max=volume.inodes + 2)
@@ -128,7 +128,7 @@ class Housekeeper(Process):
         await self._ask(metaservers, SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))
 
     async def _make(self, metaservers: Metaservers) -> None:
-        """A volume with a few files and directories."""
+        """Create a volume with a few files and directories."""
         self._made += 1
         made = await self._ask(metaservers, new_volume(f"{SCRATCH}{self._made}", copies=0))
         parent = made.root if made else 0
@@ -146,7 +146,7 @@ class Housekeeper(Process):
         return [volume for volume in found.volumes if not volume.removed]
 
     async def _ask(self, metaservers: Metaservers, request: Any) -> Any:
-        """The answer; None for an error that means no harm."""
+        """Return the reply, or None for a harmless error."""
         self._doing = repr(request)
         self.cluster.trace.note("op", self.doing())
         conditions = self.cluster.conditions

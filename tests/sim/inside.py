@@ -1,5 +1,7 @@
-"""Looks into the members of the group while they run, for ``group_watch.py``; with ``compose.py``
-the only file that knows names inside of the metaserver."""
+"""Instruments the running members for ``group_watch.py``.
+
+This file and ``compose.py`` are the only ones that use internal names of the metaserver.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,7 +30,7 @@ ABOUT_LOCKS = frozenset(request.METHOD for request in (SetLock, Unlock, Withdraw
 
 @contextmanager
 def observed(watch: GroupWatch) -> Iterator[None]:
-    """While this lasts, ``watch`` hears of each entry that is applied and of each leader."""
+    """Within this context, report each applied entry and each leader to ``watch``."""
     apply, ready, begin = State.apply, Member.ready, Driver.__init__
 
     def seen_apply(self: State, entry: Entry) -> Any:
@@ -39,7 +41,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
             _tell_of_locks(watch, self, entry, applied)
         return applied
 
-    checked: dict[int, int] = {}  # commit index that was looked at last, by term
+    checked: dict[int, int] = {}  # the last checked commit index, by term
 
     def seen_ready(self: Member) -> Any:
         if self.role is Role.LEADER:
@@ -63,7 +65,7 @@ def observed(watch: GroupWatch) -> Iterator[None]:
 
 
 def _is_repeated(state: State, entry: Entry) -> bool:
-    """Whether it was carried out before, or comes from nobody: it changes nothing."""
+    """Whether the entry has no effect, because it is a duplicate or its session has ended."""
     if not entry.session:
         return False
     sessions = state.tables.sessions
@@ -92,10 +94,11 @@ def _tell_of_locks(watch: GroupWatch, state: State, entry: Entry, applied: Appli
 
 
 def _check_committed(leader: Member, watch: GroupWatch) -> None:
-    """Nobody may be able to win an election without what is committed (Raft section 5.4).
+    """Check that no member that lacks a committed entry could win an election (Raft section 5.4).
 
-    That looks ahead: whether such an election comes about is a matter of luck. Down members are
-    taken to know what they knew when they went down. While members change nothing is said.
+    This check is predictive, because such an election would occur only by chance. Members that are
+    down are assumed to have the log that they had when they went down. Nothing is checked during a
+    membership change.
     """
     membership, index = leader._state.membership, leader.commit_index
     if membership.is_joint or membership.index > index:
@@ -138,7 +141,7 @@ def orphans(cluster: Cluster) -> list[int]:
 
 
 def what_is_left(cluster: Cluster) -> str:
-    """What should be gone when all sessions have ended, in words."""
+    """Describe what remains that should be deleted once all sessions have ended."""
     state = _leaders_state(cluster)
     if cluster.clients and (nameless := orphans(cluster)):
         return f"files without a name, which nobody has open: {nameless[:5]}"

@@ -1,7 +1,7 @@
-"""The working copy of a metaserver's state, as LMDB keeps it, without LMDB.
+"""A simulation of the working copy that a metaserver stores in LMDB.
 
-What was committed survives the process, and is trusted at the next start; a crash of the machine
-(the boot id changes) takes it away.
+Committed data survives the process and is reused at the next start. A crash of the machine (a new
+boot id) discards it.
 """
 
 from collections.abc import Sequence
@@ -13,7 +13,7 @@ from tidefs.metaserver.storage.store_memory import MemoryStore, MemoryStores
 
 
 class Kept:
-    """What outlives the process."""
+    """The data that outlives the process."""
 
     def __init__(self) -> None:
         self.pairs: list[tuple[bytes, bytes]] = []
@@ -21,7 +21,7 @@ class Kept:
 
 
 class KeptStore(MemoryStore):
-    """A Store whose commits are kept."""
+    """A Store whose commits survive the process."""
 
     def __init__(self, disk: Disk, kv: MemoryKeyValue, kept: Kept) -> None:
         super().__init__(disk, kv)
@@ -33,12 +33,12 @@ class KeptStore(MemoryStore):
         self._kept.pairs, self._kept.boot_id = list(self.kv.scan(b"")), boot_id
 
     def close(self) -> None:
-        """Commit what can be."""
+        """Commit the pending changes."""
         self.commit()
 
 
 class KeptStores(MemoryStores):
-    """Stores for one server; ``kept`` is the same in all its lives."""
+    """The stores of one server; ``kept`` is shared across its restarts."""
 
     def __init__(self, disk: Disk, kept: Kept) -> None:
         super().__init__(disk)

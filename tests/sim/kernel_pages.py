@@ -1,22 +1,22 @@
-"""The page cache of a kernel, in front of a driver's table of operations.
+"""A simulated kernel page cache, in front of the FUSE driver's table of operations.
 
-What Linux does since 6.6, where a file that is open for direct I/O can be mapped (fs/fuse/file.c,
+It models Linux since 6.6, where a file that is open for direct I/O can be mapped (fs/fuse/file.c,
 mm/filemap.c, mm/truncate.c):
 
-- A page is read in when a mapping touches it, and is dirty once something was stored there. All of
-  it is written back, through whatever file is mapped to be written: by msync(2), munmap(2) and
-  close(2), and by itself.
-- read(2) and write(2) of a file that is open for direct I/O go past the pages. Dirty ones in their
-  way are written back before, and write(2) drops them (``fuse_direct_io``). Nothing keeps others
-  from having them read in again while it is under way.
-- Any other write(2) holds the pages that it writes to until it is answered.
-- Pages are dropped at an open(2) (but with FOPEN_KEEP_CACHE), when the file has got another time
-  (FUSE_AUTO_INVAL_DATA), and when a notice says so. That waits for who holds them, and writes back
-  what is dirty (``invalidate_inode_pages2_range``).
-- Before 6.16 it does not wait for what is being written back already: that is a copy of the page
+- A page is read in when a mapping touches it, and becomes dirty with a store. The whole page is
+  written back, through any file with a writable mapping: by msync(2), munmap(2) and close(2), and
+  in the background.
+- read(2) and write(2) of a file that is open for direct I/O bypass the pages. Dirty pages in their
+  range are written back first, and write(2) drops them (``fuse_direct_io``). Other processes may
+  fault them in again while the call is in progress.
+- Any other write(2) locks the pages that it writes until it is answered.
+- Pages are dropped at open(2) (except with FOPEN_KEEP_CACHE), when the file's mtime has changed
+  (FUSE_AUTO_INVAL_DATA), and on a notification. Dropping waits for the page locks, and writes back
+  dirty pages (``invalidate_inode_pages2_range``).
+- Before 6.16, dropping does not wait for a write-back in progress, which uses a copy of the page
   (``fuse_writepage_args_page_fill``).
 
-Files keep their length here.
+File sizes never change in this model.
 """
 
 import os
@@ -44,16 +44,16 @@ from tidefs.fs.errors import TideError
 from .user import changing
 
 ALIVE = os.getpid()
-"""Who asks: a process that is not about to exit, so that it hears of errors."""
+"""The pid in requests: a process that is not exiting, so that errors are reported to it."""
 ON_ITS_WAY_MAX_S = 0.0005
-"""A request to the driver, or an answer to whoever waits for it."""
+"""The maximum latency of a request to the driver, or of its reply."""
 WRITTEN_BACK_MAX_S = 1.0
-"""Then a dirty page is, though nobody asks for it."""
+"""The maximum delay before a dirty page is written back in the background."""
 
 
 class _Page:
-    """One that may be there. ``held``: while it is read in, written to or dropped. ``sent``: while
-    it is written back."""
+    """A page, resident or not. ``held``: locked while it is read in, written or dropped. ``sent``:
+    locked during write-back."""
 
     __slots__ = ("data", "dirty", "held", "sent")
 
@@ -64,7 +64,7 @@ class _Page:
         self.sent = trio.Lock()
 
     def cleaned(self) -> bytes | None:
-        """What is to be written back, if anything."""
+        """Mark the page clean; return the data to write back if it was dirty."""
         if not self.dirty:
             return None
         assert self.data is not None
@@ -73,17 +73,17 @@ class _Page:
 
 
 class _Inode:
-    """``mapped``: through which pages can be written back, the newest last."""
+    """The pages of a file. ``mapped``: the descriptors usable for write-back, the newest last."""
 
     def __init__(self) -> None:
         self.pages: dict[int, _Page] = {}
         self.mapped: list[Descriptor] = []
         self.mtime_ns = 0
         self.error: TideError | None = None
-        """Why something could not be written back, until somebody is told."""
+        """The last write-back error, until it is reported."""
 
     def within(self, start: int, end: int) -> Iterator[tuple[int, _Page]]:
-        """The pages that hold these bytes, and where each begins."""
+        """The offset and the page of each page that overlaps this range."""
         for number in range(start // PAGESIZE, -(-end // PAGESIZE)):
             yield number * PAGESIZE, self.pages.setdefault(number, _Page())
 
@@ -92,18 +92,19 @@ class _Inode:
 
 
 class Kernel:
-    """Of one mount. Implements ``KernelCaches``, and what ``Mappings`` needs of the notices."""
+    """The kernel of one mount. Implements ``KernelCaches``, and the notifications for
+    ``Mappings``."""
 
     leases: LeasedCaches | None = None
     reads_files = False
 
     def __init__(self, vfs: FileSystem, seed: str, *, copies: bool = False) -> None:
-        """``copies``: it is one before 6.16."""
+        """``copies``: model a kernel before 6.16, which writes back copies of pages."""
         operations = Operations(vfs)
         Mappings(operations, self)  # type: ignore[arg-type]
         self.vfs = vfs
         self.when_lost: Callable[[], None] = lambda: None
-        """Called when something that was stored could not be written back."""
+        """Called when a dirty page could not be written back."""
         self._copies = copies
         self._table = operations.by_opcode
         self._inodes: dict[int, _Inode] = {}
@@ -120,8 +121,8 @@ class Kernel:
         *arguments: Any,
         asked: Callable[[], None] = lambda: None,
     ) -> Any:
-        """The driver's answer. It begins a task for what takes longer. ``asked`` is called when it
-        has read the request."""
+        """Send a request to the driver and return its reply. The driver starts a task for a slow
+        request. ``asked`` is called once the driver has read the request."""
         header = (0, int(opcode), 0, inode, 0, 0, ALIVE, 0, 0)
         await self._pass_on()
         try:
@@ -147,7 +148,7 @@ class Kernel:
     # --- pages
 
     async def read_in(self, inode: int, handle: int, at: int, page: _Page) -> bytearray:
-        """What is in a page."""
+        """Return the data of a page, reading it in if necessary."""
         while page.data is None:
             async with page.held:
                 if page.data is None:
@@ -157,7 +158,7 @@ class Kernel:
         return page.data
 
     async def write_back(self, inode: int, pages: Iterable[tuple[int, _Page]]) -> None:
-        """Those that are dirty, and wait for those that are being written back."""
+        """Write back the dirty pages, and wait for write-backs in progress."""
         for at, page in pages:
             if page.dirty or page.held.locked() or page.sent.locked():
                 await page.held.acquire()
@@ -169,7 +170,7 @@ class Kernel:
                         await self._send(inode, at, data, page.held.release)
 
     async def drop(self, inode: int, pages: Iterable[tuple[int, _Page]]) -> None:
-        """The same, and have them read in again by whoever touches them."""
+        """Write back the dirty pages and evict all, so that the next access reads them in again."""
         for at, page in pages:
             if page.data is not None or page.held.locked():
                 async with page.held:
@@ -190,23 +191,23 @@ class Kernel:
                 self.when_lost()
 
     def tell_error(self, inode: int) -> None:
-        """Raise why something could not be written back, once."""
+        """Raise the pending write-back error, once."""
         found = self.inode(inode)
         error, found.error = found.error, None
         if error is not None:
             raise error
 
     async def write_back_forever(self) -> None:
-        """As memory is wanted, and as time passes."""
+        """Write pages back at random intervals, as memory pressure and timers would."""
         while True:
             await trio.sleep(self._random.uniform(0, WRITTEN_BACK_MAX_S))
             for number, inode in list(self._inodes.items()):
                 await self.write_back(number, inode.there())
 
-    # --- what it is told
+    # --- notifications
 
     async def send_from_thread(self, wanted: Iterable[bytes]) -> None:
-        """Take these notices in."""
+        """Process invalidation notifications."""
         for notice in wanted:
             *_, inode, offset, length = structures.INVAL_INODE.unpack(notice)
             await self._pass_on()
@@ -222,13 +223,13 @@ class Kernel:
             self._notices.send_nowait(inode)
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
-        """No names are kept."""
+        """Do nothing: no dentries are cached."""
 
     async def expire_entry(self, parent: int, name: bytes) -> None:
-        """No names are kept."""
+        """Do nothing: no dentries are cached."""
 
     async def take_notices_forever(self) -> None:
-        """Those for which nobody waits."""
+        """Process the asynchronous invalidations."""
         async for inode in self._noticed:
             await self.invalidate_inode_and_wait(inode)
 
@@ -244,7 +245,7 @@ class Descriptor:
         self._direct = opened.direct_io
         self._process = process
         self._users = 1
-        """The descriptor, each mapping, and each page that is being written back."""
+        """The reference count: the descriptor, each mapping, and each page under write-back."""
 
     # --- read(2) and write(2)
 
@@ -262,7 +263,7 @@ class Descriptor:
         return found
 
     async def _look_at_time(self) -> None:
-        """Other bytes come with another time."""
+        """Drop the pages if the mtime has changed."""
         known = await self._kernel.ask(Opcode.GETATTR, self.inode, 0, 0)
         if self._file.mtime_ns != known.attributes.mtime_ns:
             self._file.mtime_ns = known.attributes.mtime_ns
@@ -297,19 +298,19 @@ class Descriptor:
     # --- a shared mapping
 
     def map(self) -> None:
-        """mmap(2) of all of it, with MAP_SHARED and PROT_WRITE."""
+        """mmap(2) of the whole file, with MAP_SHARED and PROT_WRITE."""
         self._users += 1
         self._file.mapped.append(self)
 
     async def load(self, offset: int, length: int) -> bytes:
-        """Look at bytes of one page."""
+        """Read bytes of one page through the mapping."""
         ((at, page),) = self._file.within(offset, offset + length)
         data = await self._kernel.read_in(self.inode, self._handle, at, page)
         return bytes(data[offset - at : offset - at + length])
 
     async def store(self, offset: int, data: bytes) -> None:
-        """Change bytes of one page. The first time after it was written back, that waits for who
-        holds it (``fuse_page_mkwrite``)."""
+        """Write bytes of one page through the mapping. The first store after a write-back waits for
+        the page lock (``fuse_page_mkwrite``)."""
         ((at, page),) = self._file.within(offset, offset + len(data))
         while True:
             await self._kernel.read_in(self.inode, self._handle, at, page)
@@ -328,7 +329,7 @@ class Descriptor:
         self._file.mapped.remove(self)
         await self._leave()
 
-    # --- the end
+    # --- sync and close
 
     async def sync(self) -> None:
         """fsync(2), and msync(2) with MS_SYNC."""
@@ -338,7 +339,7 @@ class Descriptor:
         self._kernel.tell_error(self.inode)
 
     async def close(self) -> None:
-        """close(2). A mapping lives on."""
+        """close(2). A mapping outlives the descriptor."""
         try:
             await self._kernel.write_back(self.inode, self._file.there())
             await self._kernel.ask(Opcode.FLUSH, self.inode, self._handle, self._process)
@@ -348,7 +349,7 @@ class Descriptor:
 
     @asynccontextmanager
     async def used(self) -> AsyncIterator[int]:
-        """Its handle, which is not released meanwhile."""
+        """Yield the file handle, and prevent its release meanwhile."""
         self._users += 1
         try:
             yield self._handle
@@ -367,14 +368,14 @@ async def _until_free(lock: trio.Lock) -> None:
 
 
 def _put(page: bytearray, at: int, offset: int, data: bytes) -> None:
-    """What of ``data``, which begins at ``offset``, belongs into the page at ``at``."""
+    """Copy the part of ``data``, which begins at ``offset``, that overlaps the page at ``at``."""
     start, end = max(at, offset), min(at + PAGESIZE, offset + len(data))
     page[start - at : end - at] = data[start - offset : end - offset]
 
 
 @asynccontextmanager
 async def _holding(page: _Page) -> AsyncIterator[None]:
-    """What could not be written is not kept."""
+    """Lock a page for a write, and evict it if the write fails."""
     async with page.held:
         await _until_free(page.sent)
         try:
@@ -388,13 +389,13 @@ _KERNELS: WeakKeyDictionary[FileSystem, Kernel] = WeakKeyDictionary()
 
 
 def kernel_of(vfs: FileSystem) -> Kernel:
-    """That of a mount which has one."""
+    """The simulated kernel of a mount."""
     return _KERNELS[vfs]
 
 
 @asynccontextmanager
 async def paged(vfs: Vfs, seed: str) -> AsyncIterator[None]:
-    """While this lasts the mount has a kernel with pages."""
+    """Within this context, the mount has a kernel with a page cache."""
     copies = random.Random(f"{seed} copies").random() < 0.5
     kernel = _KERNELS[vfs] = Kernel(vfs, seed, copies=copies)
     vfs.kernel = kernel

@@ -1,5 +1,4 @@
-"""Access control in the simulated cluster. TLS is left out: the host of a connection is its
-identity."""
+"""Access control in the simulated cluster, without TLS: a connection's host is its identity."""
 
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
@@ -17,10 +16,10 @@ from .user import CALLER, MountRoot
 
 
 class PlaceholderAuthority(AuthorityFiles):
-    """No certificate is issued. The key, which signs, is the same in each run of a seed."""
+    """An authority that issues no certificates. Its signing key is the same in every run."""
 
     def __init__(self) -> None:
-        """It has no disk."""
+        """No disk is needed."""
 
     def text(self, path: str) -> str:
         if path != AUTHORITY_KEY:
@@ -30,7 +29,7 @@ class PlaceholderAuthority(AuthorityFiles):
 
 
 def identify_hosts(cluster: Cluster, cluster_id: str) -> None:
-    """From now on the servers know who is at the other end of each connection."""
+    """Make the network report the principal at the other end of each connection."""
 
     def principal(host: str) -> Principal:
         roles = ((METASERVER, cluster.metaservers), (CHUNKSERVER, cluster.chunkservers))

@@ -1,16 +1,17 @@
 """Decides whether a history of operations is linearizable (Herlihy and Wing, 1990). Pure.
 
-A history is right when each operation can be given one moment between its call and its return, so
-that doing them one at a time in the order of these moments gives every answer that was seen.
+A history is linearizable if each operation can be assigned one instant between its call and its
+return, such that executing the operations in the order of these instants gives every observed
+result.
 
-The search is Wing and Gong's (1993) with Lowe's memory of what was tried (2017), as Porcupine does
-it: take an operation that no other one returned before the call of, see whether the model gives its
-answer, and go on from there; two ways to the same set of operations and the same state are one.
-Objects that do not touch each other are searched one by one (Herlihy and Wing's locality).
+The search is Wing and Gong's (1993) with Lowe's memoisation (2017), as in Porcupine: take an
+operation whose call precedes every remaining return, check that the model gives its result, and
+continue from there. Paths that reach the same set of operations and the same state are merged.
+Independent objects are searched separately (Herlihy and Wing's locality).
 
-An operation that never returned may take effect at any moment after its call, however late, or
-never; one that is only PERHAPS there, between its call and its return, or never. The search may end
-without an answer, when its budget runs out: then nothing is claimed.
+An operation that never returned may take effect at any time after its call, or never. An operation
+with the result PERHAPS may take effect between its call and its return, or never. If the search
+exhausts its budget, the verdict is UNKNOWN.
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
@@ -19,7 +20,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 STEPS_MAX = 300_000
 SHRINK_STEPS_MAX = 20_000
-"""For each answer of which it is asked whether a witness needs it; one too many does no harm."""
+"""The budget for testing whether a counterexample needs a result; a redundant result is
+harmless."""
 MAYBE_SHOWN = 12
 
 
@@ -34,7 +36,7 @@ NEVER: Any = _Never()
 
 
 class _Perhaps:
-    """The answer of an operation that somebody may have done, who does not say so."""
+    """The result of an operation that may or may not have been executed."""
 
     def __repr__(self) -> str:
         return "perhaps"
@@ -44,7 +46,7 @@ PERHAPS: Any = _Perhaps()
 
 
 class Operation(NamedTuple):
-    """What a client asked and what it was told. Moments are numbers of which no two are equal."""
+    """A client's call and its result. All timestamps are distinct."""
 
     client: str
     what: Any
@@ -59,16 +61,16 @@ class Operation(NamedTuple):
 
 
 class Model(NamedTuple):
-    """One object, when nobody interferes."""
+    """The sequential specification of an object."""
 
     initial: Hashable
     step: Callable[[Any, Any, Any], Any]
-    """(state, what, answer) -> the state afterwards, or None: that answer is wrong here. With
-    NEVER, of which any answer may have been lost, it gives the state afterwards in any case."""
+    """(state, what, answer) -> the next state, or None if the answer is impossible in this state.
+    NEVER stands for any lost answer, and always yields the next state."""
     object_of: Callable[[Any], Hashable] = lambda what: 0
-    """Which object an operation is about."""
+    """The object that an operation accesses."""
     only_looks: Callable[[Any], bool] = lambda what: False
-    """Whether an operation never changes anything: left out of a witness that does not need it."""
+    """Whether an operation is read-only, and so can be omitted from a counterexample."""
 
 
 class Verdict(Enum):
@@ -86,8 +88,8 @@ def check(
     steps_max: int = STEPS_MAX,
     known: Known | None = None,
 ) -> Verdict:
-    """Look at every object. A violation anywhere is one; ``steps_max`` is for each of them.
-    ``known``: what was found before, for who asks about many histories that differ a little."""
+    """Check every object; a violation in any is a violation. ``steps_max`` applies per object.
+    ``known``: a cache of verdicts, for callers that check many similar histories."""
     known = {} if known is None else known
     found = set()
     for operations in _by_object(history, model).values():
@@ -102,7 +104,7 @@ def check(
 
 
 def explain(history: Iterable[Operation], model: Model, steps_max: int = STEPS_MAX) -> str:
-    """Of a history that is not linearizable: what contradicts itself, in words."""
+    """Describe the contradiction in a history that is not linearizable."""
     for operations in _by_object(history, model).values():
         if _search(operations, model, steps_max).verdict is Verdict.VIOLATION:
             return _witness(operations, model, steps_max)
@@ -121,15 +123,15 @@ def _by_object(history: Iterable[Operation], model: Model) -> dict[Hashable, lis
 
 class _Found(NamedTuple):
     verdict: Verdict
-    order: Sequence[int] = ()  # the longest one that was found
-    state: Any = None  # after it
+    order: Sequence[int] = ()  # the longest order that was found
+    state: Any = None  # the state after that order
 
 
 class _Events:
-    """Calls and returns in order of time, as a list from which operations can be lifted out.
+    """Calls and returns in time order, as a linked list from which operations can be removed.
 
-    Operation ``i`` is called at event ``2 * i`` and returns at ``2 * i + 1`` (none if it never
-    did). ``following[HEAD]`` is the first one that is left; END is behind the last.
+    Operation ``i`` is called at event ``2 * i`` and returns at ``2 * i + 1`` (absent if it never
+    returned). ``following[head]`` is the first remaining event; ``end`` follows the last.
     """
 
     def __init__(self, operations: Sequence[Operation]) -> None:
@@ -150,12 +152,12 @@ class _Events:
         self._join(before, self.end)
 
     def lift(self, call: int, *, returned: bool) -> None:
-        """The operation with that call is done."""
+        """Remove the events of the operation with this call."""
         for event in (call, call + 1) if returned else (call,):
             self._join(self.previous[event], self.following[event])
 
     def put_back(self, call: int, *, returned: bool) -> None:
-        """Undo ``lift``; the last one first."""
+        """Undo ``lift``, in reverse order of the calls."""
         for event in (call + 1, call) if returned else (call,):
             self.following[self.previous[event]] = event
             self.previous[self.following[event]] = event
@@ -180,7 +182,7 @@ def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _F
         if not left:
             return _Found(Verdict.OK, [i for i, _ in path], state)
         i = event >> 1
-        returns = event == events.end or bool(event & 1)  # and is not done yet
+        returns = event == events.end or bool(event & 1)  # of an operation not linearized yet
         never_was = returns and event != events.end and perhaps[i]
         if returns and not (never_was and (done | 1 << i, state) not in seen):
             if not path:
@@ -194,7 +196,7 @@ def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _F
         answer = NEVER if perhaps[i] else operations[i].answer
         after = state if never_was else model.step(state, operations[i].what, answer)
         way = (done | 1 << i, after)
-        idle = after == state and not returned[i]  # nobody can tell whether it was done
+        idle = after == state and not returned[i]  # its execution would be unobservable
         if after is None or idle or way in seen:
             event = events.following[event]
             continue
@@ -209,14 +211,14 @@ def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _F
     return _Found(Verdict.UNKNOWN)
 
 
-# --- what went wrong, for a person -------------------------------------------------------------
+# --- explaining a violation --------------------------------------------------------------------
 
 
 def _witness(operations: list[Operation], model: Model, steps_max: int) -> str:
-    """The fewest answers that contradict each other, and how far an order gets with them.
+    """Describe a minimal set of contradictory results, and the longest order that fits them.
 
-    An answer is left out by claiming less: as if the operation had never returned. (Leaving out
-    the operation would claim more: that it had no effect.)
+    A result is omitted by weakening the history, as if the operation had never returned. (Omitting
+    the operation would strengthen the history: it would assert that the operation had no effect.)
     """
 
     def wrong(fewer: list[Operation], most: int = steps_max) -> bool:
@@ -239,7 +241,7 @@ def _witness(operations: list[Operation], model: Model, steps_max: int) -> str:
 def _shortest_wrong_beginning(
     operations: list[Operation], wrong: Callable[[list[Operation]], bool]
 ) -> list[Operation]:
-    """Until the first return at which no order is left."""
+    """The prefix of the history up to the first return that no order explains."""
     moments = sorted(each.returned for each in operations if each.returned is not None)
 
     def until(moment: float) -> list[Operation]:

@@ -1,15 +1,15 @@
-"""Decides whether clients that died have lost no more than the end of what they did. Pure.
+"""Checks that a client that died has lost only a suffix of its changes. Pure.
 
-A mount that writes back tells the servers of its changes soon after it made them, in their order.
-When it dies, what was synced is there, and of the rest a beginning
-(``docs/reference/guarantees.md``). So there is a moment in its life up to which all is done that
-returned by then, and after which nothing was ever begun. With one such moment for each life that
-ended so, the history must be linearizable.
+A write-back mount sends its changes to the servers in order, soon after it makes them. When it
+dies, its synced changes survive, and a prefix of the others (``docs/reference/guarantees.md``). Its
+run therefore has a cut-off point: every operation that returned before that point is applied, and
+none that began after it. With one such point for each run that ended in death, the history must be
+linearizable.
 
-What a client saw after that moment it saw of what is lost, so it says nothing.
+A client's reads after that point may reflect lost changes, and are ignored.
 
-Bytes that need chunks are no part of that order: as on a local disk, only a sync has them there
-before what comes later. And as there, a close may say that there was no room for some of them.
+Data that needs chunks is outside that order: as on a local disk, only a sync orders it before later
+changes. Also as on a local disk, a close may report that there was no space for some of it.
 """
 
 from collections.abc import Callable, Container, Hashable, Iterable, Iterator, Sequence
@@ -19,13 +19,13 @@ from .linearizability import NEVER, Operation, Verdict
 
 Judge = Callable[[Sequence[Operation]], Verdict]
 DONE = "ok"
-"""The answer of a change that was made."""
+"""The result of a successful change."""
 
 
 class Life:
-    """A mount, from its beginning to its end. What returned before ``synced`` is durable.
+    """One run of a mount. Operations that returned before ``synced`` are durable.
 
-    ``refused``: between these moments bytes were written for which there was no room later on.
+    ``refused``: the intervals in which data was written that was later refused for lack of space.
     """
 
     __slots__ = ("died", "refused", "synced")
@@ -36,34 +36,34 @@ class Life:
         self.refused: list[tuple[float, float]] = []
 
     def lost_some(self, now: float) -> None:
-        """A close has said so. Whatever was not synced may be among them."""
+        """Record that a close reported lost data. Any unsynced write may be affected."""
         self.refused.append((self.synced, now))
 
 
 class Lives:
-    """Whose life each operation belongs to, by the moment of its call."""
+    """Maps each operation, by the timestamp of its call, to the run of a mount."""
 
     def __init__(
         self,
         only_looks: Callable[[object], bool],
         is_unordered: Callable[[object], bool] = lambda what: False,
     ) -> None:
-        """``is_unordered``: whether a change may be lost without what was done after it."""
+        """``is_unordered``: whether a change may be lost while later changes survive."""
         self._only_looks = only_looks
         self._is_unordered = is_unordered
         self._mounts: dict[Hashable, Life] = {}
         self._of: dict[float, Life] = {}
 
     def of(self, mount: Hashable) -> Life:
-        """That of a mount."""
+        """The ``Life`` of a mount."""
         return self._mounts.setdefault(mount, Life())
 
     def note(self, called: float, life: Life) -> None:
-        """That operation is a part of it."""
+        """Assign the operation that was called at ``called`` to ``life``."""
         self._of[called] = life
 
     def judge(self, history: Sequence[Operation], judge: Judge) -> Verdict:
-        """The verdict, if each client that died has lost just what explains what others saw."""
+        """The verdict, if each dead client lost the suffix that best explains the other results."""
         history = [self._as_told(each) for each in history]
         verdict = judge(history)
         return (
@@ -73,7 +73,7 @@ class Lives:
         )
 
     def least(self, history: Sequence[Operation]) -> list[Operation]:
-        """What must be explained, however much was lost."""
+        """The weakest history: what must be linearizable however much was lost."""
         return list(self._without(map(self._as_told, history), self._dead, None))
 
     @property
@@ -82,7 +82,8 @@ class Lives:
         return sorted(dead, key=lambda life: (life.died, life.synced))
 
     def _search(self, history: Sequence[Operation], dead: Sequence[Life], judge: Judge) -> Verdict:
-        """Those who died first are decided first; of the others anything may be lost meanwhile."""
+        """Choose the cut-off points in order of death; undecided clients may lose any unsynced
+        change."""
         verdict = judge(list(self._without(history, dead, None)))
         if verdict is Verdict.VIOLATION or not dead:
             return verdict
@@ -94,7 +95,7 @@ class Lives:
         return Verdict.VIOLATION
 
     def _possible_ends(self, history: Sequence[Operation], life: Life) -> list[float]:
-        """Moments between which it makes a difference, the last one first."""
+        """The cut-off points that give different histories, the latest first."""
         found = {life.died, life.synced}
         for each in history:
             ordered = self._changes(each) and not self._is_unordered(each.what)
@@ -103,7 +104,7 @@ class Lives:
         return sorted((end for end in found if life.synced <= end <= life.died), reverse=True)
 
     def _as_told(self, each: Operation) -> Operation:
-        """It may be lost if a close has said so."""
+        """Make a write optional if a close has reported that it may be lost."""
         life = self._of.get(each.called)
         if life is None or not (self._changes(each) and self._is_unordered(each.what)):
             return each
@@ -114,8 +115,8 @@ class Lives:
     def _without(
         self, history: Iterable[Operation], lives: Container[Life], end: float | None
     ) -> Iterator[Operation]:
-        """The history, without what these clients did after ``end`` and lost. None: each thing that
-        was not synced may be lost or not."""
+        """The history without the operations that these clients lost after ``end``. If ``end`` is
+        None, each unsynced change may be lost or not."""
         for each in history:
             life = self._of.get(each.called)
             unordered = self._is_unordered(each.what)

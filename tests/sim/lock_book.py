@@ -1,9 +1,9 @@
-"""What lockers believe to hold, and whether they all can be right.
+"""Records which locks the lockers assume they hold, and checks that these beliefs are consistent.
 
-A belief counts as long as its client may act on it: the client lives, in the session in which it
-was told, and by its own clock the lease of that session is not over. Of those no two may conflict,
-and the metaservers must know each. Who believes in a session that is over is told as soon as he
-does anything with the file; until then he is wrong, and harmless.
+A belief counts as long as its client may act on it: the client is running, is in the session in
+which the lock was granted, and its session lease is valid by its own clock. No two such beliefs may
+conflict, and the metaservers must know each. A locker whose session has ended gets an error at its
+next use of the file; until then its belief is wrong but harmless.
 """
 
 from collections.abc import Callable
@@ -15,19 +15,19 @@ from .lock_watch import Lease
 
 
 class Client(NamedTuple):
-    """A mount in one life."""
+    """One run of a mount."""
 
     lease: Lease
     now_ns: Callable[[], int]
 
     def counts(self, session: int) -> bool:
-        """Whether it may act on what it was told in this session."""
+        """Whether the client may act on the grants of this session."""
         lease = self.lease
         return lease.session == session and lease.lease_until_ns > self.now_ns()
 
 
 class Belief(NamedTuple):
-    """Somebody was told that he has it, under a token that is at most this one."""
+    """A locker's belief that it holds a lock, with a fencing token of at most ``token``."""
 
     name: str
     client: Client
@@ -49,7 +49,7 @@ class Book:
         self._past: list[Belief] = []
 
     def begin(self, belief: Belief) -> None:
-        """It was granted, and told."""
+        """Record a lock whose grant has reached the locker."""
         for past in self._past:
             if past.what.conflicts(belief.what) and past.token >= belief.token:
                 raise ViolationError(
@@ -62,7 +62,7 @@ class Book:
         self.look()
 
     def end(self, what: Range) -> None:
-        """It is about to be given back."""
+        """Record that a range is about to be released."""
         self._beliefs = [
             belief._replace(what=part)
             for belief in self._beliefs
@@ -70,15 +70,15 @@ class Book:
         ]
 
     def forget(self, name: str) -> None:
-        """All that he believed: it is over."""
+        """Discard all beliefs of a locker."""
         self._beliefs = [belief for belief in self._beliefs if belief.name != name]
 
     def of(self, name: str) -> list[Range]:
-        """What he believes."""
+        """The ranges that a locker assumes it holds."""
         return [belief.what for belief in self._beliefs if belief.name == name]
 
     def look(self) -> None:
-        """All that count must agree."""
+        """Check that all beliefs that count are consistent."""
         beliefs = [belief for belief in self._beliefs if belief.counts]
         for at, one in enumerate(beliefs):
             if not self._ledger.covers(one.what):

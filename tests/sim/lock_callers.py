@@ -1,5 +1,7 @@
-"""Callers that try for the same few locks, beside what other callers do: locks are objects of the
-same history. Nobody waits here; who waits is a matter of ``lockers.py``."""
+"""Callers that also contend for a few locks, which are objects of the same history.
+
+These callers never block; ``lockers.py`` covers blocking requests.
+"""
 
 from typing import Any
 
@@ -13,14 +15,14 @@ from .lock_objects import BLOCKED, OK, Ended, Free, Holder, Holders, TryLock
 from .objects import Read
 
 LOCKS = REGISTERS
-"""On the same files: two of them, so that runs without locks are what they were."""
+"""The locks use the two register files, so that runs without locks are unaffected."""
 WHOLE = LOCKS[0]
-"""This one is flock(2)'s, the other one fcntl(2)'s."""
+"""This lock is a flock(2) lock; the other is an fcntl(2) lock."""
 OWNERS = 2
 
 
 class LockCaller(Caller):
-    """One of them."""
+    """A caller that acquires, releases and lists locks."""
 
     _session = 0
     _last_answer: float = 0
@@ -36,7 +38,7 @@ class LockCaller(Caller):
         self._may_end()
 
     def _may_end(self) -> None:
-        """From now on the session ends, sooner or later."""
+        """Record that the session may end at any time from now on."""
         if self._session:
             for lock in LOCKS:
                 self._history.call(self.host, Ended(lock, self._session))

@@ -1,13 +1,13 @@
-"""What a lock table may do, whoever keeps it: it is told what was granted, and says what is wrong.
-Pure.
+"""The specification of a lock table: it receives the grants and reports violations. Pure.
 
-It decides nothing. Each entry of the log that has to do with locks is told as it was carried out,
-and then these must hold:
+It makes no decisions. Each lock-related log entry is reported to it as it was applied, and these
+invariants must then hold:
 
-- nobody holds what conflicts with what somebody else holds;
-- a grant's token is the number of its entry, so that tokens rise;
-- who waits is not overtaken by a conflicting one that came later, unless he waits for that one;
-- nobody waits for nothing, and nobody waits in a circle (fcntl(2)'s locks).
+- no two owners hold conflicting locks;
+- the token of a grant is the index of its entry, so tokens increase;
+- a waiter is not overtaken by a later conflicting request, unless it waits for that request's
+  owner;
+- no request waits without a cause, and there is no deadlock (among fcntl(2) locks).
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,7 +17,7 @@ from tidefs.fs.messages.locks import LockKind
 
 
 class Owner(NamedTuple):
-    """Who locks: fcntl(2) and flock(2) do not see each other."""
+    """The owner of a lock. fcntl(2) and flock(2) locks are independent of each other."""
 
     kind: LockKind
     session: int
@@ -25,7 +25,7 @@ class Owner(NamedTuple):
 
 
 class Range(NamedTuple):
-    """Bytes ``start`` to ``end - 1`` of a file, as somebody holds or wants them."""
+    """Bytes ``start`` to ``end - 1`` of a file, as held or requested by an owner."""
 
     who: Owner
     inode: int
@@ -34,7 +34,7 @@ class Range(NamedTuple):
     end: int
 
     def conflicts(self, other: "Range") -> bool:
-        """Whether not both can be held."""
+        """Whether the two locks cannot be held together."""
         return (
             self.who != other.who
             and self.who.kind is other.who.kind
@@ -46,36 +46,37 @@ class Range(NamedTuple):
 
 
 class Ledger:
-    """All locks of all files, as far as it was told."""
+    """All reported locks of all files."""
 
     def __init__(self) -> None:
         self.held: list[Range] = []
         self.waiting: dict[int, Range] = {}
-        """By ticket: the number of the entry that asked."""
+        """The waiting requests by ticket: the index of the requesting entry."""
 
     # --- what happened -------------------------------------------------------------------------
 
     def granted(self, index: int, wanted: Range, token: int) -> Iterator[str]:
-        """At once, by the entry ``index``; an older token is that of a lock that it had already."""
+        """Record a grant by the entry ``index``. An older token denotes a lock that was already
+        held."""
         if token != index and not self.covers(wanted, same_mode=True):
             yield f"the entry {index} grants {wanted} with the token {token}"
         if token == index:
             yield from self._hold(wanted, index)
 
     def granted_at_once(self, index: int, wanted: Range, token: int) -> Iterator[str]:
-        """As ``granted``, to one that would have waited: he has a place in the queue."""
+        """Like ``granted``, for a blocking request, which must respect the queue order."""
         if token == index:
             yield from self._overtaken(index, wanted)
         yield from self.granted(index, wanted, token)
 
     def queued(self, index: int, wanted: Range, ticket: int) -> Iterator[str]:
-        """Somebody waits from now on."""
+        """Record a request that starts to wait."""
         if ticket != index:
             yield f"the entry {index} gives the ticket {ticket}"
         self.waiting[ticket] = wanted
 
     def served(self, index: int, session: int, ticket: int, token: int) -> Iterator[str]:
-        """Somebody who waited holds it now."""
+        """Record a grant to a waiting request."""
         wanted = self.waiting.get(ticket)
         if wanted is None or wanted.who.session != session:
             yield f"session {session} is granted ticket {ticket}, which is {wanted}"
@@ -85,29 +86,29 @@ class Ledger:
         yield from self.granted(index, wanted, token)
 
     def unlocked(self, given: Range) -> None:
-        """Its owner holds nothing there."""
+        """Record that the owner has released a range."""
         self.held = [part for one in self.held for part in without(one, given)]
 
     def withdrawn(self, ticket: int) -> None:
-        """Nobody waits under this ticket."""
+        """Record that the request with this ticket was withdrawn."""
         self.waiting.pop(ticket, None)
 
     def ended(self, session: int) -> None:
-        """A session is over, and all its locks with it."""
+        """Record the end of a session, which releases all its locks."""
         self.held = [one for one in self.held if one.who.session != session]
         self.waiting = {
             ticket: one for ticket, one in self.waiting.items() if one.who.session != session
         }
 
     def gone(self, inode: int) -> None:
-        """A file is gone, and its locks with it."""
+        """Record the deletion of a file, which releases all its locks."""
         self.held = [one for one in self.held if one.inode != inode]
         self.waiting = {ticket: one for ticket, one in self.waiting.items() if one.inode != inode}
 
-    # --- what must hold ------------------------------------------------------------------------
+    # --- invariants ----------------------------------------------------------------------------
 
     def findings(self) -> Iterator[str]:
-        """What is wrong with those that wait, when an entry has been carried out."""
+        """The violations among the waiting requests, after an entry has been applied."""
         for ticket, one in self.waiting.items():
             if not self.in_the_way(one) and not any(self._ahead(ticket, one)):
                 yield f"{one} waits under {ticket}, and nothing is in its way"
@@ -115,11 +116,12 @@ class Ledger:
                 yield f"{one} waits under {ticket} for its own owner: a deadlock"
 
     def in_the_way(self, wanted: Range) -> list[Range]:
-        """What is held and conflicts with it."""
+        """The held locks that conflict with ``wanted``."""
         return [one for one in self.held if one.conflicts(wanted)]
 
     def covers(self, what: Range, *, same_mode: bool = False) -> bool:
-        """Whether its owner holds all of it, in this mode (or in a stronger one)."""
+        """Whether the owner holds the whole range in this mode (or, unless ``same_mode``, a
+        stronger one)."""
         at = what.start
         for one in sorted(self.held, key=lambda held: held.start):
             if (one.who, one.inode) != (what.who, what.inode) or one.start > at:
@@ -129,11 +131,11 @@ class Ledger:
         return at >= what.end
 
     def closes_circle(self, wanted: Range) -> bool:
-        """Whether somebody who holds what is in its way waits for its owner."""
+        """Whether the holder of a conflicting lock waits for the owner of ``wanted``."""
         first = [one.who for one in self.in_the_way(wanted)]
         return wanted.who in self._waited_for(first, queue=False)
 
-    # --- inside --------------------------------------------------------------------------------
+    # --- internals -----------------------------------------------------------------------------
 
     def _hold(self, wanted: Range, index: int) -> Iterator[str]:
         for other in self.in_the_way(wanted):
@@ -154,8 +156,8 @@ class Ledger:
         )
 
     def _waited_for(self, first: Iterable[Owner], *, queue: bool = True) -> set[Owner]:
-        """Whom these wait for, over any number of others: for what is held, and in the ``queue``
-        for those who came earlier (unless they wait for him: then he goes past)."""
+        """The owners that ``first`` wait for, transitively: holders and, with ``queue``, earlier
+        waiters. (A request overtakes an earlier waiter that waits for its owner.)"""
         todo, found = list(first), set[Owner]()
         while todo:
             who = todo.pop()
@@ -171,7 +173,7 @@ class Ledger:
 
 
 def without(one: Range, given: Range) -> list[Range]:
-    """What is left of ``one`` when its owner gives ``given`` back."""
+    """The parts of ``one`` that remain when its owner releases ``given``."""
     if (one.who, one.inode) != (given.who, given.inode):
         return [one]
     parts = [

@@ -1,7 +1,7 @@
-"""What a lock is in a history when nobody interferes: who holds it, and the newest token. Pure.
+"""The sequential specification of a lock: its holders and its newest token. Pure.
 
-Nobody waits here: who cannot have it is told so. A session's end takes its locks away; it is an
-operation of its own, which nobody asked for, and after it that session is answered nothing more.
+Requests never block: a conflicting request is refused. The end of a session releases its locks. It
+is an operation of its own that no caller requests, and all later requests of that session fail.
 """
 
 from typing import NamedTuple, TypeAlias
@@ -15,7 +15,7 @@ LOST = -1
 
 
 class Holder(NamedTuple):
-    """Who has it. ``token`` says since when."""
+    """A holder of the lock. ``token`` identifies the grant."""
 
     session: int
     owner: int
@@ -25,12 +25,12 @@ class Holder(NamedTuple):
 
 Held: TypeAlias = tuple[Holder, ...]
 State: TypeAlias = tuple[Held, int, tuple[int, ...]]
-"""Who holds it, the newest token, and which sessions are over; () in the beginning."""
+"""The holders, the newest token, and the ended sessions; initially ()."""
 
 
 class TryLock(NamedTuple):
-    """Take it, or be told BLOCKED; the answer is the token. ``whole``: as flock(2), which gives up
-    what it had before it tries."""
+    """Acquire the lock and return the token, or return BLOCKED. ``whole``: as flock(2), which
+    releases the owner's existing lock before the attempt."""
 
     lock: str
     session: int
@@ -40,7 +40,7 @@ class TryLock(NamedTuple):
 
 
 class Free(NamedTuple):
-    """Give it back, if it is held."""
+    """Release the lock, if it is held."""
 
     lock: str
     session: int
@@ -48,13 +48,13 @@ class Free(NamedTuple):
 
 
 class Holders(NamedTuple):
-    """Who holds it: (session, owner, exclusive, token), sorted."""
+    """List the holders: (session, owner, exclusive, token), sorted."""
 
     lock: str
 
 
 class Ended(NamedTuple):
-    """The session is over."""
+    """The end of a session."""
 
     lock: str
     session: int
@@ -64,8 +64,8 @@ ON_LOCKS = (TryLock, Free, Holders, Ended)
 
 
 def do(state: State | tuple[()], what: object, answer: object) -> tuple[State, object]:
-    """The state afterwards, and the answer. Of an answer that is a token only the server knows
-    which: one that is newer than all before is right."""
+    """Return the next state and the result. Only the server determines the value of a token, so any
+    token above all earlier ones is accepted."""
     held, newest, over = state or ((), 0, ())
     if isinstance(what, TryLock | Free) and what.session in over:
         return (held, newest, over), "SESSION_EXPIRED"
@@ -83,7 +83,7 @@ def do(state: State | tuple[()], what: object, answer: object) -> tuple[State, o
 
 
 def matches(expected: object, answer: object) -> bool:
-    """Whether the answer is as expected: a token that was lost may be any."""
+    """Whether the result is as expected. A lost token matches any token."""
     if isinstance(expected, tuple) and isinstance(answer, tuple):
         if len(expected) != len(answer):
             return False

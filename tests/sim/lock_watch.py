@@ -1,10 +1,10 @@
-"""Looks on while the metaservers carry out what the log says about locks and sessions.
+"""Monitors the metaservers as they apply log entries about locks and sessions.
 
-What may happen to locks stands in ``lock_ledger.py``. And a session may not be ended for its
-silence as long as its client's own clock says that it must live: who holds a lock relies on that.
+``lock_ledger.py`` has the rules for locks. In addition, a session must not expire while its lease
+is valid by its client's clock: lock holders rely on that.
 
-Requests that are refused are not in the log. Whoever makes one can say so before, and is told
-afterwards whether there ever was a reason to refuse it.
+Refused requests are not in the log. A caller can register a request beforehand, and learns
+afterwards whether there was ever a reason to refuse it.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -32,8 +32,8 @@ class Lease(Protocol):
 
 
 class Asked:
-    """A request for a lock that is under way. ``blocked``, ``in_circle``: at some moment of it
-    somebody else had a conflicting one, or it would have closed a circle."""
+    """A lock request in progress. ``blocked``, ``in_circle``: at some time during the request,
+    another owner held a conflicting lock, or waiting would have caused a deadlock."""
 
     def __init__(self, wanted: Range) -> None:
         self.wanted = wanted
@@ -41,13 +41,13 @@ class Asked:
         self.in_circle = False
 
     def look(self, ledger: Ledger) -> None:
-        """Now is such a moment."""
+        """Update the flags from the current state of the ledger."""
         self.blocked = self.blocked or bool(ledger.in_the_way(self.wanted))
         self.in_circle = self.in_circle or ledger.closes_circle(self.wanted)
 
 
 class LockWatch:
-    """One run's."""
+    """The lock monitor of one run."""
 
     def __init__(self, trace: Trace) -> None:
         self.ledger = Ledger()
@@ -60,21 +60,21 @@ class LockWatch:
 
     @contextmanager
     def connected(self, host: str, lease: Lease, now_ns: Callable[[], int]) -> Iterator[None]:
-        """While this lasts a client lives there, with that clock."""
+        """Within this context, a client with this session and clock runs on ``host``."""
         own = self._leases[host] = lease, now_ns
         try:
             yield
         finally:
-            if self._leases.get(host) is own:  # else the next client there lives already
+            if self._leases.get(host) is own:  # otherwise the next client has already started
                 del self._leases[host]
 
     def has_ended(self, session: int) -> bool:
-        """Whether the metaservers have ended it."""
+        """Whether the metaservers have ended the session."""
         return session in self._ended
 
     @contextmanager
     def asking(self, wanted: Range) -> Iterator[Asked]:
-        """While this lasts, it is under way."""
+        """Within this context, a request for ``wanted`` is in progress."""
         asked = Asked(wanted)
         self._asked[asked] = None
         asked.look(self.ledger)
@@ -93,7 +93,7 @@ class LockWatch:
         reply: object,
         effects: Sequence[Effect],
     ) -> bool:
-        """The entry at ``index`` was applied, for the first time anywhere; whether it was about
+        """Record the first application of the entry at ``index``; return whether it concerned
         locks."""
         told = self._tell(index, session, request, reply)
         if told is None:
@@ -114,13 +114,13 @@ class LockWatch:
         return True
 
     def compare(self, held: Iterable[Range]) -> None:
-        """These are held according to the state, after the last entry that was carried out."""
+        """Compare the ledger with ``held``, the locks in the state after the last applied entry."""
         shown, expected = _joined(held), _joined(self.ledger.held)
         if shown != expected:
             more, fewer = shown - expected, expected - shown
             self._complain([f"the state has also {more} and lacks {fewer}"])
 
-    # --- inside --------------------------------------------------------------------------------
+    # --- internals -----------------------------------------------------------------------------
 
     def _tell(
         self, index: int, session: int, request: Request[Any], reply: object
@@ -146,7 +146,7 @@ class LockWatch:
     def _set(self, index: int, wanted: Range, request: SetLock, reply: object) -> Iterator[str]:
         had_it = isinstance(reply, LockAnswer) and reply.token not in (0, index)
         if request.kind is request.kind.WHOLE and not had_it:
-            self.ledger.unlocked(wanted)  # flock(2): what it had is given up first
+            self.ledger.unlocked(wanted)  # flock(2) releases the existing lock first
         if not isinstance(reply, LockAnswer):
             return
         if not reply.token:
@@ -180,7 +180,7 @@ def _range(session: int, request: SetLock | Unlock) -> Range:
 
 
 def _joined(ranges: Iterable[Range]) -> set[Range]:
-    """Neighbours of one owner and mode as one."""
+    """Merge adjacent ranges of the same owner and mode."""
     found: list[Range] = []
     for one in sorted(ranges, key=lambda each: (each.who, each.inode, each.start)):
         last = found[-1] if found else None

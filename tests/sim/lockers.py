@@ -1,5 +1,7 @@
-"""Applications that lock files through their mounts, as flock(2) and fcntl(2) have it, and hold
-each other up: they wait, try, convert, are interrupted, close in circles, and die."""
+"""Applications that contend for flock(2) and fcntl(2) locks through their mounts.
+
+They wait, try, convert locks, are interrupted, deadlock, and die.
+"""
 
 from functools import partial
 
@@ -28,14 +30,14 @@ DOINGS = ("flock", "flock", "ranges", "ranges", "ranges", "convert", "interrupte
 
 
 class Locker(Sharer):
-    """One process."""
+    """A process that locks files."""
 
     def __init__(self, cluster: Cluster, name: str, number: int, book: Book) -> None:
         super().__init__(cluster, name)
         self._process = number + 1
         self._book = book
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- life cycle ----------------------------------------------------------------------------
 
     async def prepare(self, user: User) -> None:
         if self._process == 1:
@@ -50,13 +52,13 @@ class Locker(Sharer):
         self._book.forget(self.name)
         await super()._close_all()
 
-    # --- what it does --------------------------------------------------------------------------
+    # --- actions -------------------------------------------------------------------------------
 
     async def _step(self) -> None:
         try:
             await getattr(self, f"_{self._random.choice(DOINGS)}")()
             await self._unlock_all()
-        except TideError:  # WOULD_BLOCK or DEADLOCK: so it gives way
+        except TideError:  # WOULD_BLOCK or DEADLOCK: back off
             await self._unlock_all()
 
     async def _flock(self) -> None:
@@ -72,7 +74,7 @@ class Locker(Sharer):
             await self._wait(HOLD_MAX_S)
 
     async def _ranges(self) -> None:
-        """Who does this in another order than others do may close a circle."""
+        """Lock several ranges. Lockers that use different orders may deadlock."""
         for _ in range(self._random.randint(1, RANGES_MAX)):
             file = await self._some_file()
             await self._lock(file, self._some_range(), wait=True, flock=False)
@@ -111,7 +113,7 @@ class Locker(Sharer):
                 self._check_refusal(text, asked, error, wait=wait)
                 raise
         if not self._is_in(asked):
-            return  # asked in a session that was over before: which one it is, is not known here
+            return  # the request began in an ended session: the granting session is unknown
         belief = Belief(self.name, self._client(), asked.wanted, 0)
         if not belief.counts:
             return
@@ -121,7 +123,8 @@ class Locker(Sharer):
             self._book.begin(belief._replace(token=token))
 
     def _give_up_for(self, wanted: Range) -> None:
-        """What it has there may be taken from it before it gets the new one."""
+        """Drop the belief in an existing lock that may be released before the new one is
+        granted."""
         if wanted.who.kind is LockKind.WHOLE or not wanted.exclusive:
             self._book.end(wanted)
 
@@ -159,7 +162,7 @@ class Locker(Sharer):
         end = self._random.choice((start + 1, start + 2, LOCK_END))
         return LockRange(self._random.random() < 0.6, start, end, self._process)
 
-    # --- names of things -----------------------------------------------------------------------
+    # --- helpers -------------------------------------------------------------------------------
 
     def _range(self, file: OpenFile, lock: LockRange, *, flock: bool) -> Range:
         owner = file.owner(self._process, flock=flock)
@@ -172,7 +175,7 @@ class Locker(Sharer):
         return self._cluster.watch.locks.asking(self._range(file, lock, flock=flock))
 
     def _is_in(self, asked: Asked) -> bool:
-        """Whether the session is still the one in which it began to ask."""
+        """Whether the session in which the request began is still the current session."""
         session = asked.wanted.who.session
         ended = self._cluster.watch.locks.has_ended(session)
         return self._client().lease.session == session and not ended

@@ -1,11 +1,13 @@
-"""Applications that deliver mail: whoever was told that a message is delivered finds it there.
+"""Applications that deliver mail: every acknowledged message must be in its mailbox.
 
-Each has a directory with a mailbox, to which it appends, mostly under a lock; and now and then it
-removes it, for a new one. All of them, on all mounts, take numbers from one spool: a number is
-whose file of that name is there when the directory was synced.
+Each application has a directory with a mailbox, to which it appends, usually under a lock.
+Occasionally it replaces the mailbox with a new one. All applications, on all mounts, take numbers
+from one spool: a number belongs to the application that has created the file of that name and
+synced the directory.
 
-A disk may be full, and a session may end. Then some call on the file or directory fails between the
-write and the end of its close, or the sync of the directory: an error is allowed, silence is not.
+A disk may be full, and a session may end. Then a call on the file or directory must fail between
+the write and the end of the close, or the sync of the directory: an error is allowed, a silent loss
+is not.
 """
 
 import os
@@ -26,32 +28,32 @@ SPOOL: Path = (b"spool",)
 IN_A_ROW_MAX = 3
 NUMBERS_MAX = 8
 BETWEEN_MAX_S = 0.2
-"""Between two writes: a turn to append is over by then, or not."""
+"""The maximum pause between two writes: the append lock may or may not be released meanwhile."""
 FIRST_UID = 2_000
 
 DOINGS = ("deliver", "deliver", "deliver", "take_numbers", "begin_anew")
 
 
 class Spool:
-    """The numbers, and who was told that he has them."""
+    """The numbers and their acknowledged owners."""
 
     def __init__(self) -> None:
         self.next = 0
         self._owners: dict[int, int] = {}
 
     def passed(self, number: int) -> None:
-        """Somebody has it."""
+        """Record that a number is taken."""
         self.next = max(self.next, number + 1)
 
     def take(self, number: int, uid: int) -> None:
-        """Synced, so it is his."""
+        """Record that ``uid`` owns a number, after the directory was synced."""
         if number in self._owners:
             raise ViolationError(f"{number} is taken by {uid} and by {self._owners[number]}")
         self._owners[number] = uid
         self.passed(number)
 
     async def check(self, user: User) -> None:
-        """Each is still whose it was."""
+        """Check that each number still has its owner."""
         there = {entry.name: entry.attributes.uid for entry in await user.entries(SPOOL)}
         for number, uid in self._owners.items():
             found = there.get(b"%d" % number)
@@ -60,16 +62,16 @@ class Spool:
 
 
 class Mailer(Sharer):
-    """One of them."""
+    """An application that delivers mail."""
 
     flags = os.O_RDWR | os.O_APPEND
     lost = LOST | {Code.EXISTS}
-    """A name that was taken when the session was over already may be somebody else's."""
+    """A name that was created after the session had ended may belong to another client."""
 
     def __init__(
         self, cluster: Cluster, name: str, number: int, spool: Spool, length_max: int, *, sync: bool
     ) -> None:
-        """``sync``: what is only closed may be lost, so it is synced before."""
+        """``sync``: data that is only closed may be lost in this run, so sync before closing."""
         super().__init__(cluster, name)
         self._directory: Path = (name.encode(),)
         self._number = number
@@ -101,7 +103,7 @@ class Mailer(Sharer):
     # --- the mailbox ---------------------------------------------------------------------------
 
     async def _make_box(self) -> None:
-        """With a name that it has not tried before."""
+        """Create a mailbox under a name that has not been tried before."""
         self._boxes += 1
         path = (*self._directory, b"%d" % self._boxes)
         await self._make(path)
@@ -112,7 +114,7 @@ class Mailer(Sharer):
         self._box = Journal(path, sync=self._sync)
 
     async def _begin_anew(self, box: Journal) -> None:
-        """Nobody has it open any more, so its room is given back."""
+        """Replace the mailbox. The old one is not open anywhere, so its space is freed."""
         self._box = None
         await self._ask(f"remove {as_text(box.path)}", partial(self.user.unlink, box.path))
         await self._make_box()
@@ -143,7 +145,7 @@ class Mailer(Sharer):
     # --- the spool -----------------------------------------------------------------------------
 
     async def _take_numbers(self, _box: Journal) -> None:
-        """Who takes several has the spool alone after a while."""
+        """Take several numbers, so that the mount eventually has exclusive use of the spool."""
         for _ in range(self._random.randint(1, NUMBERS_MAX)):
             await self._take_number()
 
@@ -153,14 +155,16 @@ class Mailer(Sharer):
         if not await self._make(path, uid):
             self._spool.passed(number)
             return
-        await self._wait(WRITE_BACK_MS / 1000)  # by then the servers may know of it, or not
+        # the write-back may or may not have happened by then
+        await self._wait(WRITE_BACK_MS / 1000)
         sync = partial(self.user.sync_directory, SPOOL)
         await self._ask(f"sync {as_text(SPOOL)}", sync)
         self._spool.take(number, uid)
         await self._close_all()
 
     async def _make(self, path: Path, uid: int = FIRST_UID) -> bool:
-        """Whether it was not there. As the kernel does, it looks first."""
+        """Create a file unless it exists; return whether it was created. Like the kernel, look it
+        up first."""
 
         async def make() -> bool:
             try:

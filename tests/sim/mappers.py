@@ -1,13 +1,12 @@
-"""Programs that map files and write to them by write(2) as well, several on each mount, and others
-on other mounts that look on.
+"""Programs that map files and also use write(2), several per mount, observed from other mounts.
 
-A file is a row of units of some bytes, each of which is a register: whatever a program stores, or
-writes, fills some of them. Neighbours in one page are written in both ways at the same time. All
-programs note what they see in the book of ``close_to_open.py``: on one mount no write is lost to
-its other programs, and other mounts see what is published.
+A file is a sequence of small units, each of which is a register: every store or write fills some of
+them. Adjacent units in one page are written by both methods concurrently. All programs record their
+observations in the book of ``close_to_open.py``: programs on one mount never miss each other's
+writes, and other mounts see published data.
 
-The kernel writes back whole pages, so each page is written to by programs of one mount only; and
-where a close(2) replaces the whole file, each file is.
+The kernel writes back whole pages, so only programs of one mount write to each page. In modes where
+close(2) replaces the whole file, the same applies to each file.
 """
 
 import os
@@ -33,7 +32,7 @@ T = TypeVar("T")
 DIRECTORY: Path = (b"mapped",)
 UNIT_BYTES = PAGESIZE // 8
 PAGES = 2
-"""Of each file are used: the last ones."""
+"""The number of pages that are used at the end of each file."""
 FIRST_TAG = 100_000
 IN_A_ROW_MAX = 12
 PAUSE_IN = 0.2
@@ -43,7 +42,8 @@ DOINGS = (*("load", "load", "store", "store", "read", "write", "write"), "sync")
 
 
 class Place(NamedTuple):
-    """Where in its files a program works. ``mount``: the number of its mount among ``mounts``."""
+    """Determines which pages a program writes. ``mount``: the index of its mount among
+    ``mounts``."""
 
     mode: Mode
     mount: int
@@ -51,7 +51,7 @@ class Place(NamedTuple):
 
 
 class Mapper(Sharer):
-    """One of them."""
+    """A program that maps files."""
 
     def __init__(
         self,
@@ -78,7 +78,7 @@ class Mapper(Sharer):
     # --- as a Worker ---------------------------------------------------------------------------
 
     async def prepare(self, user: User) -> None:
-        """The files are there."""
+        """Create the files."""
         if self._number:
             return
         for shared in self._shared:
@@ -156,10 +156,10 @@ class Mapper(Sharer):
     def _publish(self, visit: "Visit", called: float) -> None:
         self._ledger.publish(self._mount, f"{visit.shared.name}/", called, self._ledger.now())
 
-    # --- looking -------------------------------------------------------------------------------
+    # --- reading -------------------------------------------------------------------------------
 
     async def _load(self, visit: "Visit") -> None:
-        """What others did may be as old as the page."""
+        """Read through the mapping. Data of other mounts may be as old as the page."""
         unit = self._random.choice(self._units(visit.shared))
         load = partial(visit.file.load, unit * UNIT_BYTES, UNIT_BYTES)
         called = self._ledger.now()
@@ -197,7 +197,7 @@ class Mapper(Sharer):
             await self._change(visit, [unit], "store", visit.file.store)
 
     async def _write(self, visit: "Visit") -> None:
-        """write(2): where each is committed, it is published when it returns."""
+        """write(2). In write-through modes the data is published when the call returns."""
         units = self._own_units(visit.shared)
         if units:
             visit.wrote = True
@@ -225,7 +225,8 @@ class Mapper(Sharer):
         return written
 
     async def _of_file(self, text: str, ask: Callable[[], Awaitable[T]]) -> T:
-        """An error says that what was written before may be lost, whoever wrote it here."""
+        """Call ``ask``. An error means that earlier writes of any program on this mount may be
+        lost."""
         try:
             return await self._ask(text, ask)
         except LostError:
@@ -235,11 +236,11 @@ class Mapper(Sharer):
     # --- choosing ------------------------------------------------------------------------------
 
     def _units(self, shared: SharedFile) -> range:
-        """Those that are used."""
+        """The units that are used."""
         return range(shared.units)[-PAGES * PAGESIZE // UNIT_BYTES :]
 
     def _own_units(self, shared: SharedFile) -> Sequence[int]:
-        """Those to which this mount writes."""
+        """The units to which this mount writes."""
         place, units = self._place, self._units(shared)
         if place.mode.sessions:
             return units if self._shared.index(shared) % place.mounts == place.mount else ()
@@ -248,7 +249,7 @@ class Mapper(Sharer):
         return [unit for page in pages[place.mount :: place.mounts] for unit in page]
 
     def _some(self, units: Sequence[int]) -> Sequence[int]:
-        """One after the other."""
+        """A random run of consecutive units."""
         first = self._random.randrange(len(units))
         return units[first : self._random.randint(first + 1, len(units))]
 
@@ -258,7 +259,7 @@ class Mapper(Sharer):
 
 
 class Visit:
-    """A file that is open and mapped ``since`` then. ``wrote``: by write(2)."""
+    """A file that has been open and mapped since ``since``. ``wrote``: write(2) was used."""
 
     def __init__(self, shared: SharedFile, file: Descriptor, since: float) -> None:
         self.shared = shared

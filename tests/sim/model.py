@@ -1,7 +1,7 @@
-"""The model tree: what a correct file system would answer to each operation. Pure.
+"""The model tree: the result that a correct file system gives for each operation. Pure.
 
-One client (or one task of it) owns a tree, so the answers are exact. Paths are tuples of names
-below the tree's root. Failures are TideErrors with the code that the real one must give.
+One client (or one of its tasks) owns a tree, so the results are exact. Paths are tuples of names
+below the tree's root. Failures are TideErrors with the code that the real file system must return.
 """
 
 from dataclasses import dataclass, field
@@ -18,7 +18,7 @@ Path = tuple[bytes, ...]
 
 @dataclass(eq=False)
 class Node:
-    """One inode. ``inode`` is learned at the first look and must then stay the same."""
+    """One inode. ``inode`` is learnt at the first observation and must not change afterwards."""
 
     kind: Kind
     mode: int
@@ -27,11 +27,11 @@ class Node:
     target: bytes = b""
     file: FileModel = field(default_factory=FileModel)
     xattrs: dict[bytes, bytes] = field(default_factory=dict)
-    mtime_ns: int | None = None  # when it was set and nothing was written since
+    mtime_ns: int | None = None  # known only if set explicitly, with no write since
     inode: int | None = None
 
     def see(self, seen: Attributes) -> str | None:
-        """What is wrong with these attributes, if anything."""
+        """Describe why the observed attributes are wrong, or return None."""
         if self.inode is None:
             self.inode = seen.inode
         for what, wanted, got in (
@@ -62,10 +62,10 @@ class Tree:
     def __init__(self, mode: int = 0o755) -> None:
         self.root = Node(Kind.DIRECTORY, mode)
 
-    # --- looking -------------------------------------------------------------------------------
+    # --- reading -------------------------------------------------------------------------------
 
     def find(self, path: Path) -> Node:
-        """NO_ENTRY, NOT_A_DIRECTORY."""
+        """The node at a path. Errors: NO_ENTRY, NOT_A_DIRECTORY."""
         node = self.root
         for name in path:
             if node.kind is not Kind.DIRECTORY:
@@ -90,7 +90,7 @@ class Tree:
     # --- changing ------------------------------------------------------------------------------
 
     def make(self, path: Path, node: Node) -> Node:
-        """A new name for a new node. EXISTS."""
+        """Add a new node under a new name. Errors: EXISTS."""
         parent = self._parent(path)
         if path[-1] in parent.names:
             _fail(Code.EXISTS, path)
@@ -99,7 +99,7 @@ class Tree:
         return node
 
     def link(self, path: Path, new_path: Path) -> None:
-        """NOT_PERMITTED for directories."""
+        """link(2). Errors: NOT_PERMITTED for directories."""
         node = self.find(path)
         parent = self._parent(new_path)
         if new_path[-1] in parent.names:
@@ -111,14 +111,14 @@ class Tree:
         _touch(parent)
 
     def unlink(self, path: Path) -> None:
-        """IS_A_DIRECTORY."""
+        """unlink(2). Errors: IS_A_DIRECTORY."""
         node = self.find(path)
         if node.kind is Kind.DIRECTORY:
             _fail(Code.IS_A_DIRECTORY, path)
         self._take_out(path)
 
     def rmdir(self, path: Path) -> None:
-        """NOT_A_DIRECTORY, NOT_EMPTY."""
+        """rmdir(2). Errors: NOT_A_DIRECTORY, NOT_EMPTY."""
         node = self.find(path)
         if node.kind is not Kind.DIRECTORY:
             _fail(Code.NOT_A_DIRECTORY, path)
@@ -154,7 +154,7 @@ class Tree:
         _touch(new_parent)
 
     def set_xattr(self, path: Path, name: bytes, value: bytes, flags: int) -> None:
-        """EXISTS with CREATE, NO_ATTRIBUTE with REPLACE."""
+        """setxattr(2). Errors: EXISTS with CREATE, NO_ATTRIBUTE with REPLACE."""
         node = self.find(path)
         if flags & XattrFlags.CREATE and name in node.xattrs:
             _fail(Code.EXISTS, path)
@@ -163,21 +163,21 @@ class Tree:
         node.xattrs[name] = value
 
     def get_xattr(self, path: Path, name: bytes) -> bytes:
-        """NO_ATTRIBUTE."""
+        """getxattr(2). Errors: NO_ATTRIBUTE."""
         node = self.find(path)
         if name not in node.xattrs:
             _fail(Code.NO_ATTRIBUTE, path)
         return node.xattrs[name]
 
     def remove_xattr(self, path: Path, name: bytes) -> None:
-        """NO_ATTRIBUTE."""
+        """removexattr(2). Errors: NO_ATTRIBUTE."""
         self.get_xattr(path, name)
         del self.find(path).xattrs[name]
 
-    # --- accidents -----------------------------------------------------------------------------
+    # --- faults --------------------------------------------------------------------------------
 
     def files(self) -> list[FileModel]:
-        """Every file's bytes, hard links once."""
+        """The data model of every file; a file with hard links appears once."""
         found = {id(node): node.file for _, node in self.paths() if node.kind is Kind.FILE}
         return list(found.values())
 

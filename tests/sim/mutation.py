@@ -1,4 +1,4 @@
-"""What a product broken on purpose is made of: lies of its ports, methods that are replaced."""
+"""The building blocks of mutations (deliberate defects): faulty ports and replaced methods."""
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
@@ -11,9 +11,9 @@ Patched = Callable[[], AbstractContextManager[object]]
 
 
 class Mutation(NamedTuple):
-    """What is broken: on the disks and in the clients, or in the product's code.
+    """A deliberate defect in the disks and clients, or in the product's code.
 
-    ``options``: what kind of runs may show it, where others only cost time.
+    ``options``: restricts the runs to those that can reveal the defect.
     """
 
     lies: Lies = Lies()
@@ -22,7 +22,7 @@ class Mutation(NamedTuple):
 
 
 def patching(kind: type | ModuleType, name: str, broken: Callable[[Any], Any]) -> Patched:
-    """While the context lasts ``kind.name`` is what ``broken`` makes of it."""
+    """A context in which ``kind.name`` is replaced by ``broken(original)``."""
 
     @contextmanager
     def patched() -> Iterator[None]:
@@ -37,7 +37,7 @@ def patching(kind: type | ModuleType, name: str, broken: Callable[[Any], Any]) -
 
 
 def all_of(*patches: Patched) -> Patched:
-    """Everything at once."""
+    """Combine several patches."""
 
     @contextmanager
     def patched() -> Iterator[None]:
@@ -55,9 +55,9 @@ def nothing(_before: Any) -> Any:
 
 
 def nothing_soon(_before: Any) -> Any:
-    """For ``patching``: a method with ``async`` that does nothing."""
+    """For ``patching``: an async method that does nothing."""
 
     async def do_nothing(*_: object, **__: object) -> None:
-        """As if that were enough."""
+        """Do nothing."""
 
     return do_nothing

@@ -1,4 +1,4 @@
-"""Mounts whose log of changes, or whose search for conflicts, is broken: see ``mutations.py``."""
+"""Mutations of the offline log and of conflict detection: see ``mutations.py``."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -24,7 +24,7 @@ from .options import WORKERS
 
 
 def _commits_later(commit: Any) -> Any:
-    """A change is answered before it is in the journal."""
+    """Acknowledge a change before it is in the journal."""
 
     def commit_some(self: Journal) -> None:
         if len(self._changed) > 100:
@@ -34,7 +34,7 @@ def _commits_later(commit: Any) -> Any:
 
 
 def _logs_what_was_not_sent(add: Any) -> Any:
-    """What the servers were asked for is taken for done, though the answer was lost."""
+    """Treat a request whose reply was lost as applied."""
 
     def add_others(
         self: OfflineLog, *arguments: Any, is_in_doubt: bool = False, **named: Any
@@ -46,7 +46,7 @@ def _logs_what_was_not_sent(add: Any) -> Any:
 
 
 def _forgets_what_is_sent(take_over: Any) -> Any:
-    """When the link goes, a batch in flight is taken for done."""
+    """Treat a batch that is in flight at a disconnection as applied."""
 
     def take_over_others(self: Emulator, changes: Sequence[Record], sent: SentBatch) -> list[str]:
         return take_over(self, changes[sent.changes :], sent._replace(changes=0))
@@ -55,7 +55,7 @@ def _forgets_what_is_sent(take_over: Any) -> Any:
 
 
 def _backwards(find_all: Any) -> Any:
-    """The newest changes are sent first."""
+    """Send the newest changes first."""
 
     def find(self: OfflineLog, after: int = 0) -> Iterator[tuple[int, LoggedChange]]:
         return reversed(list(find_all(self, after)))
@@ -64,7 +64,7 @@ def _backwards(find_all: Any) -> Any:
 
 
 def _any_version(base_of: Any) -> Any:
-    """What is sent replaces every version of a file."""
+    """Let an upload replace any version of a file."""
 
     def any_version(self: Batches, inode: int) -> Attributes:
         return replace(base_of(self, inode), change=0, data_version=0)
@@ -73,7 +73,7 @@ def _any_version(base_of: Any) -> Any:
 
 
 def _as_it_is(_before: Any) -> Any:
-    """What others have changed is taken for what was there before."""
+    """Mistake remote changes for the base version."""
 
     def before(_self: RemoteNamespace, _inode: int, now: Attributes) -> Attributes:
         return now
@@ -94,7 +94,7 @@ def _none_pending(_pending: Any) -> Any:
 
 
 def _always_equal(_is_equal: Any) -> Any:
-    """The bytes of others are taken for those of this machine."""
+    """Treat remote data as equal to the local data."""
 
     async def is_equal(*_: object) -> bool:
         return True
@@ -102,7 +102,7 @@ def _always_equal(_is_equal: Any) -> Any:
     return is_equal
 
 
-# --- which runs show it ------------------------------------------------------------------------
+# --- the runs that reveal each mutation --------------------------------------------------------
 
 ALONE = {
     **dict.fromkeys(WORKERS, 0),

@@ -1,4 +1,4 @@
-"""Locks, broken on purpose: see ``mutations.py``."""
+"""Mutations of locking: see ``mutations.py``."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -26,7 +26,7 @@ def _keeps_locks(_end_locks: Any) -> Any:
 
 
 def _forgets_the_first(waiting: Any) -> Any:
-    """Of several who wait, one is not looked at."""
+    """Skip the first of several waiters."""
     return lambda self, place: waiting(self, place)[1:] or waiting(self, place)
 
 
@@ -43,7 +43,7 @@ def _old_tokens(take: Any) -> Any:
 
 
 def _short_leases(begin: Any) -> Any:
-    """A session is over before its client knows."""
+    """Expire a session before its lease has ended on the client."""
 
     def begin_short(self: SessionLeases, lease_ms: int, **earlier: int) -> None:
         begin(self, lease_ms, **earlier)
@@ -67,7 +67,7 @@ def _takes_a_turn_unasked(_ensure_lock: Any) -> Any:
     return take
 
 
-# --- which runs show it ------------------------------------------------------------------------
+# --- the runs that reveal each mutation --------------------------------------------------------
 
 TWO: Mapping[str, Any] = {
     "members": 1,

@@ -1,4 +1,4 @@
-"""Mounts that work on the same files, broken on purpose: see ``mutations.py``."""
+"""Mutations of cache coherence between mounts: see ``mutations.py``."""
 
 from collections import deque
 from typing import Any
@@ -33,7 +33,7 @@ from .mutations_locks import FOR_EVER_NS, TWO
 
 DRIFT_TOO_FAR = 0.25
 
-# --- a mode that believes nothing --------------------------------------------------------------
+# --- a mode without caching --------------------------------------------------------------------
 
 
 def _reads_its_cache(_read_through: Any) -> Any:
@@ -44,7 +44,7 @@ def _reads_its_cache(_read_through: Any) -> Any:
 
 
 def _writes_later(_write_through: Any) -> Any:
-    """It is committed some seconds later, or when the file is closed."""
+    """Commit a write some seconds later, or when the file is closed."""
 
     async def write_later(self: PagedFiles, file: File, offset: int, data: Buffer) -> int:
         return self._write_now(file, offset, data)
@@ -53,7 +53,7 @@ def _writes_later(_write_through: Any) -> Any:
 
 
 def _shows_its_own(read_through: Any) -> Any:
-    """What is written here and not committed is seen here, and by nobody else."""
+    """Show uncommitted writes on the local mount, although no other mount can see them."""
 
     async def read_own(self: Reader, file: File, offset: int, length: int) -> Buffer:
         found = bytearray(await read_through(self, file, offset, length))
@@ -73,11 +73,11 @@ def _believes_attributes(_getattr: Any) -> Any:
     return believed
 
 
-# --- a mode that keeps close-to-open -----------------------------------------------------------
+# --- a mode with close-to-open consistency -----------------------------------------------------
 
 
 def _opens_what_it_knows(open_file: Any) -> Any:
-    """As a file that is promised is opened, which this one is not."""
+    """Open a file from the cache, as if the mount had a lease on it."""
 
     def open_known(self: FileOperations, inode: int, flags: int, **named: Any) -> Any:
         cached, files = self._attributes.get(inode), self._open_files._files
@@ -92,7 +92,7 @@ def _trusts_for_an_hour(_for_age: Any) -> Any:
     return lambda self, unchanged_ms: 3_600_000
 
 
-# --- a mode with promises ----------------------------------------------------------------------
+# --- a mode with leases ------------------------------------------------------------------------
 
 
 def _lease_for_ever(begin: Any) -> Any:
@@ -104,7 +104,8 @@ def _lease_for_ever(begin: Any) -> Any:
 
 
 def _drifts_too_far(_draw_drift: Any) -> Any:
-    """By more than CLOCK_DRIFT_PARTS: then a client believes when its session is over."""
+    """Exceed the bound of CLOCK_DRIFT_PARTS, so that a client uses its cache after its session
+    ends."""
     return lambda chance: chance.choice((-DRIFT_TOO_FAR, DRIFT_TOO_FAR))
 
 
@@ -113,7 +114,7 @@ def _consents(_is_free: Any) -> Any:
 
 
 def _recalls_late(end: Any) -> Any:
-    """Others are told of a change once it is done."""
+    """Recall leases only after the change is applied."""
 
     def recall_and_end(self: Coherence, pending: PendingChange) -> None:
         self._recalls.send(self._leases.recall(pending.session, pending.inodes))
@@ -123,7 +124,7 @@ def _recalls_late(end: Any) -> Any:
 
 
 def _forgets_who_goes(disconnected: Any) -> Any:
-    """Who is not connected is thought to believe nothing."""
+    """Treat the leases of a disconnected client as released."""
 
     def disconnected_and_over(self: Service, peer: Peer) -> None:
         session = self._recalls.session_on(peer)
@@ -142,7 +143,7 @@ def _awaits_nobody(_others_may_have_leases: Any) -> Any:
 
 
 def _bytes_first(next_batch: Any) -> Any:
-    """What was written goes out before the names that were made earlier."""
+    """Send file data before directory entries that were created earlier."""
 
     def batch(self: WriteBackLog) -> list[Record]:
         if not any(isinstance(record.request, Commit) for record in self._records):
@@ -163,7 +164,7 @@ def _takes_its_time(send: Any) -> Any:
     return send_slowly
 
 
-# --- which runs show it ------------------------------------------------------------------------
+# --- the runs that reveal each mutation --------------------------------------------------------
 
 MOUNTS = {**TWO, "mode": "uncached", "steps": 40, "think_max_s": 0.05}
 BYTES = {**MOUNTS, "byte_witnesses": 4}

@@ -1,4 +1,4 @@
-"""Session semantics, broken on purpose: see ``mutations.py``."""
+"""Mutations of session semantics: see ``mutations.py``."""
 
 from typing import Any
 
@@ -18,7 +18,7 @@ from .mutations_mounts import BYTES
 
 
 def _publishes_in_two_steps(publish: Any) -> Any:
-    """First the old bytes go, then the new ones come."""
+    """Truncate the file first, and publish the new data in a second step."""
 
     async def empty_and_publish(
         self: Transfers, file: File, container: Container, **named: Any
@@ -37,7 +37,7 @@ def _forgets_to_publish(_publish: Any) -> Any:
 
 
 def _reads_the_newest(_read_bytes: Any) -> Any:
-    """An open file changes when somebody else here opens it anew, and finds another version."""
+    """Change an open file's contents when another local open fetches a newer version."""
 
     def read(self: WholeFiles, opened: OpenFile, offset: int, length: int) -> Any:
         assert isinstance(opened, Session)
@@ -48,7 +48,7 @@ def _reads_the_newest(_read_bytes: Any) -> Any:
 
 
 def _believes_its_disk(_fitting: Any) -> Any:
-    """What was fetched once is good for ever."""
+    """Never revalidate a cached file."""
     return lambda self, file: self._containers.newest(file.inode)
 
 

@@ -1,4 +1,4 @@
-"""Mounts that lose something and do not say so, broken on purpose: see ``mutations.py``."""
+"""Mutations in which mounts lose data without reporting it: see ``mutations.py``."""
 
 from typing import Any
 
@@ -20,8 +20,8 @@ from .mutations_locks import APPENDING, TWO
 
 
 def _never_raises(_run: Any) -> Any:
-    """The cluster stays with its first rules: a log that was not used for a day is forgotten when
-    any session ends."""
+    """Keep the cluster at its first version, in which a log that was unused for a day is discarded
+    when any session ends."""
 
     async def run(_self: Upgrade) -> None:
         await trio.sleep_forever()
@@ -40,7 +40,7 @@ def _gives_up(_tell_anew: Any) -> Any:
 
 
 def _closes_under_locks(flush: Any) -> Any:
-    """What was lost before is taken for told when the process has a lock."""
+    """Do not report earlier losses at close if the process holds a lock."""
 
     def close(self: FileOperations, handle: int, owner: int | None = None, **named: Any) -> Any:
         file, locks = self._open_files.usable(handle).file, self._file_locks
@@ -91,7 +91,7 @@ def _truncates_at_once(_set_in_order: Any) -> Any:
     return set_at_once
 
 
-# --- which runs show it ------------------------------------------------------------------------
+# --- the runs that reveal each mutation --------------------------------------------------------
 
 MAIL = {**TWO, "mailers": 4, "steps": 20, "think_max_s": 0.3}
 IDLE = {**MAIL, "mode": "strict", "clients": 1, "mailers": 1, "passersby": 2, "think_max_s": 5.0}

@@ -1,4 +1,4 @@
-"""Witnesses of names: who makes, links, renames, removes, looks and lists in two directories."""
+"""Witnesses of the namespace: create, link, rename, remove, stat and list in two directories."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -14,7 +14,7 @@ from .witness import Witness, is_done
 
 DIRECTORIES = ("d", "e")
 NAMES = ("a", "b", "c")
-"""With one more than these a listing would take two requests, and be of two moments."""
+"""With one more name, a listing would take two requests and would not be atomic."""
 
 OPEN_MAX = 3
 
@@ -26,7 +26,8 @@ DOINGS = (
 
 
 class NameWitness(Witness):
-    """One of them. A file is known by its owner, which is the tag."""
+    """An application that works on names. A file is identified by its owner id, which is the
+    tag."""
 
     _directories = DIRECTORIES
     _rename_flags = (
@@ -47,7 +48,7 @@ class NameWitness(Witness):
         await getattr(self, f"_{doing}")()
 
     async def _create(self) -> None:
-        """Who has files open for long does not close it: it may lose its last name meanwhile."""
+        """Create a file. A witness that holds files open keeps it, so it may become an orphan."""
         name, tag = self._some_free_name(), self._tag()
         caller = CALLER._replace(uid=tag)
         create = partial(self.user.create, _path(name), 0o644, caller)
@@ -80,7 +81,8 @@ class NameWitness(Witness):
         await self._witness(what, rename, is_done)
 
     async def _link(self) -> None:
-        """Two calls, as linkat(2) is for who looks on: what has the name, and a name for that."""
+        """Link a file. To an observer, linkat(2) is two operations: a lookup and the link
+        itself."""
         name, new_name = self._some_names()
         found = await self._witness(Stat(name), self._looking(name), _tag_and_links)
         if found is not None:
@@ -97,11 +99,12 @@ class NameWitness(Witness):
         await self._witness(List(directory), entries, partial(_names_and_tags, directory))
 
     def _refusal(self, what: object, error: TideError) -> str | None:
-        """A file that lost its last name is gone sooner or later, and its inode with it."""
+        """Treat a stale handle in a link as NO_ENTRY: a file without a name is eventually
+        deleted."""
         gone = isinstance(what, Link) and error.code is Code.STALE_HANDLE
         return NO_ENTRY if gone else super()._refusal(what, error)
 
-    # --- names of things -----------------------------------------------------------------------
+    # --- helpers -------------------------------------------------------------------------------
 
     def _looking(self, name: str) -> Callable[[], Awaitable[Attributes]]:
         return partial(self.user.look, _path(name))
@@ -113,15 +116,15 @@ class NameWitness(Witness):
         return self._random.choice(self._names())
 
     def _some_free_name(self) -> str:
-        """One that may be made; it is to be refused now and then."""
+        """A name to create; occasionally one that exists."""
         return self._some_name()
 
     def _some_used_name(self) -> str:
-        """One that something may be done with."""
+        """A name to operate on."""
         return self._some_name()
 
     def _some_names(self) -> tuple[str, str]:
-        """What is there, and what it shall be called."""
+        """A source name and a target name."""
         name, new_name = self._random.sample(self._names(), 2)
         return name, new_name
 

@@ -1,59 +1,59 @@
-"""Makes things go wrong, from a seed, within what TideFS promises to survive.
+"""Injects faults, drawn from a seed, within the limits that TideFS guarantees to survive.
 
-What it does, and why each is survivable:
+The faults, and why each is survivable:
 
-- ``weather``: packets are slow, lost, doubled (at once, or late). Callers time out and ask again;
-  request numbers and (session, slot, sequence) make a repetition harmless. What the members tell
-  each other may be lost, doubled and late: Raft (section 5.1) asks for no more.
-- ``reset``: all connections of one process break at once. They are made again.
-- ``partition``: two hosts do not reach each other, in one direction or both, for less than a
-  session lease, and not the same client twice within one: a longer one ends the session, which a
-  mount may show to its applications.
-- ``isolate``: a client does not reach the metaservers for longer than its session lives (and no
-  members change meanwhile: it would not know whom to look for). It gets a new one. An operation
-  that was under way then ends with "nobody knows", and files that were unlinked and open are gone;
-  everything else is as if nothing had happened.
-- ``kill_metaserver``, ``kill_leader``, ``kill_chunkserver``: kill -9. The page cache of the machine
-  is kept, and the clients are told or reset; they find another leader, or wait for the server to
-  come back.
-- ``crash_metaserver``, ``crash_leader``, and ``crash_metaservers``, all of them at once: machines
-  lose power: un-synced writes vanish or tear. Nothing is answered before a majority has synced it.
-- ``crash_new_leader``: the next leader's machine loses power some milliseconds after it was
-  elected, and maybe what it has sent with it. What it has told the others is only part of what it
-  knows, or nothing.
+- ``weather``: packets are delayed, lost or duplicated (at once, or late). Callers time out and
+  retry; request numbers and (session, slot, sequence) make a repetition harmless. Messages between
+  members may be lost, duplicated and delayed, which Raft tolerates (section 5.1).
+- ``reset``: all connections of one process break at once. They are re-established.
+- ``partition``: two hosts cannot reach each other, in one direction or both, for less than a
+  session lease, and the same client at most once per session lease. A longer partition ends the
+  session, which a mount may expose to its applications.
+- ``isolate``: a client cannot reach the metaservers for longer than its session lease (with no
+  membership change meanwhile, or it could not find the members). It opens a new session. An
+  operation in progress ends in doubt, and open orphans are deleted; nothing else is affected.
+- ``kill_metaserver``, ``kill_leader``, ``kill_chunkserver``: kill -9. The machine's page cache
+  survives, and the clients' connections are closed or reset. The clients find another leader, or
+  wait for the server to return.
+- ``crash_metaserver``, ``crash_leader``, and ``crash_metaservers`` (all at once): machines lose
+  power, and unsynced writes are lost or torn. Nothing is acknowledged before a majority has synced
+  it.
+- ``crash_new_leader``: the next leader's machine loses power some milliseconds after the election,
+  and the messages that it has sent may be lost. The other members have received only part of its
+  log, or nothing.
 - ``crash_after_promise``: a member's machine loses power just after it has sent a vote, an Append
-  or its answer, or a reply. What these rely on is synced before.
-- ``split_members``: some members do not reach the others, in one direction or both; everybody else
-  reaches all of them. At most one side has a majority; no session ends while nobody leads, and a
-  new leader gives each its whole time anew.
-- ``cut_leader``: the same, of the leader alone: it must not answer from what it knows once others
-  may lead.
-- ``cut_leader_from_clients``: only the other members reach it, for less than a session lease.
-- ``pause``: a process makes no step for up to 3 s while time goes on (SIGSTOP, a machine that is
-  moved): a leader wakes up after its lease. Less than a session lease, less than what makes a
-  chunkserver dead.
-- ``drift_clock``: a monotonic clock goes faster or slower from now on, two of them never further
-  apart than leases allow for.
-- ``change_members``: the administrator (``admin.py``) adds, removes and replaces members, hands the
-  leadership over, or a member's disk is lost for ever and it is replaced: one at a time, so that
-  a majority of every configuration keeps its disks.
-- ``crash_chunkserver``, ``crash_chunkservers``: the same for one, or for all of them at once. Only
-  what an fsync was answered for is promised, and the model knows which bytes those are.
-- ``kill_client``, ``crash_client``: what was neither closed nor synced may be lost.
+  or its response, or a reply. The state that these messages rely on is synced beforehand.
+- ``split_members``: some members cannot reach the others, in one direction or both; all other hosts
+  reach all members. At most one side has a majority. No session expires while there is no leader,
+  and a new leader restarts every session lease.
+- ``cut_leader``: the same for the leader alone. It must not answer from its own state once another
+  member may lead.
+- ``cut_leader_from_clients``: only the other members reach the leader, for less than a session
+  lease.
+- ``pause``: a process is suspended for up to 3 s while time advances (SIGSTOP, migration of a
+  machine), so a leader resumes after its leader lease. The pause is shorter than a session lease,
+  and than the timeout after which a chunkserver counts as dead.
+- ``drift_clock``: the rate of a monotonic clock changes. Two clocks never differ by more than
+  leases allow for.
+- ``change_members``: the administrator (``admin.py``) adds, removes and replaces members, transfers
+  the leadership, or replaces a member whose disk is lost for good. It makes one change at a time,
+  so that a majority of every configuration keeps its disks.
+- ``crash_chunkserver``, ``crash_chunkservers``: one chunkserver machine loses power, or all at
+  once. Only data with an acknowledged fsync is guaranteed, and the model tracks that data.
+- ``kill_client``, ``crash_client``: data that was neither closed nor synced may be lost.
 - ``slow_disk``: syncs and cold reads take up to a second.
-- ``full_disk``: one server has hardly any room for a while: ENOSPC is honest then, and everything
-  else goes on.
-- ``flip_bit``: one bit in one chunk file rots, once for each chunk, and only where all servers that
-  have the chunk are up and hold the same bytes, synced: the read is served from another one.
-- ``freeze_client``, ``strand_client``, ``strand_writer`` (only with locks): a client makes no
-  step, or nothing that it sends or is sent arrives, for longer than its session lives; then it goes
-  on, and all that arrives after all. Its locks are somebody else's by then, and what it writes late
-  must not be taken.
-- ``pass_days``: the wall clocks of all machines go on by days, as if nobody had done anything
-  meanwhile. Sessions live on, as they were kept alive: that takes too long to be simulated.
+- ``full_disk``: one server has almost no space for a while. ENOSPC is then legitimate, and
+  everything else continues.
+- ``flip_bit``: one bit in one chunk file is corrupted, at most once per chunk, and only if all
+  servers with the chunk are up and hold the same synced data. Another replica serves the read.
+- ``freeze_client``, ``strand_client``, ``strand_writer`` (only with locks): a client is suspended,
+  or its traffic is held, for longer than its session lease. Then it resumes, and the held traffic
+  arrives. Other clients hold its locks by then, and its late writes must be refused.
+- ``pass_days``: the wall clocks of all machines advance by days, as if the cluster had been idle.
+  Sessions survive as if they had been renewed, which would take too long to simulate.
 - ``jump_clock``: a wall clock is set up to an hour forward or back. Leases do not depend on it.
 
-Never done: losing what was synced on every copy, or on a majority of the members.
+Never injected: the loss of synced data on every replica, or on a majority of the members.
 """
 
 from collections.abc import Sequence
@@ -78,10 +78,10 @@ DAY_S = 86_400
 DAYS_MAX = 3
 
 LIVES_MIN_S = (0.0, 4.0, 8.0)
-"""Who dies at once has done nothing that could be lost."""
+"""Minimum uptimes before a client is killed: one that dies at once has nothing to lose."""
 
 CHUNK_FAULTS = ("kill_chunkserver", "crash_chunkserver", "crash_chunkservers", "flip_bit")
-"""Those that are about chunkservers."""
+"""The faults that affect chunkservers."""
 
 FAULTS = (
     *("weather", "reset", "partition", "isolate", "slow_disk", "full_disk", "jump_clock"),
@@ -91,11 +91,11 @@ FAULTS = (
 )
 
 POWER_FAULTS = ("crash_metaservers", "crash_chunkservers")
-"""Everything that is not synced is lost, everywhere at once."""
+"""The faults that lose all unsynced data, everywhere at once."""
 
 
 class Nemesis(DisconnectionFaults):
-    """Works on one cluster until healed."""
+    """Injects faults into one cluster until it is healed."""
 
     def __init__(
         self, cluster: "Cluster", seed: str, faults: Sequence[str], pause_max_s: float
@@ -107,7 +107,7 @@ class Nemesis(DisconnectionFaults):
         self._rotten: set[str] = set()
 
     async def run_forever(self) -> None:
-        """One fault after the other; several may hold at once."""
+        """Inject one fault after another; several may be active at once."""
         while True:
             await trio.sleep(self._random.uniform(0, self._pause_max_s))
             if self._faults:
@@ -152,7 +152,8 @@ class Nemesis(DisconnectionFaults):
         self._cut("partition", links, PARTITION_MAX_S, hold=hold)
 
     def _isolate(self) -> None:
-        """At most once in a run: what it makes unclear takes a minute to settle."""
+        """Isolate a client, at most once per run: its operations in doubt take a minute to
+        settle."""
         conditions = self._cluster.conditions
         clients = [client for client in self._clients() if client.up]
         if conditions.session_was_lost or not clients or not self._cluster.admin.idle:
@@ -223,7 +224,7 @@ class Nemesis(DisconnectionFaults):
         self._for_a_while(4.0, make_space)
 
     def _flip_bit(self) -> None:
-        """In a chunk that every server that has it at all holds with the same bytes."""
+        """Corrupt a chunk whose replicas are all identical."""
         if not all(server.up for server in self._cluster.chunkservers):
             return
         copies: dict[str, list[tuple[Server, bytes]]] = {}

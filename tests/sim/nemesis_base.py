@@ -1,4 +1,4 @@
-"""What all faults have in common: they are drawn from a seed, noted, and end."""
+"""The common code of all faults: they are drawn from a seed, traced, and undone."""
 
 import random
 from collections.abc import Callable, Sequence
@@ -15,7 +15,7 @@ QUIET_AFTER_PARTITION_S = SESSION_LEASE_MS / 1000
 
 
 class Faults:
-    """The tools of the nemesis."""
+    """The base class of the nemesis."""
 
     def __init__(self, cluster: "Cluster", seed: str) -> None:
         self._cluster = cluster
@@ -24,12 +24,12 @@ class Faults:
         self._count = 0
         self._cut_after_s: dict[str, float] = {}
         self._isolated: tuple[str, str] | None = None
-        """A link of the client that was cut off for longer than its session lives."""
+        """One link of the client that was partitioned for longer than its session lease."""
         self._stranded: set[str] = set()
-        """Clients that hear nothing for longer than that."""
+        """The clients that receive nothing for longer than their session lease."""
 
     def heal(self) -> None:
-        """End everything that holds."""
+        """End all active faults."""
         self._note("heal")
         for undo in list(self._undo.values()):
             undo()
@@ -37,14 +37,14 @@ class Faults:
         self._set_clocks()
 
     def _set_clocks(self) -> None:
-        """All machines have the same time of day again: the latest that one of them shows."""
+        """Set all wall clocks to the latest time that any of them shows."""
         clocks = [process.clock for process in self._cluster.processes()]
         latest_s = max(clock.wall_offset_s for clock in clocks)
         for clock in clocks:
             clock.wall_offset_s = latest_s
 
     def _for_a_while(self, most_s: float, undo: Callable[[], None]) -> None:
-        """Call ``undo`` after at most that long, or at ``heal``."""
+        """Call ``undo`` after at most ``most_s``, or at ``heal``."""
         self._count += 1
         number = self._count
         self._undo[number] = undo
@@ -61,7 +61,7 @@ class Faults:
     def _cut(
         self, what: str, links: Sequence[tuple[str, str]], most_s: float, *, hold: bool = False
     ) -> None:
-        """Nothing passes these links, from one host to the other, for at most that long."""
+        """Block these directed links for at most ``most_s``."""
         self._note(f"{what} {links} {'holds' if hold else 'loses'}")
         network = self._cluster.network
         for sender, receiver in links:
@@ -75,12 +75,12 @@ class Faults:
         self._for_a_while(most_s, join)
 
     def _clients(self) -> "list[Process]":
-        """Those with sessions."""
+        """The processes that have sessions."""
         return [*self._cluster.clients, *self._cluster.callers]
 
     def _may_cut(self, hosts: Sequence[str], most_s: float) -> bool:
-        """Whether the clients among these hosts can do without the servers for so long: their
-        sessions must not end for it, nor for two such faults in a row."""
+        """Whether the clients among ``hosts`` may be partitioned for ``most_s``. Their sessions
+        must survive this fault, and also two such faults in a row."""
         now_s = trio.current_time()
         clients = [each.host for each in self._clients() if each.host in hosts]
         if any(self._cut_after_s.get(host, 0.0) > now_s for host in clients):

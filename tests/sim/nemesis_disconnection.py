@@ -1,10 +1,10 @@
-"""Faults that only those mounts must survive which work without servers: see ``nemesis.py``.
+"""Faults that only mounts that can work offline must survive: see ``nemesis.py``.
 
-- ``cut_off``: one client reaches no server, for seconds or for minutes. What it does meanwhile is
-  told to the servers afterwards.
+- ``cut_off``: one client reaches no server, for seconds or for minutes. Its changes in that time
+  are reintegrated afterwards.
 - ``die_writing``: a client's process is killed in the middle of one of its next writes to its own
-  disk: to the log of changes, or to a file that it keeps.
-- ``lose_power``: the same, but its machine loses power. Of what it had not synced any part is gone.
+  disk: to the offline log, or to a cached file.
+- ``lose_power``: the same, but its machine loses power. Any part of the unsynced data may be lost.
 """
 
 import trio
@@ -19,14 +19,14 @@ DISCONNECTION_FAULTS = ("cut_off", "die_writing", "lose_power")
 
 
 class DisconnectionFaults(LockFaults):
-    """Part of the nemesis."""
+    """The disconnection faults of the nemesis."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)  # type: ignore[arg-type]
         self._off: set[str] = set()
 
     def _cut_off(self) -> None:
-        """Others stay cut off meanwhile, so at times nobody reaches anybody."""
+        """Partition one more client, so that at times all clients are offline."""
         possible = [one.host for one in self._cluster.clients if one.host not in self._off]
         if not possible:
             return

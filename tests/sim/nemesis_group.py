@@ -1,4 +1,4 @@
-"""Faults that are about the group of metaservers: see ``nemesis.py`` for what and why."""
+"""Faults of the Raft group: ``nemesis.py`` describes and justifies them."""
 
 from functools import partial
 from typing import TYPE_CHECKING
@@ -15,7 +15,7 @@ DOWN_MAX_S = 5.0
 TRAP_MAX_S = 10.0
 MUTE_MAX_S = 0.5
 STEP_S = 0.0003
-"""Enough for what has arrived to be dealt with, less than a sync takes."""
+"""Long enough to process a received message, but shorter than a sync."""
 
 GROUP_FAULTS = (
     *("split_members", "cut_leader", "cut_leader_from_clients", "pause", "drift_clock"),
@@ -23,12 +23,12 @@ GROUP_FAULTS = (
     *("crash_new_leader", "change_members"),
 )
 
-RAFT_PROMISES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
-"""What the trace calls messages by which others rely on what is on the sender's disk."""
+BINDING_MESSAGES = ("VoteReply", "AppendReply", "Append", "RequestVote", "reply")
+"""The trace names of messages whose receivers rely on the sender's persistent state."""
 
 
 class GroupFaults(Faults):
-    """Part of the nemesis."""
+    """The Raft faults of the nemesis."""
 
     # --- the network between the members -------------------------------------------------------
 
@@ -40,7 +40,7 @@ class GroupFaults(Faults):
         self._split("split", some, [host for host in hosts if host not in some])
 
     def _cut_leader(self) -> None:
-        """Clients still reach it."""
+        """Partition the leader from the other members, but not from the clients."""
         leader = self._cluster.leader()
         if leader is not None:
             hosts = [member.host for member in self._cluster.metaservers]
@@ -56,7 +56,7 @@ class GroupFaults(Faults):
             self._cut(what, links, SPLIT_MAX_S, hold=self._random.random() < 0.3)
 
     def _cut_leader_from_clients(self) -> None:
-        """The other members still reach it: it goes on leading."""
+        """Partition the leader from the clients. It remains the leader."""
         leader = self._cluster.leader()
         hosts = [client.host for client in self._clients()]
         if leader is None or not hosts or not self._may_cut(hosts, PARTITION_MAX_S):
@@ -125,9 +125,9 @@ class GroupFaults(Faults):
             self._stop_server(leader, machine=True)
 
     def _crash_after_promise(self) -> None:
-        """The next time that a member sends such a message, its machine loses power."""
+        """Crash a member's machine when it next sends one of the messages in ``BINDING_MESSAGES``."""
         member = self._random.choice(self._cluster.metaservers)
-        lease = self._random.choice(RAFT_PROMISES)
+        lease = self._random.choice(BINDING_MESSAGES)
         traps = self._cluster.network.on_sent
         if member.host in traps:
             return
@@ -174,7 +174,7 @@ class GroupFaults(Faults):
         after(delay_s, lambda: self._stop_server(member, machine=True))
 
     def _crash_when_answered(self, member: "Server") -> None:
-        """As soon as it has heard that somebody has an entry of its log, or some more."""
+        """Crash the leader as soon as it has received one AppendReply, or a few."""
         traps = self._cluster.network.on_arrived
         left = self._random.choice((1, 1, 2, 3))
 
@@ -195,8 +195,8 @@ class GroupFaults(Faults):
         self._for_a_while(TRAP_MAX_S, take_away)
 
     def _mute(self, member: "Server") -> None:
-        """What it has sent to the other members and is still on its way is lost, and what it will
-        send for a moment."""
+        """Drop a member's messages to the other members: those in flight, and new ones for a
+        moment."""
         others = [one.host for one in self._cluster.metaservers if one is not member]
         if others:
             self._cut("mute", [(member.host, other) for other in others], MUTE_MAX_S)
@@ -206,6 +206,7 @@ class GroupFaults(Faults):
             self._stop_server(server, machine=True)
 
     def _change_members(self) -> None:
-        """Not while a client is cut off from all that it knows."""
+        """Request a membership change, unless a client is partitioned from all members that it
+        knows."""
         if self._isolated not in self._cluster.network.blocked() and not self._stranded:
             self._cluster.admin.ask()

@@ -1,4 +1,4 @@
-"""Faults that only those must survive who share files under locks: see ``nemesis.py``."""
+"""Faults that only applications that share files under locks must survive: see ``nemesis.py``."""
 
 from typing import TYPE_CHECKING
 
@@ -12,16 +12,16 @@ if TYPE_CHECKING:
 
 LOST_FOR_MAX_S = 2.5 * SESSION_LEASE_MS / 1000
 QUIET_MAX_S = 6.0
-"""Then all clients can work together for a while."""
+"""The maximum pause after such a fault, in which all clients can work together."""
 
 LOCK_FAULTS = ("freeze_client", "strand_client", "strand_writer")
 
 WORK = ("WriteChunk", "Commit", "Compound", "SetLock", "Unlock")
-"""What the trace calls messages that should not arrive late."""
+"""The trace names of messages that are dangerous if they arrive late."""
 
 
 class LockFaults(GroupFaults):
-    """Part of the nemesis."""
+    """The lock faults of the nemesis."""
 
     _quiet_until_s = 0.0
 
@@ -42,13 +42,13 @@ class LockFaults(GroupFaults):
         self._for_a_while(LOST_FOR_MAX_S, go_on)
 
     def _strand_client(self) -> None:
-        """All that it sends, or all that it is sent, or both, is under way for that long."""
+        """Hold a client's traffic, in one direction or both, for up to LOST_FOR_MAX_S."""
         process = self._lose_session()
         if process is not None:
             self._strand(process.host)
 
     def _strand_writer(self) -> None:
-        """The same, from when it has sent something that must not arrive late."""
+        """Strand a client as soon as it sends one of the messages in ``WORK``."""
         process = self._lose_session()
         traps = self._cluster.network.on_sent
         if process is None or process.host in traps:
@@ -88,8 +88,8 @@ class LockFaults(GroupFaults):
         self._for_a_while(LOST_FOR_MAX_S, join)
 
     def _lose_session(self) -> "Process | None":
-        """A client for which it may end; most of them go on. No members change meanwhile: it would
-        not know whom to look for."""
+        """Choose a client whose session may end; most clients keep theirs. The membership does not
+        change meanwhile, or the client could not find the members."""
         clients = self._clients()
         few = len(self._stranded) < max(1, len(clients) // 2)
         if not few or not self._cluster.admin.idle or trio.current_time() < self._quiet_until_s:

@@ -1,17 +1,17 @@
-"""A network in one process: hosts, links, connections, and everything that can happen to a packet.
+"""A network in one process: hosts, links, connections, and packet faults.
 
-What one ``send_nowait`` carries is one packet. It must consist of whole frames (``split`` checks
-it), and therefore may be lost or come twice without breaking the stream: those frames are then
-lost or come twice, which a real stream never does and which is harder for the callers. In one
-direction of one connection packets arrive in the order sent, except late duplicates.
+The data of one ``send_nowait`` is one packet. It must consist of whole frames (``split`` checks
+this), and can therefore be lost or duplicated without corrupting the stream. Its frames are then
+lost or duplicated, which a real stream never does and which is harder for the callers. In each
+direction of a connection, packets arrive in the order sent, except late duplicates.
 
-A packet's fate is drawn when it is sent; whether the link is blocked is looked at when it arrives.
-A blocked link loses what arrives (as a router does that drops) or holds it until the link opens
-(as TCP does that sends again).
+A packet's faults are drawn when it is sent; whether the link is blocked is checked when it arrives.
+A blocked link drops the packet (like a router) or holds it until the link opens (like TCP with
+retransmission).
 
-A process that is killed closes its connections: the other side sees the end, or a reset. A machine
-that crashes says nothing; once it is up again, it answers a packet for a connection that it does
-not know with a reset.
+A killed process closes its connections: the peer sees the end of the stream, or a reset. A crashed
+machine sends nothing; after its restart, it answers a packet for an unknown connection with a
+reset.
 """
 
 import random
@@ -33,18 +33,18 @@ if TYPE_CHECKING:
     from .slow_link import SlowLink
 
 SILENCE_S = 60.0
-"""How long a connection attempt that nobody answers takes, if the caller is that patient."""
+"""The duration of an unanswered connection attempt, unless the caller times out earlier."""
 
 Split = Callable[[bytes], list[str]]
-"""What each frame in a packet is, in a word or two; raises when it is not whole frames."""
+"""Describes each frame of a packet in a word or two; raises on an incomplete frame."""
 
 Cut = Callable[[bytes], list[bytes]]
-"""The frames of a packet."""
+"""Splits a packet into its frames."""
 
 
 @dataclass
 class Weather:
-    """What happens to packets. Probabilities are per packet; times are one way."""
+    """The latency and the faults of packets. Probabilities are per packet; times are one way."""
 
     latency_min_s: float = 0.000_1
     latency_max_s: float = 0.002
@@ -52,7 +52,7 @@ class Weather:
     slow: float = 0.0
     slow_max_s: float = 2.0
     scatter: float = 0.0
-    """The frames of a packet travel as packets of their own, as TCP may cut them."""
+    """The probability that the frames of a packet travel separately, as TCP may segment them."""
     drop: float = 0.0
     duplicate: float = 0.0
     late_duplicate: float = 0.0
@@ -61,7 +61,7 @@ class Weather:
 
 
 class Packet(NamedTuple):
-    """On its way: what happens when it arrives, and when it does not."""
+    """A packet in flight, with callbacks for its arrival and its loss."""
 
     sender: str
     receiver: str
@@ -71,7 +71,7 @@ class Packet(NamedTuple):
 
 
 class SimulatedNetwork:
-    """All hosts and the links between them. One a run."""
+    """All hosts and the links between them. Each run has one."""
 
     def __init__(
         self, postman: Postman, seed: str, trace: Trace, split: Split, cut: Cut | None = None
@@ -85,11 +85,11 @@ class SimulatedNetwork:
         self.weather = Weather()
         self.listeners: dict[str, SimulatedListener] = {}
         self.on_sent: dict[str, Callable[[list[str]], None]] = {}
-        """Told what each frame is that a host sends, as it is sent."""
+        """Callbacks by host, called with the descriptions of the frames that the host sends."""
         self.on_arrived: dict[str, Callable[[str], None]] = {}
-        """Told what arrives at a host, as the trace tells it."""
+        """Callbacks by host, called with the trace text of each packet that arrives at the host."""
         self.slow_links: dict[str, SlowLink] = {}
-        """By the host that opens the connections."""
+        """The slow links, by the host that opens the connections."""
         self.speaker_of: Callable[[str], Principal | None] = lambda _host: None
         """The identity that a host proves on its connections."""
         self._down: dict[str, bool] = {}
@@ -105,7 +105,7 @@ class SimulatedNetwork:
         return HostNetwork(self, host)
 
     def block(self, sender: str, receiver: str, *, hold: bool) -> None:
-        """From now on nothing gets from one host to the other (it may still the other way)."""
+        """Block the link from one host to the other; the reverse direction is unaffected."""
         self._held.setdefault((sender, receiver), [] if hold else None)
 
     def open(self, sender: str, receiver: str) -> None:
@@ -114,7 +114,7 @@ class SimulatedNetwork:
             self.postman.after(0, partial(self.arrive, packet))
 
     def held(self, sender: str, receiver: str) -> "list[Packet]":
-        """What is held between the two, in order; whoever takes a packet out has it arrive."""
+        """The packets held on a link, in order. A caller that removes one must deliver it."""
         return self._held[sender, receiver] or []
 
     def blocked(self) -> list[tuple[str, str]]:
@@ -122,11 +122,11 @@ class SimulatedNetwork:
         return list(self._held)
 
     def set_down(self, host: str) -> None:
-        """The machine is off: silence, until something attaches to it again."""
+        """Turn a machine off: it does not respond until a process attaches to it again."""
         self._down[host] = True
 
     def reachable(self, sender: str, receiver: str) -> bool:
-        """Whether a packet sent now would get through, fate aside."""
+        """Whether a packet sent now would arrive, apart from random faults."""
         return (sender, receiver) not in self._held and not self._down.get(receiver, True)
 
     # --- for the parts below -------------------------------------------------------------------
@@ -147,7 +147,7 @@ class SimulatedNetwork:
         return self._next_port
 
     def arrive(self, packet: "Packet") -> None:
-        """At the receiver's door: it gets in, or the link or the machine is dead."""
+        """Deliver a packet, or hold or drop it if the link is blocked or the machine is down."""
         link = (packet.sender, packet.receiver)
         held = self._held.get(link)
         if held is not None:
@@ -161,7 +161,7 @@ class SimulatedNetwork:
 
 
 class HostNetwork:
-    """The network port of one process. ``kill`` is what ends it."""
+    """The network port of one process. ``kill`` ends it."""
 
     def __init__(self, network: SimulatedNetwork, host: str) -> None:
         self._network = network
@@ -227,7 +227,7 @@ class HostNetwork:
         return list(self._ends.values())
 
     def kill(self, *, machine: bool) -> None:
-        """The process is gone. With ``machine``, the host goes down and nobody is told."""
+        """End the process. With ``machine``, the host goes down and the peers are not notified."""
         self.dead = True
         for listener in self._listeners:
             listener.close()
@@ -353,7 +353,7 @@ class SimulatedStream:
             self._break("closed on this side")
             self._post_control("end", self.peer.end)
 
-    # --- what happens to it --------------------------------------------------------------------
+    # --- events --------------------------------------------------------------------------------
 
     def reset(self, reason: str) -> None:
         """Break both sides at once."""
@@ -362,7 +362,7 @@ class SimulatedStream:
         self.peer._break(reason)
 
     def die(self, *, silent: bool) -> None:
-        """The process on this side is gone."""
+        """Handle the death of the process on this side."""
         if self._broken is None:
             self._break("the process was killed")
             if not silent:
@@ -372,12 +372,12 @@ class SimulatedStream:
                     self._post_control("end", self.peer.end)
 
     def end(self) -> None:
-        """The other side sends no more."""
+        """Handle the end of the peer's stream."""
         self._ended = True
         self._lot.unpark_all()
 
     def landed(self, length: int) -> None:
-        """That much of what was sent was taken off the wire, or lost."""
+        """Record that ``length`` sent bytes were received or lost."""
         self._in_flight_bytes -= length
         self._lot.unpark_all()
 

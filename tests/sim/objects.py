@@ -1,9 +1,10 @@
-"""What the objects of a history are, when nobody interferes: names in directories, registers, and
-locks (``lock_objects.py``), bytes (``byte_objects.py``) and attributes (``attribute_objects.py``)
-of files. Pure.
+"""The sequential specifications of the objects in a history. Pure.
 
-Each file is known by a tag that nobody else gives (its owner's number), so that an answer tells
-which file was meant, whatever inode it got.
+This module has directory entries and registers. ``lock_objects.py``, ``byte_objects.py`` and
+``attribute_objects.py`` have the locks, data and attributes of files.
+
+Each file is identified by a unique tag (its owner id), so that a result identifies the file
+regardless of its inode number.
 """
 
 from typing import Any, NamedTuple, TypeAlias
@@ -20,10 +21,10 @@ OK = "ok"
 EXISTS, NO_ENTRY, NO_ATTRIBUTE = (
     code.name for code in (Code.EXISTS, Code.NO_ENTRY, Code.NO_ATTRIBUTE)
 )
-"""Refusals, by name: their numbers could be taken for tags."""
+"""Error results, by name: their numbers could be mistaken for tags."""
 
 Files: TypeAlias = tuple[tuple[str, int], ...]
-"""The names of all directories, sorted: (folder/name, tag)."""
+"""The entries of all directories, sorted: (directory/name, tag)."""
 
 
 class Create(NamedTuple):
@@ -70,8 +71,8 @@ class List(NamedTuple):
 
 
 class Write(NamedTuple):
-    """setxattr(2); ``only``: EXISTS when there is a value (CREATE), or NO_ATTRIBUTE when there is
-    none (REPLACE)."""
+    """setxattr(2). ``only``: fail with EXISTS if there is a value (CREATE), or with NO_ATTRIBUTE if
+    there is none (REPLACE)."""
 
     register: str
     value: int
@@ -95,17 +96,17 @@ LOOKS = (
     *(Look, Stat, List, Read, lock_objects.Holders),
     *(byte_objects.Get, byte_objects.Size, attribute_objects.Show),
 )
-"""They change nothing."""
+"""The read-only operations."""
 
 
 def tree() -> Model:
-    """All of them together. Directories are one object, as renames go between them, but for those
-    that have a number: each has an object of its own."""
+    """The model of all objects. Directories form one object, because renames cross them; numbered
+    directories form one object per number."""
     return Model((), _step, _object_of, only_looks)
 
 
 def only_looks(what: object) -> bool:
-    """Whether it never changes anything."""
+    """Whether an operation is read-only."""
     return isinstance(what.what if isinstance(what, byte_objects.AtUnit) else what, LOOKS)
 
 
@@ -131,7 +132,7 @@ def _step(state: Any, what: object, answer: object) -> Any:
 
 
 def do(state: Any, what: object) -> tuple[Any, object]:
-    """The state afterwards, and the answer."""
+    """Return the next state and the result."""
     if isinstance(what, ON_BYTES):
         return byte_objects.do(state, what)
     if isinstance(what, ON_ATTRIBUTES):
@@ -179,7 +180,7 @@ def _rename(files: dict[str, int], what: Rename) -> object:
         return EXISTS
     if what.exchange:
         files[name], files[new_name] = files[new_name], files[name]
-    elif files[name] != files.get(new_name):  # of two names of one file both stay: rename(2)
+    elif files[name] != files.get(new_name):  # rename(2) keeps both names of the same file
         files[new_name] = files.pop(name)
     return OK
 

@@ -20,13 +20,14 @@ from .user import CALLER
 
 UPLINKS_BYTES_PER_S = (16_000, 16_000, 50_000, 125_000)
 QUOTAS_UNTIL_S = 70.0
-"""The last quota is set about when the faults end, so reintegration meets it."""
+"""The last quota is set at about the end of the faults, so that reintegration encounters it."""
 REPUBLISH_S = 10.0
-"""By then a connected mount has published what it kept because the volume was full."""
+"""Within this time a connected mount publishes the data that it retained while the volume was
+full."""
 
 
 class OfflineSetup:
-    """What the options ask for, with details that are drawn from the seed."""
+    """Sets up what the options specify, with details that are drawn from the seed."""
 
     def __init__(self, cluster: Cluster, options: Options, bases: Mapping[str, Path]) -> None:
         """``bases``: the directory in which the application of each host works."""
@@ -46,7 +47,7 @@ class OfflineSetup:
         )
 
     async def make_volumes(self, metaservers: Metaservers) -> None:
-        """One at each base."""
+        """Create one volume at each base directory."""
         for base in sorted(set(self._bases.values())):
             root = await self._make_volume(metaservers, ROOT, base[0])
             if self._options.several_volumes:
@@ -61,7 +62,7 @@ class OfflineSetup:
         return (await metaservers.call(new)).root
 
     async def limit_access(self, metaservers: Metaservers) -> None:
-        """The bases must exist."""
+        """Limit the access of the chosen hosts. The base directories must exist."""
         for host, limits in self._limits.items():
             await limit(self._cluster, metaservers, host, self._bases[host], limits)
 

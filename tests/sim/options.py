@@ -1,4 +1,4 @@
-"""What kind of run one seed is. Drawn differently for every seed: swarm testing."""
+"""The configuration of a run, drawn differently for every seed (swarm testing)."""
 
 import random
 from ast import literal_eval
@@ -13,26 +13,26 @@ from .nemesis_locks import LOCK_FAULTS
 
 KIB = 1024
 LOCKS_IN = 0.3
-"""So many runs are about locks."""
+"""The share of runs that test locks."""
 WITNESSES_IN = 0.15
-"""So many of the others are about mounts that work on the same files."""
+"""The share of the other runs in which mounts work on the same files."""
 
 VISITORS_IN = 0.1
-"""And in so many each mount has caches that others do not know of."""
+"""The share of the other runs in which such mounts cache without leases."""
 VOLUMES_IN = 0.3
-"""So many runs with applications that work for themselves are about volumes."""
+"""Among runs with independent applications, the share that tests volumes."""
 
 MAIL_IN = 0.1
-"""In so many runs mail is delivered, on volumes that are full at times, and days pass."""
+"""The share of runs that deliver mail, with volumes that are full at times and days that pass."""
 
 MAPPINGS_IN = 0.1
-"""And in so many of the others files are mapped."""
+"""The share of the other runs that map files."""
 
 DEATHS = ("kill_client", "crash_client")
 DISCONNECTED = ("cut_off", "kill_client", "die_writing")
-"""What happens to mounts that work without servers."""
+"""The faults of mounts that can work offline."""
 POWER_OF_CLIENTS = ("lose_power", "crash_client")
-"""The same, where it is known what was not synced."""
+"""Further such faults, for workloads that track which data was not synced."""
 
 AUTHORS_IN = 0.5
 """The share of runs in mode ``coda`` in which authors edit documents."""
@@ -55,19 +55,19 @@ WORKERS = (
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
-"""The modes in which nobody works on what others may have changed long ago."""
+"""The modes that never work offline, on data that may be long outdated."""
 
 LINEARIZABLE = tuple(
     name
     for name in COHERENT
     if MODES[name].leases or MODES[name].attributes.basis is ValidityBasis.NEVER
 )
-"""The modes in which nothing is believed that is not true. (Where files are opened as a whole, that
-is an operation, and so is a close.)"""
+"""The modes that never use a stale cache. (With whole-file caching, open and close are the
+operations.)"""
 
 
 class Timeout(NamedTuple):
-    """How often a leader is heard, and how long a follower waits for it, in milliseconds."""
+    """The Raft heartbeat interval and election timeout, in milliseconds."""
 
     heartbeat_ms: int
     election_ms: int
@@ -75,9 +75,10 @@ class Timeout(NamedTuple):
 
 @dataclass(frozen=True)
 class Options:
-    """Fewer kinds of faults in one run let it get further; over many runs all meet.
+    """The options of one run. With few kinds of faults a run gets further; many runs cover all
+    combinations.
 
-    ``clients`` with ``applications`` and ``rivals`` use mounts and chunkservers; ``callers`` ask
+    ``clients`` with ``applications`` and ``rivals`` use mounts and chunkservers; ``callers`` use
     only the metaservers. A run has either, or both.
     """
 
@@ -108,18 +109,18 @@ class Options:
     """Appenders empty the file now and then, as log rotation does."""
     mailers: int = 0
     passersby: int = 0
-    """Sessions that begin, ask one thing and end, as long as applications work."""
+    """Short sessions that send one request each, for as long as applications run."""
     name_witnesses: int = 0
     byte_witnesses: int = 0
     attribute_witnesses: int = 0
     home_witnesses: int = 0
     visitors: int = 0
     mappers: int = 0
-    """Programs that map files: their mounts have a kernel with pages."""
+    """Programs that map files: their mounts have a simulated page cache."""
     travellers: int = 0
-    """Applications that change the same files, each on a mount that works without servers."""
+    """Applications that change the same files, each on a mount that can work offline."""
     volumes: bool = False
-    """Each application works in a volume of its own, and somebody keeps house."""
+    """Each application works in its own volume, and a ``Housekeeper`` changes the volumes."""
     authors: int = 0
     """Applications that edit the same documents, each on a mount in mode ``coda``."""
     limited_access: bool = False
@@ -158,12 +159,15 @@ class Options:
 
     @property
     def writes_back(self) -> bool:
-        """Whether mounts may make changes that they tell the servers of later. What one that lives
-        has done when it loses its session may be refused afterwards, which is told to people and
-        not to applications: there it may not. (But to who syncs, on which mailers rely. Travellers
-        know what a mount that died had not sent.)"""
+        """Whether mounts may use write-back.
+
+        If a running mount loses its session, its buffered changes may be refused later, which is
+        reported to the operator and not to applications. Runs with such faults therefore disable
+        write-back. (Exceptions: a sync does report the loss, which mailers rely on, and travellers
+        track what a dead mount had not sent.)
+        """
         mode, lost = mode_named(self.mode), {*LOCK_FAULTS, "isolate"}
-        if mode.sessions:  # what it keeps on its disk comes back later
+        if mode.sessions:  # data in the file cache reappears later
             lost |= {*DEATHS, *POWER_OF_CLIENTS, "die_writing"}
         knows = self.mailers + self.travellers + self.authors > 0
         return mode.write_back and (knows or lost.isdisjoint(self.faults))
@@ -175,8 +179,8 @@ class Options:
         of_locks: random.Random | None,
         of_mounts: random.Random | None = None,
     ) -> "Options":
-        """One of everything. ``of_locks``: whether it is about locks, and how; None: it is not.
-        ``of_mounts``: the same of mounts that work on the same files."""
+        """Draw all options. ``of_locks`` decides whether and how the run tests locks; None: it does
+        not. ``of_mounts``: the same for mounts that work on the same files."""
         options = cls._draw(chance)
         if of_locks is not None and of_locks.random() < LOCKS_IN:
             return options._with_locks(of_locks)
@@ -187,7 +191,7 @@ class Options:
 
     @classmethod
     def of_mode(cls, mode: str, chance: random.Random, of_mounts: random.Random) -> "Options":
-        """Mounts of one mode that work on the same files, whatever the seed would be about."""
+        """Options for mounts of one mode that work on the same files, for any seed."""
         if mode_named(mode).disconnects:
             return cls._draw(chance)._disconnected(of_mounts, mode)
         return cls._draw(chance)._on_same_files(of_mounts, mode)
@@ -221,8 +225,8 @@ class Options:
         )
 
     def _with_locks(self, chance: random.Random) -> "Options":
-        """Files are shared under locks, and nothing else is done; or names and registers beside
-        locks, without mounts."""
+        """A run that only shares files under locks, or that uses names, registers and locks without
+        mounts."""
         if not self.clients or (self.callers and chance.random() < 0.5):
             some = replace(self, clients=0, applications=0, rivals=0, chunkservers=0)
             calling = _draw_faults(chance, mounting=False)
@@ -243,8 +247,8 @@ class Options:
         )
 
     def _on_same_files(self, chance: random.Random, mode: str | None) -> "Options":
-        """Two or three mounts, and about as many who work on the same names, bytes, attributes.
-        ``mode`` None: one in which what is done is seen at once."""
+        """Two or three mounts, with about as many applications on the same names, data and
+        attributes. ``mode`` None: a random linearizable mode."""
         faults = _draw_faults(chance, mounting=True)
         lost = chance.sample(LOCK_FAULTS, chance.choice((0, 1, len(LOCK_FAULTS))))
         counts = [chance.choice((0, 2, 3, 4)) for _ in range(3)]
@@ -273,8 +277,8 @@ class Options:
         )
 
     def _disconnected(self, chance: random.Random, mode: str) -> "Options":
-        """Mounts that are cut off at times. No members change: one who comes back would not know
-        whom to look for."""
+        """A run with mounts that are offline at times. The membership does not change, or a
+        returning client could not find the members."""
         clients = chance.choice((1, 2, 2, 3))
         faults = _draw_faults(chance, mounting=True) if chance.random() < 0.5 else ()
         client_faults = chance.sample(DISCONNECTED, chance.randint(1, len(DISCONNECTED)))
@@ -318,8 +322,8 @@ class Options:
         )
 
     def with_mail(self, chance: random.Random) -> "Options":
-        """Nothing else is done, but for sessions that come and go. No packet is lost: without a
-        Recall that TCP would have repeated, a session ends."""
+        """A run with only mail delivery and short sessions. No packet is lost, because the loss of
+        a Recall, which TCP would have retransmitted, ends a session."""
         nobody = dict.fromkeys(WORKERS, 0)
         faults = _draw_faults(chance, mounting=True)
         lost = chance.sample(LOCK_FAULTS, chance.choice((0, 1, len(LOCK_FAULTS))))
@@ -338,8 +342,8 @@ class Options:
         )
 
     def with_mappings(self, chance: random.Random) -> "Options":
-        """Files are mapped, and nothing else is done. Where changes are written back nobody dies,
-        for what is not synced may be lost then."""
+        """A run with only mapped files. In write-back modes no client dies, because unsynced data
+        could then be lost."""
         mode = chance.choice(COHERENT)
         lost = DEATHS if mode_named(mode).write_back else ()
         faults = _draw_faults(chance, mounting=True)
@@ -358,7 +362,7 @@ class Options:
         )
 
     def _with_deaths(self, chance: random.Random) -> "Options":
-        """In some runs where changes are written back clients die, and are not cut off for long."""
+        """In some write-back runs, kill clients instead of partitioning them for long."""
         mode = mode_named(self.mode)
         if mode.sessions or not mode.write_back or chance.random() < 0.5:
             return self
@@ -379,13 +383,14 @@ class Options:
         )
 
     def changed(self, text: str) -> "Options":
-        """As ``key=value,key=value`` says, for numbers and words."""
+        """Apply ``key=value,key=value`` overrides of numbers and strings."""
         kinds = {key: type(value) for key, value in asdict(self).items()}
         pairs = [pair.split("=") for pair in text.split(",")]
         return replace(self, **{key: kinds[key](literal_eval(value)) for key, value in pairs})
 
     def with_faults(self, names: str) -> "Options":
-        """Only these faults (names, or ``power`` for all machines at once), and work for them."""
+        """Use only these faults (names, or ``power`` for all machines at once), with a short think
+        time."""
         faults = POWER_FAULTS if names == "power" else tuple(names.split(","))
         unknown = {*faults} - {*FAULTS, *LOCK_FAULTS, *DISCONNECTION_FAULTS}
         assert not unknown, f"unknown: {unknown}"
@@ -393,7 +398,7 @@ class Options:
 
 
 def _draw_faults(chance: random.Random, *, mounting: bool) -> tuple[str, ...]:
-    """Some of those that there is something for, and members that change more often than not."""
+    """Draw some of the applicable faults, often with extra membership changes."""
     possible = [fault for fault in FAULTS if mounting or fault not in CHUNK_FAULTS]
     faults = chance.sample(possible, chance.choice((0, 1, 2, 3, 4, 6, 8, len(possible))))
     if faults and chance.random() < 0.5:

@@ -1,4 +1,4 @@
-"""Who looks in: sessions that begin, ask one thing and end, as `tidefs volume list` has them."""
+"""Short sessions that open, send one request and close, like those of `tidefs volume list`."""
 
 import random
 from functools import partial
@@ -11,7 +11,7 @@ from .cluster import Cluster, Process
 
 
 class Passerby(Process):
-    """Somebody who does so now and then."""
+    """A process that opens such a session at random intervals."""
 
     def __init__(self, cluster: Cluster, number: int, mount: Mount, pause_max_s: float) -> None:
         super().__init__(cluster, f"v{number}")
@@ -20,7 +20,7 @@ class Passerby(Process):
         self._random = random.Random(f"{cluster.seed} {self.host}")
 
     async def run(self) -> None:
-        """For ever. Whoever is killed meanwhile comes again."""
+        """Run for ever. A process that is killed starts again."""
         while True:
             await trio.sleep(self._random.uniform(0, self._pause_max_s))
             ports, scope = self.begin(self.no_disk())

@@ -9,13 +9,14 @@ EPOCH_NS = 1_750_000_000 * 10**9
 
 
 class SimulatedClock:
-    """One host's clocks: the monotonic one drifts, the wall clock is off and can be set."""
+    """The clocks of one host: the monotonic clock drifts; the wall clock has an adjustable
+    offset."""
 
     def __init__(
         self, drift: float = 0.0, wall_offset_s: float = 0.0, monotonic_s: float = 0.0
     ) -> None:
-        """``drift``: the host's second is ``1 + drift`` seconds long on its own clock, which shows
-        ``monotonic_s`` at the start."""
+        """``drift``: one real second is ``1 + drift`` seconds on the host's monotonic clock, which
+        shows ``monotonic_s`` at the start."""
         self._rate = 1 + drift
         self._shown_ns = int(monotonic_s * 1e9)
         self._since_s = 0.0
@@ -32,7 +33,7 @@ class SimulatedClock:
         return EPOCH_NS + int((trio.current_time() + self.wall_offset_s) * 1e9)
 
     def set_drift(self, drift: float) -> None:
-        """From now on the clock is that much too fast."""
+        """Make the clock run fast by the fraction ``drift`` from now on."""
         self._shown_ns += self._gone_ns()
         self._since_s = trio.current_time()
         self._rate = 1 + drift

@@ -1,8 +1,8 @@
-"""Does things at given virtual times: what the simulated network delivers with.
+"""Runs actions at given virtual times; the simulated network uses it to deliver packets.
 
-A heap costs far less than a task a packet, and things due at the same moment happen in the order in
-which they were asked for. On a clock of ``determinism.py`` they happen between the steps of tasks;
-on another one, in the task of ``run_forever``.
+A heap costs far less than one task per packet, and actions that are due at the same time run in the
+order in which they were scheduled. With a clock of ``determinism.py`` they run between the steps of
+tasks; with any other clock, in the task of ``run_forever``.
 """
 
 import heapq
@@ -15,7 +15,7 @@ from .determinism import virtual_clock
 
 
 class Postman:
-    """``at`` may be called from anywhere."""
+    """A scheduler of timed actions. ``at`` may be called from anywhere."""
 
     def __init__(self) -> None:
         self._due: list[tuple[float, int, Callable[[], None]]] = []
@@ -41,7 +41,7 @@ class Postman:
         return self._due[0][0] if self._due else inf
 
     def act(self) -> None:
-        """Do all that is due. ``run_forever`` raises what an action raises."""
+        """Run all due actions. ``run_forever`` raises the exception of a failed action."""
         now_s = trio.current_time()
         try:
             while self._due and self._due[0][0] <= now_s:

@@ -1,8 +1,8 @@
-"""Several clients at work in one directory, on the same names: only invariants are checked.
+"""Several clients that race on the same names in one directory; only invariants are checked.
 
-Nobody can say what each answer must be, but: an answer is success or an error that the race
-explains; a file there holds only bytes that a rival wrote, or zeros; and at the end a fresh client
-can list and read everything.
+The exact results are unpredictable, but: each result is success or an error that the race explains;
+a file holds only bytes that a rival wrote, or zeros; and at the end a fresh client can list and
+read everything.
 """
 
 import random
@@ -22,7 +22,7 @@ from .user import OpenFile, User, as_text
 DIRECTORY: Path = (b"shared",)
 NAMES = (b"a", b"b", b"c", b"d")
 TAGS = bytes((0xA1, 0xB2, 0xC3, 0xD4))
-"""The only bytes that rivals write. Everybody else writes all values, so a leak shows."""
+"""The only bytes that rivals write. Other applications write all values, so a leak is detected."""
 
 EXPLAINED = frozenset(
     {
@@ -39,14 +39,14 @@ EXPLAINED = frozenset(
 
 
 class Rival:
-    """One of them."""
+    """An application that races with other rivals."""
 
     def __init__(
         self, name: str, seed: str, write_max_bytes: int, conditions: Conditions, trace: Trace
     ) -> None:
         self.name = name
         self.base = DIRECTORY
-        self.tree = Tree()  # nothing is known of it
+        self.tree = Tree()  # stays empty: there is no model
         self._tag = TAGS[hash_of(name) % len(TAGS)]
         self._random = random.Random(seed)
         self._write_max_bytes = write_max_bytes
@@ -64,7 +64,7 @@ class Rival:
     # --- as a Worker ---------------------------------------------------------------------------
 
     async def prepare(self, user: User) -> None:
-        """Nothing: a rival takes what it finds."""
+        """Do nothing: rivals need no initial files."""
 
     async def attach(self, user: User) -> None:
         """Work through this mount."""
@@ -85,19 +85,19 @@ class Rival:
         self._user = None
 
     def client_died(self) -> None:
-        """The mount is gone."""
+        """Forget the mount and its open files."""
         self._user = None
         self._files.clear()
 
     def servers_lost_power(self) -> None:
-        """Old, new or zero: all of them are allowed anyway."""
+        """Do nothing: old data, new data and zeros are all allowed."""
 
     def doing(self) -> str:
-        """What it waits for."""
+        """The current activity, for failure reports."""
         return f"{self.name} {self._doing}"
 
     async def check_all(self, user: User) -> None:
-        """A fresh client can see everything, and the bytes are ours."""
+        """Check that a fresh client can read everything, and finds only data of rivals."""
         snapshot = await Snapshot.take(user, self._conditions.excuse)
         for path, seen in snapshot.seen.items():
             self._check_bytes(as_text(path), seen.data or b"")
@@ -222,7 +222,7 @@ class Rival:
 
 
 def hash_of(name: str) -> int:
-    """The same in every process, as ``hash`` is not."""
+    """A hash that is the same in every process, unlike ``hash``."""
     return sum(name.encode())
 
 

@@ -1,9 +1,9 @@
 """Runs the simulator: ``python tests/sim/run.py --seeds 2000 --jobs 2``.
 
 Every tenth seed (``--twice-every``) is run twice, in two processes with different hash seeds, and
-must leave the same trace. A failing seed prints the command that replays it, why it failed, and
-the end of its trace; with ``--keep-going`` the others are run all the same.
-Exit code 0: all is well, 1: a seed failed, 2: the command was wrong.
+must produce the same trace. A failing seed prints the command that replays it, the reason, and the
+end of its trace; with ``--keep-going`` the remaining seeds still run. Exit code 0: success, 1: a
+seed failed, 2: usage error.
 """
 
 import json
@@ -94,7 +94,7 @@ def _run(number: int, how: How, trace: str | None) -> Outcome:
 
 
 def _went_round_in_circles(_number: int, _frame: FrameType | None) -> None:
-    """A loop in which virtual time stands still never ends: this shows where it is."""
+    """Interrupt a livelock in which virtual time does not advance; the traceback locates it."""
     raise TimeoutError(f"one seed took more than {SEED_CPU_MAX_S} s of processor time")
 
 

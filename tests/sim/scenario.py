@@ -1,10 +1,10 @@
-"""The plot of one run: a cluster works under faults, a majority heals, all heals, it is checked.
+"""The phases of one run: work under faults, heal a majority, heal everything, check.
 
-Safety phase: applications and callers work while the nemesis does. Liveness phase: a majority is
-healed, and somebody new is served within a bound of virtual time; then everything is healed, and
-all that was asked must be answered. Then the history of the callers must be linearizable, each
-tree is compared with its model through a client that was not there before, and the servers' own
-state is checked, before and after a power cut of all members.
+Safety phase: applications and callers work while the nemesis injects faults. Liveness phase: a
+majority is healed, and a new client must be served within a bounded virtual time; then everything
+is healed, and all requests must be answered. Then the history of the callers must be linearizable,
+each tree is compared with its model through a fresh client, and the servers' own state is checked,
+before and after a power loss of all members.
 """
 
 import random
@@ -54,18 +54,18 @@ from .workload import Worker
 
 SAFETY_MAX_S = 60.0
 MAJORITY_MAX_S = 10.0
-"""So soon somebody new is served, once a majority of the members is healed."""
+"""The time within which a new client must be served once a majority of the members is healed."""
 LEASED_MAX_S = 1.25 * SESSION_LEASE_MS / 1000
-"""And so much later where mounts that are gone, and were promised something, are waited for."""
+"""The extra time allowed in modes where the leader waits for the leases of dead mounts."""
 LIVENESS_MAX_S = 300.0
 SESSIONS_END_S = 60.0
-"""After the last unmount: sessions of crashed clients expire, the files that were unlinked and
-open there are reaped, and their chunks, and those that were never committed, are deleted."""
+"""The time after the last unmount in which sessions of crashed clients expire, their open orphans
+are reaped, and the chunks of those orphans and all uncommitted chunks are deleted."""
 SESSIONS_END_MIN_S = 24.0
-"""By then also what should have stayed would be deleted, and missed."""
+"""The minimum wait, after which a wrong deletion would also have happened and be detected."""
 LOOK_AGAIN_S = 3.0
 PASSERSBY_MIN_S = 5.0
-"""They come no more often, for each costs a new connection to every member."""
+"""Limits the rate of short sessions, each of which costs a new connection to every member."""
 ORPHANS_MAX_S = 40.0
 """By then the sessions of clients that died have expired, too."""
 
@@ -94,7 +94,7 @@ class Scenario:
         self.ended_s = 0.0
 
     async def run(self) -> None:
-        """All phases; raises what went wrong."""
+        """Run all phases; raise on a violation."""
         try:
             async with trio.open_nursery() as nursery:
                 await self._run(nursery)
@@ -134,7 +134,7 @@ class Scenario:
         self._check_history()
         await self._check(cluster)
 
-    # --- who works -----------------------------------------------------------------------------
+    # --- workloads -----------------------------------------------------------------------------
 
     def _make_clients(self, cluster: Cluster) -> list[ClientHost]:
         clients = [
@@ -227,7 +227,7 @@ class Scenario:
 
     @asynccontextmanager
     async def _passersby(self, cluster: Cluster) -> AsyncIterator[None]:
-        """They come and go meanwhile."""
+        """Run short sessions within this context."""
         pause_max_s = max(PASSERSBY_MIN_S, 2 * self._options.think_max_s)
         some = [
             Passerby(cluster, number, open_session(cluster), pause_max_s)
@@ -249,7 +249,7 @@ class Scenario:
     # --- phases --------------------------------------------------------------------------------
 
     async def _prepare(self, cluster: Cluster) -> None:
-        """Before anything goes wrong."""
+        """Create the initial state, before any fault is injected."""
 
         bases = sorted({application.worker.base for application in self._applications})
         by_host = {one.host: app.worker.base for one in cluster.clients for app in one.applications}
@@ -299,7 +299,8 @@ class Scenario:
             await caller.done.wait()
 
     async def _majority_goes_on(self, cluster: Cluster, nemesis: Nemesis) -> None:
-        """With one member less, if the options say so."""
+        """Heal the faults and check for progress, with one member down if the options specify
+        it."""
         nemesis.heal()
         for link in cluster.network.slow_links.values():
             link.up.watched_bytes = 0  # a fault may cost a retransmission
@@ -325,7 +326,7 @@ class Scenario:
             absent.start()
 
     async def _finish(self, cluster: Cluster) -> None:
-        """Everybody comes to an end; those who must be waited for longer get on meanwhile."""
+        """Wait until all workloads finish. The wait is extended as long as they make progress."""
         waiting: list[str] = []
         while True:
             before = waiting
@@ -349,7 +350,8 @@ class Scenario:
                 )
 
     async def _space_is_given_back(self, cluster: Cluster) -> None:
-        """Nobody has a file open any more: so those without a name go, though the mounts live."""
+        """Check that orphans are deleted once no file is open, while the mounts are still
+        running."""
         with trio.move_on_after(ORPHANS_MAX_S):
             while cluster.clients and orphans(cluster):  # noqa: ASYNC110 - the state tells nobody
                 await trio.sleep(1.0)
@@ -357,7 +359,8 @@ class Scenario:
         raise ViolationError(f"nobody has these files open, and they are kept: {orphans(cluster)}")
 
     def _waiting(self, cluster: Cluster) -> list[str]:
-        """Who is not done yet, and with what; after them, the unmounting and the administrator."""
+        """The unfinished workloads and their activities; or else the unmounting and the
+        administrator."""
         waiting = [each.worker.doing() for each in self._applications if not each.done.is_set()]
         waiting += [caller.doing() for caller in cluster.callers if not caller.done.is_set()]
         waiting = waiting or unsent(cluster)
@@ -399,7 +402,7 @@ class Scenario:
                 await self._visit(cluster, "last", look)
             await check_servers(cluster, [] if cluster.mounts else workers)
             if cluster.chunkservers:
-                # A chunk that was begun and never committed is told of at the next registration.
+                # A chunk that was created and never committed is reported at the next registration.
                 for server in cluster.chunkservers:
                     server.stop(machine=False)
                     server.start()
@@ -418,10 +421,10 @@ class Scenario:
             check_no_conflicts(cluster)
         for application in self._applications:
             for _, node in application.worker.tree.paths():
-                node.inode = None  # the servers have numbers of their own
+                node.inode = None  # the servers assign their own inode numbers
 
     async def _sessions_end(self, cluster: Cluster) -> None:
-        """Wait for it, not much longer than need be."""
+        """Wait for the sessions to end and for the cleanup to finish."""
         await trio.sleep(SESSIONS_END_MIN_S)
         for _ in range(round((SESSIONS_END_S - SESSIONS_END_MIN_S) / LOOK_AGAIN_S)):
             if not what_is_left(cluster):
@@ -429,12 +432,12 @@ class Scenario:
             await trio.sleep(LOOK_AGAIN_S)
 
     async def _visit(self, cluster: Cluster, host: str, work: Any) -> None:
-        """Mount somewhere, do something, unmount."""
+        """Mount on ``host``, run ``work``, and unmount."""
         visitor = ClientHost(cluster, host, mount(cluster, self._options, self._lies))
         await visitor.once(work)
 
     async def _speak(self, cluster: Cluster, host: str, work: Any) -> None:
-        """Have a session somewhere, without a mount."""
+        """Run ``work`` in a session on ``host``, without a mount."""
         visitor = Process(cluster, host)
         ports, scope = visitor.begin(visitor.no_disk())
         await visitor.live(scope, partial(open_session(cluster), ports, work, host))

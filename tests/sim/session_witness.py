@@ -1,12 +1,11 @@
-"""Witnesses of sessions: who opens files that others replace at the same time, and who replaces
-them, in a mode with session semantics (Howard et al. 1988).
+"""Witnesses of session semantics (Howard et al. 1988): concurrent opens and replacements of files.
 
-What such a mode promises, said without its words: to close a file that was written is one
-operation, which replaces all of its bytes; to open it is one that reads all of them, whenever the
-application does. These operations are linearizable. And what an open file is does not change.
+The guarantee of such a mode is as follows. Closing a written file is one operation that replaces
+all its data. Opening a file is one operation that reads all its data, whenever the application
+actually reads. These operations are linearizable, and the contents of an open file do not change.
 
-Each mount has one witness, for processes of one mount may see what others have not closed yet. A
-client that dies while it closes may have replaced all, at any time later, or nothing.
+Each mount has one witness, because processes on one mount may see each other's unclosed writes. A
+client that dies during a close may replace the whole file, at any later time, or nothing.
 """
 
 import os
@@ -27,11 +26,11 @@ T = TypeVar("T")
 ALL_UNITS = 1_000
 PAUSE_MAX_S = 0.5
 KEPT_MAX = 4
-"""So many files are open for long."""
+"""The maximum number of files that are held open."""
 
 
 class Kept(NamedTuple):
-    """A file that is open for long, and what it was when it was opened."""
+    """A file that is held open, and its contents at the time of the open."""
 
     shared: SharedFile
     file: OpenFile
@@ -39,7 +38,7 @@ class Kept(NamedTuple):
 
 
 class SessionWitness(Witness):
-    """One of them."""
+    """An application that reads and replaces whole files."""
 
     def __init__(self, *arguments: Any, files: list[SharedFile]) -> None:
         super().__init__(*arguments)
@@ -76,7 +75,7 @@ class SessionWitness(Witness):
             await self._replace(shared)
 
     async def _look_at(self, shared: SharedFile) -> None:
-        """Open it, and read it some time later: it counts when it was opened."""
+        """Open a file and read it some time later. The read is recorded at the time of the open."""
         if len(self._kept) == KEPT_MAX:
             await self._close_all()
         what = Get(shared.name, 0, ALL_UNITS)
@@ -97,8 +96,8 @@ class SessionWitness(Witness):
             raise ViolationError(f"{self.name}: {text}: it was {kept.tags}, and is {tags}")
 
     async def _replace(self, shared: SharedFile) -> None:
-        """Write all of it anew, in several pieces. With one descriptor only: who has another one on
-        the same mount may see it before."""
+        """Rewrite a whole file in several pieces. Only one descriptor is open, because another one
+        on the same mount could see the data early."""
         await self._close_all()
         units = self._random.randint(1, shared.units)
         what = Replace(shared.name, units, self._tag())
@@ -115,7 +114,8 @@ class SessionWitness(Witness):
         syncs = self._random.random() < 0.5
 
         async def close() -> None:
-            """What is synced may be published from now on, also if this machine stops."""
+            """Close the file. Synced data may be published from now on, even if this machine
+            stops."""
             if syncs:
                 await file.fsync()
                 await self._wait(PAUSE_MAX_S)
@@ -129,7 +129,7 @@ class SessionWitness(Witness):
         return file
 
     async def _try(self, number: int, what: object, ask: Callable[[], Awaitable[T]]) -> T:
-        """A part of what is recorded under that number; LostError as ``_witness`` says."""
+        """Run one part of the operation ``number``; raise LostError as ``_witness`` does."""
         self._doing = str(what)
         try:
             return await ask()

@@ -1,8 +1,9 @@
-"""What applications have in common that share files under locks: each works on one mount, after a
-crash on a new one, and knows what an error may mean.
+"""The base class of applications that share files under locks.
 
-What a session's end does to its locks is told to those who have the file open: they get errors, and
-only for that reason. They close it, open it again, and go on.
+Each application works on one mount, on a new one after a crash, and knows which errors are
+legitimate. When a session ends, the loss of its locks is reported to the processes that have the
+file open: they get errors, and only for that reason. They then close the file, reopen it, and
+continue.
 """
 
 import os
@@ -28,27 +29,27 @@ DIRECTORY: Path = (b"locked",)
 LOST = frozenset(
     {Code.SESSION_EXPIRED, Code.DEVICE_ERROR, Code.FENCED, Code.STALE_HANDLE, Code.NO_ATTRIBUTE}
 )
-"""How a file is lost whose locks went with the session. (NO_ATTRIBUTE: who has no lock any more has
-no token.)"""
+"""The errors of a file whose locks were lost with the session. (NO_ATTRIBUTE: without a lock there
+is no fencing token.)"""
 
 PAUSE_MAX_S = 1.0
 
 
 class LostError(Exception):
-    """The file has to be opened anew: the session is over, and with it all locks."""
+    """The file must be reopened: the session has ended and released all its locks."""
 
 
 class Sharer(ABC):
-    """One of them."""
+    """An application that shares files."""
 
     flags = os.O_RDWR
     lost = LOST
-    """What a file that is lost with its session may answer."""
+    """The errors that a file may return after its session is lost."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.name = name
         self.base = DIRECTORY
-        self.tree = Tree()  # what it knows, it knows itself
+        self.tree = Tree()  # stays empty: subclasses have their own models
         self._cluster = cluster
         self._random = random.Random(f"{cluster.seed} {name}")
         self._user: User | None = None
@@ -63,14 +64,14 @@ class Sharer(ABC):
     # --- as a Worker ---------------------------------------------------------------------------
 
     async def prepare(self, user: User) -> None:  # noqa: B027 - a hook
-        """Before anything goes wrong: files that are not there yet."""
+        """Create the initial files, before any fault is injected."""
 
     async def attach(self, user: User) -> None:
         """Work through this mount."""
         self._user = user
 
     async def work(self, steps: int) -> None:
-        """Do that many things."""
+        """Perform ``steps`` actions."""
         for _ in range(steps):
             try:
                 await self._step()
@@ -88,28 +89,28 @@ class Sharer(ABC):
         self._user = None
 
     def client_died(self) -> None:
-        """The mount is gone."""
+        """Forget the mount and its open files."""
         self._user = None
         self._files.clear()
 
     def servers_lost_power(self) -> None:  # noqa: B027 - a hook
-        """What matters is synced."""
+        """Do nothing: all data that is checked is synced."""
 
     def doing(self) -> str:
-        """What it waits for."""
+        """The current activity, for failure reports."""
         return f"{self.name} {self._doing}"
 
     async def check_all(self, user: User) -> None:  # noqa: B027 - a hook
-        """At the end, through a fresh mount."""
+        """Run the final checks, through a fresh mount."""
 
     @abstractmethod
     async def _step(self) -> None:
-        """Do one thing."""
+        """Perform one action."""
 
-    # --- for those who inherit -----------------------------------------------------------------
+    # --- for subclasses ------------------------------------------------------------------------
 
     async def _open(self, path: Path) -> OpenFile:
-        """Open until it is lost."""
+        """Open a file, or return the descriptor that is already open."""
         if path not in self._files:
             text = f"open {as_text(path)}"
             opened = await self._ask(text, lambda: self.user.open(path, self.flags))
@@ -123,9 +124,9 @@ class Sharer(ABC):
                 await self._ask(f"close #{file.inode}", file.close)
 
     async def _ask(self, text: str, ask: Callable[[], Awaitable[T]]) -> T:
-        """The answer; LostError when the session was lost, or when the file is to be given up for
-        another reason that explains it; a TideError that says something about locks. Anything else
-        is a violation."""
+        """Call ``ask`` and return its result. Raise LostError if the session was lost or another
+        fault explains the error, and re-raise a TideError about locks. Any other error is a
+        violation."""
         self._doing = text
         trace, conditions = self._cluster.trace, self._cluster.conditions
         trace.note("op", f"{self.name} {text}")

@@ -1,4 +1,4 @@
-"""Who shares files under locks in one run, and what."""
+"""Creates the applications that share files under locks in one run, and their files."""
 
 import random
 from collections.abc import Iterator
@@ -15,11 +15,11 @@ from .tallies import Counter, Tally
 
 POWER_LOSSES = frozenset({"crash_chunkserver", "crash_chunkservers"})
 UNSAFE = POWER_LOSSES | {*DEATHS, *LOCK_FAULTS, "isolate"}
-"""What is only closed may be lost then."""
+"""The faults under which data that is closed but not synced may be lost."""
 
 
 def make_sharers(cluster: Cluster, options: Options, chance: random.Random) -> Iterator[Sharer]:
-    """As the options say."""
+    """Create the applications that the options specify."""
     if not options.sharers:
         return
     sync = not POWER_LOSSES.isdisjoint(options.faults)

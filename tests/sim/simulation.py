@@ -1,4 +1,4 @@
-"""One run from one seed: options are drawn, the scenario is played, what went wrong is told."""
+"""One run from one seed: draws the options, runs the scenario, and reports any violation."""
 
 import logging
 import random
@@ -22,7 +22,7 @@ from .trace import Trace
 
 @dataclass
 class Outcome:
-    """What became of one run."""
+    """The result of one run."""
 
     seed: int
     digest: str
@@ -41,14 +41,14 @@ class Outcome:
         return cls(**plain)
 
     def summary(self) -> str:
-        """For the progress line."""
+        """A summary for the progress line."""
         return (
             f"seed {self.seed}, {self.lines} events in {self.virtual_s:.0f} virtual s,"
             f" {self.elections} terms led"
         )
 
     def in_words(self) -> str:
-        """For a person who wants to know why."""
+        """A detailed report, with the violation if there is one."""
         text = [f"seed {self.seed}: {self.options}", f"digest {self.digest}, {self.summary()}"]
         if self.violation:
             text += ["", *self.tail, "", self.violation]
@@ -56,7 +56,7 @@ class Outcome:
 
 
 class How(NamedTuple):
-    """What a person may say about runs beside their seeds: see ``run.py``."""
+    """The command-line settings of runs, apart from their seeds: see ``run.py``."""
 
     mode: str | None = None
     faults: str | None = None
@@ -68,7 +68,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     """Run one seed."""
     chance = random.Random(f"{seed} options")
     broken = MUTATIONS[how.mutation] if how.mutation else Mutation()
-    # What a mutation needs of locks or mounts, its own options say.
+    # A mutation's own options specify the locks or mounts that it needs.
     of_locks = None if how.mutation else random.Random(f"{seed} locks")
     of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
     if how.mode:
@@ -127,7 +127,7 @@ def _has(error: BaseException, kinds: tuple[type[BaseException], ...]) -> bool:
 
 
 def _in_words(error: BaseException) -> str:
-    """The violation if there is one among the errors, else everything."""
+    """The message of a sole violation, otherwise the full traceback."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     if isinstance(error, ViolationError):

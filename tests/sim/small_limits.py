@@ -1,7 +1,7 @@
-"""Makes chunks, log segments, Appends and pieces small, so that short runs cross their borders.
+"""Shrinks chunks, log segments, Appends and pieces, so that short runs cross their boundaries.
 
-Modules take limits by name when they are imported, so ``shrink`` must come before any other import
-of TideFS: only a process of its own (``run.py``) can do that.
+Modules import limits by name, so ``shrink`` must run before any other import of TideFS. This
+requires a separate process (``run.py``).
 """
 
 import sys
@@ -33,7 +33,7 @@ def shrink() -> None:
     limits.UPLOAD_RETENTION_MS = 30_000
     limits.APPEND_MAX_BYTES = 128
     limits.SNAPSHOT_PIECE_BYTES = 4 * KIB
-    # To spare the simulator most of what only says that somebody lives, or who leads:
+    # Reduce the traffic of liveness checks and leader searches:
     limits.LINK_CHECK_MS = 900
     limits.SEARCH_FIRST_MS = 150  # elections take longer here, too
     limits.SEARCH_QUERIES_BEFORE_BACKOFF = 30

@@ -1,4 +1,4 @@
-"""Everything in one directory as a client sees it, and how that differs from the model."""
+"""A directory tree as a client sees it, and its differences from the model."""
 
 from collections.abc import Callable
 from typing import NamedTuple, Protocol
@@ -11,7 +11,7 @@ from .user import User, as_text
 
 
 class Excuse(Protocol):
-    """Whether an error is honest after what happened to the cluster."""
+    """Whether the faults so far justify an error."""
 
     def __call__(self, code: Code, *, data: bool) -> bool: ...
 
@@ -35,7 +35,7 @@ class Snapshot:
 
     @classmethod
     async def take(cls, user: User, excuse: Excuse) -> "Snapshot":
-        """List and read everything. Errors without an excuse come through."""
+        """List and read everything. Errors that ``excuse`` does not justify propagate."""
         snapshot = cls()
         todo: list[Path] = [()]
         while todo:
@@ -69,7 +69,7 @@ async def _look(user: User, path: Path, excuse: Excuse) -> Seen:
 
 
 def differences(tree: Tree, snapshot: Snapshot) -> list[str]:
-    """What a model tree and a snapshot disagree about, a sentence each."""
+    """The differences between a model tree and a snapshot, one sentence each."""
     wrong = []
     wanted: dict[Path, Node] = {(): tree.root, **dict(tree.paths())}
     for path, node in wanted.items():

@@ -1,7 +1,8 @@
-"""A small cluster for one scene: a test says who does what, and what the network keeps back.
+"""A small cluster for one scripted scene: the test drives the clients and holds back messages.
 
-The parts are those of long runs: servers and mounts as the product puts them together, on simulated
-ports. Nothing goes wrong that the scene does not say, and each run of it is the same.
+The components are those of the long runs: servers and mounts as the product composes them, on
+simulated ports. Only the faults that the scene injects occur, and every run of a scene is
+identical.
 """
 
 import random
@@ -26,13 +27,14 @@ from .user import User
 Scene = Callable[["Stage"], Awaitable[None]]
 
 MOMENT_S = 1e-6
-"""Time goes on only when nobody has anything to do."""
+"""A sleep of this length returns once all other tasks are blocked, because only then does time
+advance."""
 QUIET_MAX_S = 200.0
-"""A scene in which nothing that was waited for has happened by then has failed."""
+"""A scene that has not finished within this time fails."""
 
 
 class Script(Trace):
-    """A trace that can be waited for."""
+    """A trace whose lines can be awaited."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -56,7 +58,7 @@ class Script(Trace):
 
 
 class Stage:
-    """The cluster, and who is mounted."""
+    """The cluster and its mounts."""
 
     def __init__(
         self, cluster: Cluster, options: Options, script: Script, nursery: trio.Nursery
@@ -69,7 +71,7 @@ class Stage:
         self._drifts: dict[str, float] = {}
 
     async def mount(self, host: str, mode: str = "strict") -> User:
-        """A mount of its own machine, until the scene is over."""
+        """Mount on a machine of its own, until the scene ends."""
         options = replace(self._options, mode=mode)
         client = ClientHost(self.cluster, host, mount(self.cluster, options, Lies()))
         client.clock.set_drift(self._drifts.get(host, 0.0))
@@ -90,15 +92,15 @@ class Stage:
         return leader
 
     async def seen(self, *words: str) -> None:
-        """Until the trace has a new line with all of these words (``c0>m1``, ``Claim#``), and who
-        got that message has done with it what can be done at once."""
+        """Wait until the trace has a new line with all these words (``c0>m1``, ``Claim#``), and the
+        receiver of that message has processed it as far as it can without blocking."""
         with self._script.awaiting(*words) as event:
             await event.wait()
         await trio.sleep(MOMENT_S)
 
     @contextmanager
     def kept_back(self, sender: str, receiver: str) -> Iterator[None]:
-        """What one host sends to the other arrives only afterwards."""
+        """Hold all packets from ``sender`` to ``receiver`` until the context ends."""
         self.cluster.network.block(sender, receiver, hold=True)
         try:
             yield
@@ -106,7 +108,7 @@ class Stage:
             self.cluster.network.open(sender, receiver)
 
     async def let_half_pass(self, sender: str, receiver: str, word: str) -> None:
-        """Once two messages with this word are kept back: the first of them arrives."""
+        """Wait until two messages with this word are held, and deliver the first."""
         network = self.cluster.network
         while sum(word in packet.what for packet in network.held(sender, receiver)) < 2:
             await self.seen(f"{sender}>{receiver} held", word)
@@ -117,7 +119,7 @@ class Stage:
         await trio.sleep(MOMENT_S)
 
     def break_connections(self, host: str, other: str) -> None:
-        """All that there are between the two."""
+        """Reset all connections between two hosts."""
         port = self._hosts[host].port
         assert port is not None
         for end in port.connections():
@@ -125,7 +127,7 @@ class Stage:
                 end.reset("the scene says so")
 
     def kill(self, host: str) -> None:
-        """kill -9 of a client. What it has sent arrives."""
+        """kill -9 of a client. The messages that it has sent still arrive."""
         Process.stop(self._hosts[host], machine=False)
 
     def restart(self, server: Server) -> None:
@@ -134,7 +136,7 @@ class Stage:
         server.start()
 
     def drift(self, host: str, direction: int) -> None:
-        """Its clock is as fast (1) or slow (-1) as it may be, from now on."""
+        """Make a host's clock as fast (1) or as slow (-1) as is allowed, from now on."""
         self._drifts[host] = direction * DRIFT_MAX
         for process in self.cluster.processes():
             if process.host == host:
@@ -142,7 +144,7 @@ class Stage:
 
 
 def play(scene: Scene, **options: Any) -> None:
-    """Run it, with ``options`` as in ``options.py``: else there is one server of each kind."""
+    """Run a scene with ``options`` as in ``options.py``; the default is one server of each kind."""
 
     async def main() -> None:
         script = Script()

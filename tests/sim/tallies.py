@@ -1,8 +1,8 @@
-"""Counter files that several applications count up under a lock, each reading what is there and
-writing one more: every one that was acknowledged counts exactly once.
+"""Counter files that several applications increment by read-modify-write under a lock.
 
-A file has one number for each of them, and their sum. So a lost update shows at once, and whose it
-was. What was not acknowledged (the client died, its session was lost) may count or not.
+Every acknowledged increment must count exactly once. A file has one counter for each application,
+and their sum, so a lost update is detected at once and can be attributed. An unacknowledged
+increment (the client died, or lost its session) may or may not count.
 """
 
 import struct
@@ -19,12 +19,12 @@ from .user import OpenFile, User
 
 HOLD_MAX_S = 0.3
 FIRST_PROCESS = 1_000
-"""Processes on one machine have different numbers: lockers have those below."""
+"""Process ids on one machine must differ: lockers use the lower ones."""
 
 
 class Tally:
-    """One file. ``on_chunks``: it is too large for the metaservers, else it is theirs. ``sync``:
-    what was not synced may be lost with the power."""
+    """One counter file. ``on_chunks``: it is too large for inline data. ``sync``: a power loss may
+    drop unsynced data in this run."""
 
     def __init__(
         self, path: Path, counters: int, *, on_chunks: bool, flock: bool, sync: bool
@@ -43,18 +43,18 @@ class Tally:
 
     @property
     def empty(self) -> bytes:
-        """All bytes of the file in the beginning."""
+        """The initial content of the file."""
         return bytes(self.offset + self.length)
 
     def one_more(self, data: bytes, number: int) -> bytes:
-        """What is to be written after ``data`` was read."""
+        """The data to write after ``data`` was read: counter ``number`` incremented."""
         *values, _ = self._format.unpack(data)
         values[number] += 1
         self._attempted[number] = max(self._attempted[number], values[number])
         return self._format.pack(*values, sum(values))
 
     def see(self, data: bytes) -> list[int]:
-        """The numbers that were read under the lock."""
+        """Check and return the counters that were read under the lock."""
         if len(data) != self.length:
             raise ViolationError(f"{self.path}: {len(data)} bytes instead of {self.length}")
         *values, total = self._format.unpack(data)
@@ -67,14 +67,14 @@ class Tally:
         return values
 
     def acknowledge(self, number: int, data: bytes) -> None:
-        """What was written is there."""
+        """Record that the write of ``data`` was acknowledged."""
         value = self._format.unpack(data)[number]
         self._acknowledged[number] = value
         self._attempted[number] = value
 
 
 class Counter(Sharer):
-    """One of those who count."""
+    """An application that increments counters."""
 
     def __init__(self, cluster: Cluster, name: str, number: int, tallies: list[Tally]) -> None:
         super().__init__(cluster, name)
@@ -110,7 +110,8 @@ class Counter(Sharer):
     async def _count(self, file: OpenFile, tally: Tally, session: int) -> None:
         read = partial(file.read, tally.offset, tally.length)
         data = await self._ask(f"read #{file.inode}", read)
-        if self._client().counts(session):  # else it was paused, and does not know yet what it lost
+        # otherwise it was paused, and has not detected the loss yet
+        if self._client().counts(session):
             self._cluster.trace.note("count", f"{self.name} {tally.see(data)}")
         await self._wait(HOLD_MAX_S)
         more = tally.one_more(data, self._number)

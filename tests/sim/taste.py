@@ -1,4 +1,4 @@
-"""What kind of work an application likes to do: drawn once a run (swarm testing)."""
+"""The operation mix of an application, drawn once per run (swarm testing)."""
 
 import random
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ ONLY_BYTES = OPERATIONS[OPERATIONS.index("open") :]
 
 @dataclass
 class Taste:
-    """How often what is done, and how large things are; drawn once a run (swarm testing)."""
+    """The weights of the operations, and the sizes and offsets of writes."""
 
     weights: dict[str, float]
     write_max_bytes: int = 40_000
@@ -24,7 +24,7 @@ class Taste:
 
     @classmethod
     def draw(cls, chance: random.Random) -> "Taste":
-        """Every kind of operation is rare, usual or frequent in this run."""
+        """Make each kind of operation rare, normal or frequent in this run."""
         weights = {name: chance.choice((0.2, 1.0, 1.0, 3.0)) for name in OPERATIONS}
         for name in ("create", "write", "fsync", "close"):
             weights[name] *= 4
@@ -35,5 +35,5 @@ class Taste:
         )
 
     def only_bytes(self) -> None:
-        """No names are made or taken away: for a mode whose clients believe names for a while."""
+        """Disable namespace operations, for a mode whose clients cache names for a while."""
         self.weights = {name: self.weights[name] for name in ONLY_BYTES}

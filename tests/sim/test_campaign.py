@@ -1,4 +1,4 @@
-"""Which process runs which seed."""
+"""Tests of the assignment of seeds to processes."""
 
 from tidefs.tests.sim.campaign import _Runs
 

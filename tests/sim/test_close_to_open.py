@@ -1,4 +1,4 @@
-"""Books of mounts that keep close-to-open, and of some that do not."""
+"""Tests of the close-to-open checker, with valid and invalid histories."""
 
 import pytest
 from tidefs.tests.sim.close_to_open import Book
@@ -31,7 +31,7 @@ def book():
     return book
 
 
-def test_what_was_closed_is_seen_by_who_opens_afterwards(book):
+def test_an_open_after_a_close_sees_the_closed_data(book):
     book.writes(MINE, 2, 3, closed=5)
     book.sees(YOURS, 2, opened=6, at=7)
     assert book.is_right()
@@ -39,23 +39,23 @@ def test_what_was_closed_is_seen_by_who_opens_afterwards(book):
     assert not book.is_right()
 
 
-def test_who_opened_before_may_see_either(book):
+def test_an_open_before_the_close_may_see_old_or_new_data(book):
     book.writes(MINE, 2, 3, closed=5)
     book.sees(YOURS, 1, opened=4, at=9)
     book.sees(THEIRS, 2, opened=4, at=5)
     assert book.is_right()
 
 
-def test_what_is_not_closed_may_be_seen_or_not(book):
+def test_unclosed_data_may_or_may_not_be_visible(book):
     book.writes(MINE, 2, 3)
     book.sees(YOURS, 1, opened=4, at=5)
     book.sees(YOURS, 2, opened=6, at=7)
     assert book.is_right()
-    book.sees(THEIRS, 1, opened=8, at=9)  # what was on the servers does not go away
+    book.sees(THEIRS, 1, opened=8, at=9)  # a write that reached the servers cannot be undone
     assert not book.is_right()
 
 
-def test_a_mount_sees_its_own_at_once(book):
+def test_a_mount_sees_its_own_writes_at_once(book):
     book.writes(MINE, 2, 3)
     book.sees(MINE, 2, opened=2.5, at=4)
     book.sees(YOURS, 1, opened=5, at=6)
@@ -64,7 +64,7 @@ def test_a_mount_sees_its_own_at_once(book):
     assert "which wrote 2" in book.wrong[0]
 
 
-def test_what_is_lost_may_have_been_written(book):
+def test_a_write_reported_lost_may_still_take_effect(book):
     book.writes(MINE, 2, 3)
     book.lose(MINE)
     book.publish(MINE, "f/", 5, 6)
@@ -73,7 +73,7 @@ def test_what_is_lost_may_have_been_written(book):
     assert book.is_right()
 
 
-def test_what_was_written_during_a_truncation_may_be_seen_twice(book):
+def test_a_write_during_a_truncation_may_be_seen_twice(book):
     book.writes(MINE, 2, 3, closed=9)
     book.sees(YOURS, 2, opened=4, at=4.2)
     book.writes(YOURS, 3, 5, closed=6)
@@ -86,7 +86,7 @@ def test_what_was_written_during_a_truncation_may_be_seen_twice(book):
     assert not book.is_right()
 
 
-def test_bytes_that_nobody_wrote(book):
+def test_data_that_was_never_written_is_a_violation(book):
     book.sees(YOURS, 7, opened=3, at=4)
     assert not book.is_right()
 
@@ -94,12 +94,12 @@ def test_bytes_that_nobody_wrote(book):
 @pytest.mark.parametrize(
     ("now", "since"), [(3, 0), (4.5, 1.5), (5, 2), (20, 10.5), (40, 20.5), (200, 140)]
 )
-def test_for_how_long_attributes_are_believed(book, now, since):
-    """For 3 s, for as long as nothing had changed since 1 s, for a minute."""
+def test_the_time_to_live_of_attributes(book, now, since):
+    """The time to live is the time since the last change (at 1 s), between 3 s and a minute."""
     assert book.trusted_since("f/", now) == pytest.approx(since, abs=0.02 * (now - since) + 0.01)
 
 
-def test_what_changed_lately_is_believed_for_less_long(book):
+def test_a_recent_change_shortens_the_time_to_live(book):
     book.writes(MINE, 2, 30, closed=31)
     assert book.trusted_since("f/", 40) == pytest.approx(20.5, abs=0.5)
     assert book.trusted_since("f/", 62) == pytest.approx(46, abs=0.5)

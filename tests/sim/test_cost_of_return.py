@@ -1,6 +1,7 @@
-"""A mount that has cached many files comes back after some time without servers.
+"""Tests of the reconnection of a mount that has cached many files.
 
-That costs as much as has changed meanwhile, and not as much as it has cached.
+The cost must be proportional to the changes made while it was offline, not to the size of its
+cache.
 """
 
 from collections import Counter
@@ -13,12 +14,12 @@ from .stage import Stage, play
 from .user import User
 
 AWAY_S = 60
-"""Longer than a session lives without its mount."""
+"""Longer than the session lease."""
 DIRECTORIES, FILES, CHANGED = 5, 30, 20
 OLD, NEW = b"old", b"new"
 TREE = [(b"d%d" % number,) for number in range(DIRECTORIES)]
 PATHS = [(*directory, b"%d" % number) for number in range(FILES) for directory in TREE]
-"""Those that are changed are in all directories."""
+"""Ordered so that the changed files are spread over all directories."""
 
 
 async def fill(user: User) -> None:
@@ -38,13 +39,14 @@ async def change(user: User) -> None:
 
 
 async def read(user: User, changed: int = 0) -> None:
-    """Read all files, of which so many are changed."""
+    """Read all files, and check that the first ``changed`` have the new content."""
     found = [(await user.read_all(path))[1] for path in PATHS]
     assert found == [NEW] * changed + [OLD] * (len(PATHS) - changed)
 
 
 async def requests_of_return(stage: Stage, changed: str) -> Counter[str]:
-    """Those of a mount that had cached all files, until it has read them again."""
+    """The requests of a mount with all files cached, from its reconnection until it has reread
+    them."""
     there, here = await stage.mount("there"), await stage.mount("here", "coda")
     await fill(there)
     await read(here)
@@ -78,11 +80,11 @@ async def requests_of_return(stage: Stage, changed: str) -> Counter[str]:
         ("there", DIRECTORIES + 2 * CHANGED),
     ],
 )
-def test_it_costs_what_has_changed(changed: str, most: int) -> None:
+def test_the_cost_of_a_reconnection_is_proportional_to_the_changes(changed: str, most: int) -> None:
     async def scene(stage: Stage) -> None:
         requests = await requests_of_return(stage, changed)
         assert requests.total() <= most, requests
-        # The bytes of no other file are fetched.
+        # The data of no other file is fetched.
         assert requests["GetContent"] == (CHANGED if changed == "there" else 0), requests
 
     play(scene)

@@ -1,4 +1,4 @@
-"""The crash disk forgets what was not synced, and only that."""
+"""The crash disk loses unsynced data, and nothing else."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -10,7 +10,7 @@ def disk_of(seed: int = 0, **options) -> CrashDisk:
     return CrashDisk(SimulatedRandomness(str(seed)), **options)
 
 
-async def test_what_was_synced_survives_and_what_was_not_may_be_anything_of_both():
+async def test_synced_data_survives_and_unsynced_data_is_old_new_or_mixed():
     outcomes = set()
     for seed in range(40):
         disk = disk_of(seed)
@@ -27,7 +27,7 @@ async def test_what_was_synced_survives_and_what_was_not_may_be_anything_of_both
     assert outcomes == {b"a", b"b", b"ab"}
 
 
-async def test_what_a_failed_sync_did_not_write_reads_as_written_until_the_power_fails():
+async def test_data_of_a_failed_sync_is_readable_until_a_power_loss():
     disk = disk_of()
     file = disk.open("f", create=True)
     file.write(0, [b"a" * PAGE_BYTES])
@@ -95,7 +95,7 @@ async def test_dying_in_the_middle_of_a_write_leaves_a_prefix():
     assert found.rstrip(b"x").strip(b"y") == b""
 
 
-async def test_a_full_disk_takes_what_fits_and_is_whole_again_after_a_removal():
+async def test_a_full_disk_stores_what_fits_and_a_removal_frees_the_space():
     disk = disk_of(capacity_bytes=2 * PAGE_BYTES)
     file = disk.open("f", create=True)
     with pytest.raises(TideError) as caught:
@@ -120,7 +120,7 @@ async def test_a_flipped_bit_is_on_stable_storage():
     assert await disk.open("f").read(0, 2) == b"\0\x08"
 
 
-async def test_a_directory_moves_with_all_it_holds_or_not_at_all():
+async def test_a_directory_rename_is_atomic_and_includes_its_contents():
     for seed in range(20):
         disk = CrashDisk(SimulatedRandomness("x"))
         disk.make_directory("a/new")
@@ -142,7 +142,7 @@ async def test_a_directory_moves_with_all_it_holds_or_not_at_all():
         assert await disk.open(f"a/{name}/f").read(0, 9) == b"bytes"
 
 
-async def test_what_was_not_synced_moves_along():
+async def test_unsynced_files_move_with_their_directory():
     disk = CrashDisk(SimulatedRandomness("x"))
     disk.make_directory("a")
     disk.open("a/f", create=True).write(0, [b"bytes"])

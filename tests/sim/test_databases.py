@@ -1,6 +1,6 @@
-"""A database on one mount: what was synced is there, and seen by everybody, whatever dies.
+"""A database on one mount: synced data survives every crash and is visible to all mounts.
 
-The other mount looks now and then, so it has cached what the file was a moment before.
+The other mount reads the file occasionally, so its cache holds a slightly older version.
 """
 
 import operator
@@ -30,19 +30,19 @@ def page(number: int) -> bytes:
 
 
 def lose_power(server: Server) -> None:
-    """What was not synced may be gone, and it is started again."""
+    """Crash the server's machine, which may lose unsynced data, and restart it."""
     server.stop(machine=True)
     server.start()
 
 
 def make_disks_fast(stage: Stage) -> None:
-    """Then logs and journals are synced in place."""
+    """Remove the disk latency, so that logs and journals are synced inline."""
     for server in stage.cluster.servers():
         server.disk.latency_s = 0
 
 
 async def pages(file: OpenFile) -> list[int]:
-    """The number on each; no page is torn."""
+    """Return the number in each page, and check that no page is torn."""
     data = await file.read(0, PAGES_MAX * PAGE_BYTES)
     found = [int.from_bytes(data[at : at + 4], "big") for at in range(0, len(data), PAGE_BYTES)]
     assert data == b"".join(map(page, found))
@@ -57,7 +57,7 @@ def has_all(found: list[int], synced: list[int]) -> bool:
 
 @pytest.mark.parametrize("grows", [False, True])
 @pytest.mark.parametrize("seed", tiers.seeds(8, quick=4))
-def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
+def test_synced_pages_are_visible_after_a_crash(seed: int, grows: bool, monkeypatch: Any) -> None:
     """Pages are overwritten; and, as in a new write-ahead log, some are added."""
     monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
     chance = random.Random(f"{seed} database")
@@ -88,7 +88,7 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypat
                 found = await pages(file)
                 assert has_all(found, before)
                 await file.close()
-                if chance.random() < 0.5:  # while it works
+                if chance.random() < 0.5:  # while the writer is running
                     lose_power(chance.choice(stage.cluster.chunkservers))
             await trio.sleep(chance.random() / 2)
             victims = chance.choice(("client", "client and leader", "all"))
@@ -111,7 +111,7 @@ def test_what_was_synced_is_seen_after_a_crash(seed: int, grows: bool, monkeypat
 @pytest.mark.parametrize("is_fast", [False, True])
 @pytest.mark.parametrize("broken", [None, ANSWERING_BEFORE_THE_SYNC, ENDING_THE_ROUND_UNSYNCED])
 def test_everything_loses_power_at_once(broken: Any, is_fast: bool, monkeypatch: Any) -> None:
-    """And a chunkserver that answers before its sync is noticed."""
+    """Synced data survives, and a chunkserver that replies before its sync is detected."""
     monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
     expected = page(29) + page(30) + page(29) * (PAGES - 2)
     kept: list[bool] = []
@@ -137,7 +137,7 @@ def test_everything_loses_power_at_once(broken: Any, is_fast: bool, monkeypatch:
 
 
 async def overwritten(user: User, mine: OpenFile) -> None:
-    """Its bytes are synced, and the servers have not been told that they are new."""
+    """Overwrite and sync data, leaving the metadata update in the write-back log."""
     await mine.write(0, page(0) * PAGES)
     for number in range(1, 5):
         await mine.write(0, page(number))
@@ -145,8 +145,8 @@ async def overwritten(user: User, mine: OpenFile) -> None:
     assert user.vfs.core.reintegrator.is_any
 
 
-def test_it_is_removed_while_it_is_open() -> None:
-    """And closed before the servers have heard of what was written last."""
+def test_the_database_is_removed_while_it_is_open() -> None:
+    """The file is then closed before the metaservers have received its last write."""
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
@@ -162,7 +162,7 @@ def test_it_is_removed_while_it_is_open() -> None:
     play(scene)
 
 
-def test_its_mount_is_cut_off_for_longer_than_its_session() -> None:
+def test_the_mount_is_partitioned_for_longer_than_its_session_lease() -> None:
     async def scene(stage: Stage) -> None:
         user, other = await stage.mount("c0"), await stage.mount("c1")
         mine = await user.create(PATH, 0o644)
@@ -179,8 +179,8 @@ def test_its_mount_is_cut_off_for_longer_than_its_session() -> None:
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
-def test_two_mounts_take_turns(mode: str, monkeypatch: Any) -> None:
-    """What the other one has written may not be synced, so an fdatasync must ask for all chunks."""
+def test_two_mounts_write_alternately(mode: str, monkeypatch: Any) -> None:
+    """The other mount's writes may be unsynced, so an fdatasync must sync all chunks."""
     monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
     async def scene(stage: Stage) -> None:
@@ -202,17 +202,17 @@ def test_two_mounts_take_turns(mode: str, monkeypatch: Any) -> None:
     play(scene)
 
 
-def test_its_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
-    """To write the pages again it needs a new claim, which comes only after its log was sent."""
+def test_the_session_ends_while_a_sync_fails(monkeypatch: Any) -> None:
+    """Rewriting the pages needs a new write lease, which is granted only after the log is sent."""
     monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 10**6)  # all this happens before it is due
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_MS", 10**6)  # no write-back is due during the test
     many = 2 * WRITE_RANGES_MAX + 2
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
         mine = await user.create(PATH, 0o644)
         await overwritten(user, mine)
-        for at in range(0, many, 2):  # more than one request takes
+        for at in range(0, many, 2):  # more ranges than fit into one request
             await mine.write(at, b"\1")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mine.fdatasync)

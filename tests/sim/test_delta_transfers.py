@@ -1,4 +1,4 @@
-"""Whole-file mounts send and fetch only what changed, and never other bytes than the file has."""
+"""Whole-file mounts transfer only the changed data, and always end up with the correct contents."""
 
 import os
 import random
@@ -75,7 +75,7 @@ async def read(user: User) -> bytes:
 
 
 def same(found: bytes, expected: bytes) -> bool:
-    """Without the difference of megabytes that pytest would compute."""
+    """Compare without the diff of several megabytes that pytest would compute."""
     return found == expected
 
 
@@ -156,7 +156,7 @@ def test_a_conflict_copy_is_sent_as_a_delta(traffic: Counter[str]) -> None:
     play(scene)
 
 
-def test_a_basis_outlives_the_news_of_its_removal(traffic: Counter[str]) -> None:
+def test_a_cached_basis_is_retained_after_its_removal_is_detected(traffic: Counter[str]) -> None:
     async def scene(stage: Stage) -> None:
         writer, reader = await mounts(stage)
         old = (await reader.look(FILE)).inode
@@ -274,7 +274,8 @@ def test_a_basis_changes_after_the_comparison(side, monkeypatch: pytest.MonkeyPa
 
 
 def edited(content: bytes, numbers: random.Random) -> bytes:
-    """After a few insertions, deletions, replacements, moves, repetitions and runs of zeros."""
+    """The content after a few insertions, deletions, replacements, moves, repeats and runs of
+    zeros."""
     for _ in range(numbers.randint(1, 4)):
         at = numbers.choice((0, len(content), *numbers.sample(range(len(content)), 4)))
         length = numbers.choice((1, 100, 5_000, 200_000))

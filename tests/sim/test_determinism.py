@@ -1,4 +1,4 @@
-"""The simulator's ground: one seed, one order of steps, whatever the process's hash seed is."""
+"""The basis of the simulator: a seed determines the schedule, whatever the process's hash seed."""
 
 import os
 import subprocess
@@ -18,7 +18,7 @@ print(determinism.run(busy, 7))
 
 
 async def busy() -> str:
-    """Tasks that race for a lock, an event and deadlines; gives the digest of who won what."""
+    """Run tasks that race for a lock, an event and deadlines; return the digest of the trace."""
     trace = Trace()
     lock = trio.Lock()
     event = trio.Event()
@@ -45,14 +45,14 @@ def test_trio_still_has_the_private_names():
     assert determinism.names_are_there(), "trio changed: mend tests/sim/determinism.py"
 
 
-def test_one_seed_takes_one_path_and_another_seed_another():
+def test_the_seed_determines_the_schedule():
     digests = [determinism.run(busy, seed) for seed in (1, 1, 1, 2, 2, 3)]
     assert digests[0] == digests[1] == digests[2]
     assert digests[3] == digests[4]
     assert len(set(digests)) == 3
 
 
-def test_the_path_does_not_depend_on_the_hash_seed():
+def test_the_schedule_does_not_depend_on_the_hash_seed():
     def child(hash_seed: str) -> str:
         environment = {**os.environ, "PYTHONHASHSEED": hash_seed}
         done = subprocess.run(
@@ -68,7 +68,7 @@ def test_the_path_does_not_depend_on_the_hash_seed():
     assert child("1") == child("2") == child("77")
 
 
-def test_an_hour_passes_at_once_and_errors_come_through():
+def test_virtual_time_jumps_and_exceptions_propagate():
     async def main() -> None:
         await trio.sleep(3600)
         raise ValueError(f"{trio.current_time():.0f}")
@@ -78,14 +78,14 @@ def test_an_hour_passes_at_once_and_errors_come_through():
 
 
 @pytest.mark.parametrize("before", [True, False])
-def test_the_switch_is_turned_back(monkeypatch, before):
-    """pytest-trio turns it too, for the tests that run in its own loop."""
+def test_the_scheduling_switch_is_restored(monkeypatch, before):
+    """pytest-trio also sets the switch, for the tests that run in its own loop."""
     monkeypatch.setattr(determinism.trio_loop, "_ALLOW_DETERMINISTIC_SCHEDULING", before)
     determinism.run(busy, 1)
     assert determinism.trio_loop._ALLOW_DETERMINISTIC_SCHEDULING is before
 
 
-def test_a_frozen_host_stands_still_while_time_goes_on():
+def test_a_frozen_host_is_suspended_while_time_advances():
     steps: list[tuple[str, float]] = []
 
     async def tick(host: str) -> None:

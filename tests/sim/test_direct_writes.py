@@ -45,7 +45,7 @@ def hosts(stage: Stage) -> list[str]:
 
 
 async def check_copies(stage: Stage, expected: list[int]) -> None:
-    """Each chunkserver has these pages."""
+    """Check that each chunkserver holds these pages."""
     await trio.sleep(SETTLED_S)
     for server in stage.cluster.chunkservers:
         assert [data for _, data in server.chunk_files()] == [b"".join(map(page, expected))]
@@ -98,8 +98,8 @@ def test_a_replica_that_fails_gets_the_pages_later(fault: str, which: int) -> No
 
 
 @pytest.mark.parametrize("seed", tiers.seeds(16, quick=4))
-def test_another_mount_takes_the_same_number(seed: int) -> None:
-    """In mode ``nfs`` it writes without asking anybody. Each replica may see either write first."""
+def test_another_mount_uses_the_same_write_number(seed: int) -> None:
+    """An ``nfs`` mount writes without a write lease. Each replica may see either write first."""
     chance = random.Random(f"{seed} same number")
 
     async def scene(stage: Stage) -> None:

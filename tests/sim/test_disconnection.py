@@ -1,4 +1,4 @@
-"""Mounts that are cut off from all servers, killed, and started again without any."""
+"""Tests of mounts that are partitioned from all servers, killed, and restarted offline."""
 
 import random
 
@@ -10,7 +10,7 @@ from tidefs.tests.sim.updates import Updates
 
 
 def updates(*changes):
-    """Updates by (host, since, answered, seen); without ``answered`` it is a removal at once."""
+    """Build updates from (host, since, answered, seen); ``answered`` None is an instant removal."""
     book = Updates()
     for host, since, answered, seen in changes:
         change = book.begin(host, since, seen, removes=answered is None)
@@ -18,23 +18,23 @@ def updates(*changes):
     return book
 
 
-def test_an_update_is_missed():
+def test_a_missing_update_is_detected():
     book = updates(("c0", 1, 2, ()), ("c1", 3, 4, (1,)))
     assert not list(book.wrong({"/a": [1, 2]}))
     assert not list(book.wrong({"/a": [1], "/a (conflict)": [2]}))
     assert "update 2 of c1 is nowhere" in next(book.wrong({"/a": [1]}))
 
 
-def test_an_update_may_be_gone_that_was_seen_and_removed():
+def test_an_update_that_was_seen_and_removed_may_be_missing():
     assert not list(updates(("c0", 1, 2, ()), ("c1", 3, None, (1,))).wrong({}))
     assert list(updates(("c0", 1, 2, ()), ("c1", 3, None, ())).wrong({}))
 
 
-def test_of_two_who_write_at_the_same_time_the_last_wins():
+def test_the_last_of_two_concurrent_writers_wins():
     assert not list(updates(("c0", 1, 4, ()), ("c1", 2, 3, ())).wrong({"/a": [1]}))
 
 
-def test_who_writes_with_servers_may_win_while_the_others_changes_are_sent():
+def test_a_connected_writer_may_win_during_a_reintegration():
     changes = ("c1", 1, 2, ()), ("c0", 5, 6, (1,)), ("c1", 21, 23, (1,))
     book = updates(*changes)
     book.states = [(3, "c0", State.DISCONNECTED), (20, "c0", State.REINTEGRATING)]
@@ -46,7 +46,7 @@ def test_who_writes_with_servers_may_win_while_the_others_changes_are_sent():
     assert "update 2 of c0 is nowhere" in next(book.wrong({"/a": [1, 3]}))
 
 
-def test_a_power_cut_takes_only_the_end_and_nothing_synced():
+def test_a_power_loss_drops_only_an_unsynced_suffix():
     book = updates(("c0", 1, 2, ()), ("c0", 3, 4, ()), ("c0", 5, 6, ()), ("c1", 7, 8, ()))
     book.sync(book.changes[0], 2)
     book.lose_power("c0", lambda _inode: True)
@@ -58,7 +58,7 @@ def test_a_power_cut_takes_only_the_end_and_nothing_synced():
     assert "update 4 of c1 is nowhere" in next(book.wrong({"/a": [1]}))
 
 
-def test_an_update_is_there_once():
+def test_a_duplicated_update_is_detected():
     book = updates(("c0", 1, 2, ()), ("c0", 3, 4, (1,)))
     assert "twice" in next(book.wrong({"/a": [1, 2], "/b": [1, 2]}))
     assert "twice" in next(book.wrong({"/a": [1, 2, 2]}))
@@ -66,7 +66,7 @@ def test_an_update_is_there_once():
 
 @pytest.mark.timeout(300)
 @pytest.mark.slow
-def test_all_updates_are_there_once_after_work_without_servers():
+def test_all_updates_are_applied_once_after_offline_work():
     done = run("--mode", "coda", "--seeds", "3", "--first", "3", "--twice-every", "3")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
 

@@ -1,4 +1,4 @@
-"""What is looked at from inside of the members is noticed when it is wrong."""
+"""The Raft monitor detects violations of its invariants."""
 
 import pytest
 from tidefs.tests.sim import determinism
@@ -8,7 +8,7 @@ from tidefs.tests.sim.trace import Trace
 
 
 def watched(*steps):
-    """Each step: (host, what of the watch, arguments)."""
+    """Run steps of the form (host, method of the watch, arguments)."""
 
     async def main() -> GroupWatch:
         watch = GroupWatch(Trace())

@@ -1,4 +1,5 @@
-"""The kernel of simulated mounts: which pages it keeps, and when it asks the driver for what."""
+"""Tests of the simulated kernel: which pages it caches, and which requests it sends to the
+driver."""
 
 import os
 from contextlib import nullcontext
@@ -15,7 +16,7 @@ from tidefs.tests.sim.kernel_pages import Kernel
 from tidefs.tests.sim.mutation import nothing, patching
 
 WRITE_S = 0.1
-"""A write takes so long, and what it writes is seen at its end."""
+"""The duration of a write; its data becomes visible at the end."""
 
 
 class SlowFiles(MemoryFileSystem):
@@ -40,7 +41,7 @@ def files(request, autojump_clock):
 
 
 async def opened(files, **how):
-    """A kernel, and the file as two processes have it open and mapped."""
+    """A kernel, and the descriptors of two processes that have the file open and mapped."""
     kernel = Kernel(files, "seed", **how)
     both = [await kernel.open(files.file.inode, os.O_RDWR, process) for process in (1, 2)]
     for one in both:
@@ -48,7 +49,7 @@ async def opened(files, **how):
     return kernel, *both
 
 
-async def test_a_mapping_and_the_calls_see_each_other(files):
+async def test_mappings_and_system_calls_are_coherent(files):
     _, file, other = await opened(files)
     await file.store(10, b"stored")
     assert await other.load(10, 6) == await other.read(10, 6) == b"stored"
@@ -57,7 +58,7 @@ async def test_a_mapping_and_the_calls_see_each_other(files):
     assert await file.read(10, 6) == b"stored"
 
 
-async def test_pages_are_written_back_when_asked_for_and_by_themselves(files, nursery):
+async def test_pages_are_written_back_on_request_and_in_the_background(files, nursery):
     kernel, file, other = await opened(files)
     data = files.file.data
     await file.store(0, b"one")
@@ -78,8 +79,8 @@ async def test_pages_are_written_back_when_asked_for_and_by_themselves(files, nu
 
 
 @pytest.mark.parametrize("driver", ["right", "broken"])
-async def test_a_store_beside_a_write(files, driver):
-    """Without the driver's help the page is read in, and written back, as it was before."""
+async def test_a_store_concurrent_with_a_write(files, driver):
+    """Without the driver's help, the page is read in and written back with stale data."""
     right = driver == "right" or not files.direct_io
     with nullcontext() if driver == "right" else patching(Mappings, "__init__", nothing)():
         _, file, other = await opened(files)
@@ -92,7 +93,7 @@ async def test_a_store_beside_a_write(files, driver):
         assert (files.file.data[100:107] == b"written") is right
 
 
-async def test_what_cannot_be_written_back_is_told_once(files):
+async def test_a_write_back_error_is_reported_once(files):
     kernel, file, other = await opened(files)
     lost = []
     kernel.when_lost = lambda: lost.append("stored")

@@ -1,4 +1,4 @@
-"""The checker of histories, on histories that are known to be right and known to be wrong."""
+"""Tests of the linearizability checker, on histories known to be valid or invalid."""
 
 import random
 from itertools import permutations
@@ -31,7 +31,7 @@ def verdict(*operations, steps_max=100_000):
 
 
 def line(text_of, *operations):
-    """Operations one after the other: (what, answer)."""
+    """A sequential history from (what, answer) pairs."""
     return [
         Operation(text_of, what, 10 * at, 10 * at + 5, answer)
         for at, (what, answer) in enumerate(operations)
@@ -41,11 +41,11 @@ def line(text_of, *operations):
 # --- known to be right -------------------------------------------------------------------------
 
 
-def test_nothing_happened():
+def test_an_empty_history():
     assert verdict() is Verdict.OK
 
 
-def test_one_after_the_other():
+def test_a_sequential_history():
     assert (
         verdict(
             *line(
@@ -75,7 +75,7 @@ def test_during_a_write_a_read_may_see_either_value():
     assert verdict(write, Operation("b", Read("r"), 2, 3, NO_ATTRIBUTE)) is Verdict.OK
 
 
-def test_what_was_never_answered_may_happen_at_any_later_time_or_never():
+def test_an_unanswered_operation_may_take_effect_later_or_never():
     lost = Operation("a", Create("d/x", 1), 1)
     assert verdict(lost, *line("b", (Look("d/x"), NO_ENTRY))) is Verdict.OK
     late = Operation("b", Look("d/x"), 90, 91, 1)
@@ -85,7 +85,7 @@ def test_what_was_never_answered_may_happen_at_any_later_time_or_never():
     assert verdict(lost, late, taken_back) is Verdict.VIOLATION
 
 
-def test_what_was_perhaps_done_was_done_before_it_returned_or_never():
+def test_an_optional_operation_takes_effect_before_its_return_or_never():
     perhaps = Operation("a", Write("r", 1), 1, 50, PERHAPS)
     seen = Operation("b", Read("r"), 10, 11, 1)
     other = Operation("b", Write("r", 2), 60, 61, OK)
@@ -149,12 +149,12 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", sorted(WRONG))
-def test_wrong(name):
+def test_a_known_violation_is_detected_and_explained(name):
     assert verdict(*WRONG[name]) is Verdict.VIOLATION
     assert "no order of these" in explain(WRONG[name], tree())
 
 
-def test_a_witness_names_what_contradicts_and_little_else():
+def test_a_counterexample_omits_irrelevant_operations():
     noise = [Operation("n", Look("d/z"), 1_000 + i, 2_000 + i, NO_ENTRY) for i in range(9)]
     found = explain([*WRONG["stale read"], *noise], tree())
     assert "no order of these 3 operations" in found
@@ -163,13 +163,13 @@ def test_a_witness_names_what_contradicts_and_little_else():
     assert "d/z" not in found
 
 
-def test_a_witness_ends_where_the_history_went_wrong():
+def test_a_counterexample_ends_at_the_violation():
     after = [Operation("z", Write("r", 50 + i), 500 + 2 * i, 501 + 2 * i, OK) for i in range(5)]
     found = explain([*WRONG["lost update"], *after], tree())
     assert "value=5" not in found
 
 
-def test_when_the_budget_runs_out_nothing_is_claimed():
+def test_an_exhausted_budget_gives_an_unknown_verdict():
     """Many overlapping writes, and an answer that none of them explains."""
     crowd = [Operation(f"w{i}", Write("r", i), i, 1_000 + i, OK) for i in range(1, 30)]
     impossible = Operation("r", Read("r"), 500, 501, 77)
@@ -184,7 +184,7 @@ def test_one_wrong_object_among_many_is_found_though_another_is_too_hard():
     assert verdict(*history, steps_max=5_000) is Verdict.VIOLATION
 
 
-# --- histories by chance -------------------------------------------------------------------------
+# --- random histories ----------------------------------------------------------------------------
 
 NAMES = ("d/x", "d/y", "e/x")
 REGISTER = "r"
@@ -213,7 +213,8 @@ def some_operation(chance: random.Random, number: int):
 
 
 class Begun:
-    """An operation on its way through the reference: called, perhaps done, not yet returned."""
+    """An operation in progress in the reference model: called, perhaps applied, not yet
+    returned."""
 
     def __init__(self, client: str, what: object, called: int) -> None:
         self.client, self.what, self.called = client, what, called
@@ -222,9 +223,9 @@ class Begun:
 
 
 def played(chance: random.Random, count: int, clients: int) -> list[Operation]:
-    """A right history: each operation is done at one moment between its call and its return.
+    """A linearizable history: each operation is applied at one instant between its call and return.
 
-    Some never return, done or not; their client goes on under another name.
+    Some operations never return, applied or not; their client continues with another operation.
     """
     states: dict[object, object] = {}
     running: dict[int, Begun] = {}
@@ -254,12 +255,12 @@ def played(chance: random.Random, count: int, clients: int) -> list[Operation]:
 
 @settings(max_examples=deep(60), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(1, 60), st.integers(1, 6))
-def test_what_a_reference_played_is_right(seed, count, clients):
+def test_histories_of_the_reference_model_are_linearizable(seed, count, clients):
     assert verdict(*played(random.Random(seed), count, clients)) is Verdict.OK
 
 
 def possible_by_trying_all(history: list[Operation]) -> bool:
-    """The definition itself: some order of all that returned and some of the rest."""
+    """Apply the definition: try every order of all returned operations and any of the others."""
     answered = [each for each in history if each.returned is not None]
     open_ones = [each for each in history if each.returned is None]
     for chosen in range(1 << len(open_ones)):
@@ -274,7 +275,7 @@ def _explains(order) -> bool:
     latest_call = -1
     for each in order:
         if each.returned is not None and each.returned < latest_call:
-            return False  # it returned before one that stands before it was called
+            return False  # it returned before the call of an operation ordered earlier
         latest_call = max(latest_call, each.called)
         state, answer = do(state, each.what)
         if each.answer is not NEVER and each.answer != answer:
@@ -284,8 +285,8 @@ def _explains(order) -> bool:
 
 @settings(max_examples=deep(90), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(1, 5), st.integers(1, 4))
-def test_with_answers_exchanged_the_definition_and_the_search_agree(seed, count, clients):
-    """Right or wrong: answers of a right history change places, or come from nowhere."""
+def test_the_search_agrees_with_the_definition_on_altered_results(seed, count, clients):
+    """Some results of a valid history are replaced by arbitrary ones, which may invalidate it."""
     chance = random.Random(seed)
     history = [each for each in played(chance, count, clients) if is_about_register(each)]
     for _ in range(chance.randrange(3)):
@@ -312,8 +313,8 @@ def certain(history, kinds, moment):
 
 @settings(max_examples=deep(60), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(10, 60), st.integers(2, 5))
-def test_a_read_of_what_was_overwritten_is_always_caught(seed, count, clients):
-    """A read answers with a value over which another one was written, all of it before."""
+def test_a_stale_read_is_always_caught(seed, count, clients):
+    """A read returns a value that was overwritten before the read began."""
     history = played(random.Random(seed), count, clients)
     for reading in [each for each in history if isinstance(each.what, Read) and each.returned]:
         before = [
@@ -328,8 +329,8 @@ def test_a_read_of_what_was_overwritten_is_always_caught(seed, count, clients):
 
 @settings(max_examples=deep(60), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(10, 60), st.integers(2, 5))
-def test_an_effect_that_is_not_there_is_always_caught(seed, count, clients):
-    """Of a create that was answered, nobody else could touch the name, and it is not there."""
+def test_a_lost_create_is_always_caught(seed, count, clients):
+    """An acknowledged create is missing, although no other operation touched the name."""
     history = played(random.Random(seed), count, clients)
     end = max(each.returned or each.called for each in history)
     made = Operation("z", Create("f/only", 999), end + 1, end + 2, OK)
@@ -340,8 +341,9 @@ def test_an_effect_that_is_not_there_is_always_caught(seed, count, clients):
 
 @settings(max_examples=deep(60), deadline=None)
 @given(st.integers(0, 1 << 32), st.integers(10, 60), st.integers(2, 5))
-def test_a_create_that_found_itself_is_always_caught(seed, count, clients):
-    """The first answer of a change that was done twice is lost: it says EXISTS, and is there."""
+def test_a_create_applied_twice_is_always_caught(seed, count, clients):
+    """A create is applied twice and its first result is lost: it returns EXISTS, yet took
+    effect."""
     history = played(random.Random(seed), count, clients)
     seen = {each.answer for each in history if isinstance(each.what, Look)}
     for at, each in enumerate(history):

@@ -1,4 +1,4 @@
-"""What clients that died may have lost: the end of what they did, and nothing before that."""
+"""A client that died may have lost a suffix of its changes, and nothing else."""
 
 from tidefs.tests.sim.linearizability import Operation, Verdict, check
 from tidefs.tests.sim.lives import Lives
@@ -8,8 +8,8 @@ DIED = 30
 
 
 def verdict(found, *, synced=0.0, deaths=1):
-    """Somebody writes ``a``, then ``b``, then ``c``, and dies; what is found there afterwards. With
-    more ``deaths`` the same happens again to others, with other registers."""
+    """A client writes ``a``, ``b`` and ``c`` in order and dies; ``found`` is what remains. With
+    more ``deaths``, the same happens to further clients, with other registers."""
     lives, history = Lives(only_looks), []
     for number in range(deaths):
         life, begin = lives.of(number), 100 * number
@@ -27,25 +27,25 @@ def verdict(found, *, synced=0.0, deaths=1):
     return lives.judge(history, lambda some: check(some, tree()))
 
 
-def test_any_beginning_may_be_left():
+def test_any_prefix_may_survive():
     for found in ("", "a", "ab", "abc"):
         assert verdict(found) is Verdict.OK
         assert verdict(found, deaths=3) is Verdict.OK
 
 
-def test_nothing_is_there_without_what_was_done_before():
+def test_no_change_survives_without_its_predecessors():
     for found in ("b", "c", "bc", "ac"):
         assert verdict(found) is Verdict.VIOLATION
         assert verdict(found, deaths=2) is Verdict.VIOLATION
 
 
-def test_what_was_synced_is_there():
+def test_synced_changes_survive():
     assert verdict("a", synced=7) is Verdict.OK
     assert verdict("", synced=7) is Verdict.VIOLATION
     assert verdict("a", synced=17) is Verdict.VIOLATION
 
 
-def test_what_others_saw_stays():
+def test_changes_seen_by_other_clients_survive():
     lives = Lives(only_looks)
     life = lives.of("mount")
     lives.note(1, life)
@@ -64,7 +64,7 @@ def test_what_others_saw_stays():
     assert judge(write, own, gone) is Verdict.OK
 
 
-def test_what_has_no_order_may_be_lost_alone():
+def test_an_unordered_change_may_be_lost_on_its_own():
     lives, history = Lives(only_looks, lambda what: what == Write("a0", 1)), []
     life = lives.of("mount")
     for at, register in enumerate(("a0", "b0")):
@@ -83,7 +83,7 @@ def test_what_has_no_order_may_be_lost_alone():
     assert judge(history) is Verdict.VIOLATION
 
 
-def test_a_close_may_say_that_bytes_are_lost():
+def test_a_close_may_report_lost_data():
     lives = Lives(only_looks, lambda what: True)
     life = lives.of("mount")
     synced, lost, later = (

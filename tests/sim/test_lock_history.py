@@ -1,4 +1,4 @@
-"""Locks in histories that are known to be right and known to be wrong."""
+"""Tests of the lock model, on histories known to be valid or invalid."""
 
 from tidefs.tests.sim.history import History
 from tidefs.tests.sim.linearizability import Operation, Verdict, check
@@ -15,7 +15,7 @@ def free(session, owner=0):
 
 
 def line(*operations):
-    """One after the other: (what, answer)."""
+    """A sequential history from (what, answer) pairs."""
     return [
         Operation("a", what, 10 * at, 10 * at + 5, answer)
         for at, (what, answer) in enumerate(operations)
@@ -30,7 +30,7 @@ def wrong(*operations):
     return check(operations, tree()) is Verdict.VIOLATION
 
 
-def test_one_after_the_other():
+def test_a_sequential_history():
     assert right(
         *line(
             (Holders("k"), ()),
@@ -48,23 +48,23 @@ def test_one_after_the_other():
     )
 
 
-def test_two_have_it():
+def test_conflicting_holders_are_a_violation():
     assert wrong(*line((take(1), 1), (take(2), 2)))
     assert wrong(*line((take(1, exclusive=False), 1), (take(2), 2)))
     assert wrong(*line((take(1), 1), (take(1, owner=1), 2)))
 
 
-def test_blocked_by_nobody():
+def test_a_refusal_without_a_holder_is_a_violation():
     assert wrong(*line((take(1), 1), (free(1), OK), (take(2), BLOCKED)))
 
 
-def test_tokens_rise():
+def test_tokens_increase():
     assert right(*line((take(1), 1), (free(1), OK), (take(2), 2)))
     assert wrong(*line((take(1), 2), (free(1), OK), (take(2), 2)))
     assert wrong(*line((take(1), 2), (take(1), 3)))
 
 
-def test_flock_gives_up_what_it_had_before_it_tries():
+def test_flock_releases_the_existing_lock_before_the_attempt():
     shared = [(take(1, exclusive=False), 1), (take(2, exclusive=False), 2)]
     tries = [(take(1, whole=True), BLOCKED), (Holders("k"), (Holder(2, 0, False, 2),))]
     assert right(*line(*shared, *tries))
@@ -79,7 +79,7 @@ def test_a_lock_is_lost_only_with_its_session():
     assert wrong(dies, *line((take(1), 1), (take(2), 2), (free(1), OK)))
 
 
-def test_not_before_its_session_can_have_ended():
+def test_a_lock_is_not_lost_before_its_session_can_have_ended():
     late = Operation("a", Ended("k", 1), 90)
     assert wrong(late, *line((take(1), 1), (take(2), 2)))
 
@@ -90,11 +90,11 @@ def test_an_answer_that_was_lost_may_be_any_token():
     assert right(lost, *line((take(2), 3)))
 
 
-def test_locks_do_not_touch_each_other():
+def test_locks_are_independent():
     assert right(*line((take(1), 1), (TryLock("l", 2, 0, True, False), 2)))
 
 
-def test_what_nobody_asked_for_is_put_where_it_can_have_been():
+def test_a_session_end_is_recorded_with_its_possible_interval():
     history = History()
     history.returned(history.call("a", take(1)), 1)
     last = history.now

@@ -1,4 +1,4 @@
-"""What a lock table did wrong is noticed, whatever made it do that."""
+"""The lock ledger detects the violations of a lock table, whatever their cause."""
 
 from contextlib import ExitStack
 from types import SimpleNamespace
@@ -25,7 +25,7 @@ def lock(who, start=0, end=LOCK_END, *, exclusive=True, inode=7):
 
 
 def told(*steps):
-    """The first thing that is wrong. Steps: (name, arguments)."""
+    """Run steps of the form (name, arguments), and return the first violation."""
     ledger = Ledger()
     for name, *arguments in steps:
         for wrong in (*(getattr(ledger, name)(*arguments) or ()), *ledger.findings()):
@@ -33,7 +33,7 @@ def told(*steps):
     return None
 
 
-def test_who_takes_turns_is_right():
+def test_waiting_for_a_held_lock_is_valid():
     assert not told(
         ("granted", 1, lock(A), 1),
         ("queued", 2, lock(B), 2),
@@ -43,7 +43,7 @@ def test_who_takes_turns_is_right():
     )
 
 
-def test_shared_and_neighbours_are_no_conflict():
+def test_shared_and_adjacent_locks_do_not_conflict():
     assert not told(
         ("granted", 1, lock(A, 0, 10, exclusive=False), 1),
         ("granted", 2, lock(B, 5, 15, exclusive=False), 2),
@@ -52,16 +52,16 @@ def test_shared_and_neighbours_are_no_conflict():
     )
 
 
-def test_two_at_once():
+def test_conflicting_grants_are_detected():
     assert "though" in told(("granted", 1, lock(A, 0, 10), 1), ("granted", 2, lock(B, 9, 10), 2))
 
 
-def test_a_token_that_is_not_its_own():
+def test_a_wrong_token_is_detected():
     assert "token 1" in told(("granted", 2, lock(A), 1))
     assert not told(("granted", 1, lock(A), 1), ("granted", 2, lock(A, 3, 4), 1))
 
 
-def test_who_came_later_is_served_first():
+def test_an_overtaken_waiter_is_detected():
     held, first, second = lock(A), lock(B), lock(C)
     steps = [("granted", 1, held, 1), ("queued", 2, first, 2), ("queued", 3, second, 3)]
     ledger = Ledger()
@@ -71,15 +71,15 @@ def test_who_came_later_is_served_first():
     assert "served before" in next(ledger.served(4, C.session, 3, 4))
 
 
-def test_who_waits_for_him_may_be_overtaken():
-    """B waits for A's lock, and A for more of the file: A cannot wait behind B."""
+def test_a_waiter_may_be_overtaken_by_the_owner_it_waits_for():
+    """B waits for A's lock, and A requests more of the file: A cannot queue behind B."""
     ledger = Ledger()
     assert not list(ledger.granted(1, lock(A, 0, 10), 1))
     assert not list(ledger.queued(2, lock(B, 0, 20), 2))
     assert not list(ledger.granted_at_once(3, lock(A, 0, 20), 3))
 
 
-def test_who_waits_for_nothing():
+def test_a_waiter_without_a_conflict_is_detected():
     assert "nothing is in its way" in told(
         ("granted", 1, lock(A), 1), ("queued", 2, lock(B), 2), ("unlocked", lock(A))
     )
@@ -88,7 +88,7 @@ def test_who_waits_for_nothing():
     )
 
 
-def test_who_waits_in_a_circle():
+def test_a_deadlock_is_detected():
     assert "deadlock" in told(
         ("granted", 1, lock(A, 0, 1), 1),
         ("granted", 2, lock(B, 1, 2), 2),
@@ -97,7 +97,7 @@ def test_who_waits_in_a_circle():
     )
 
 
-def test_a_circle_of_three_would_be_closed():
+def test_a_deadlock_of_three_owners_is_predicted():
     ledger = Ledger()
     for index, who in enumerate((A, B, C)):
         assert not list(ledger.granted(index, lock(who, index, index + 1), index))
@@ -107,7 +107,7 @@ def test_a_circle_of_three_would_be_closed():
     assert ledger.closes_circle(lock(C, 0, 1))
 
 
-def test_a_ticket_that_nobody_has():
+def test_a_grant_for_an_unknown_ticket_is_detected():
     assert "which is None" in told(("served", 5, 1, 4, 5))
 
 
@@ -137,7 +137,7 @@ def ask(session, *, wait=True, token=0, ticket=0, effects=(), kind=LockKind.WHOL
     return session, request, LockAnswer(token, ticket, ATTRIBUTES, after_loss=False), effects
 
 
-def test_entries_are_understood():
+def test_log_entries_update_the_ledger():
     give = (1, Unlock(7, LockKind.WHOLE, 1, 0, LOCK_END), None, [LocksGranted(2, [(2, 3)])])
     second = Range(Owner(LockKind.WHOLE, 2, 1), 7, True, 0, LOCK_END)
     watch(ask(1, token=1), ask(2, ticket=2), give, compare=[second])
@@ -147,7 +147,7 @@ def test_entries_are_understood():
         watch(ask(1, token=1), ask(2, ticket=2), (*give[:3], []))
 
 
-def test_a_session_that_ends_while_its_client_may_rely_on_it():
+def test_a_session_that_expires_within_its_lease_is_detected():
     end = (0, EndSession(5, expired=True), None, [])
     watch(end, leases=[("a", 5, 0), ("b", 6, 1)])
     watch((0, EndSession(5, expired=False), None, []), leases=[("a", 5, 1)])
@@ -155,7 +155,7 @@ def test_a_session_that_ends_while_its_client_may_rely_on_it():
         watch(end, leases=[("a", 5, 1)])
 
 
-def test_there_was_a_reason_to_refuse():
+def test_a_conflict_during_a_request_is_recorded():
     wanted = lock(Owner(LockKind.WHOLE, 2, 1))
 
     async def main():
@@ -170,14 +170,14 @@ def test_there_was_a_reason_to_refuse():
     assert determinism.run(main, 1) == (False, True, False)
 
 
-# --- what clients believe ----------------------------------------------------------------------
+# --- the beliefs of clients --------------------------------------------------------------------
 
 
 def client(session, until_ns):
     return Client(SimpleNamespace(session=session, lease_until_ns=until_ns), lambda: 10)
 
 
-def test_a_belief_that_counts_must_be_true():
+def test_a_lock_unknown_to_the_metaservers_is_detected():
     ledger = Ledger()
     book = Book(ledger)
     assert not list(ledger.granted(1, lock(A), 1))
@@ -187,18 +187,18 @@ def test_a_belief_that_counts_must_be_true():
         book.look()
 
 
-def test_two_that_count_must_agree():
+def test_two_clients_that_assume_conflicting_locks_are_detected():
     ledger = Ledger()
     book = Book(ledger)
     assert not list(ledger.granted(1, lock(A), 1))
     book.begin(Belief("a", client(1, 11), lock(A), 1))
-    assert list(ledger.granted(2, lock(B), 2))  # and what the metaservers say does not matter
+    assert list(ledger.granted(2, lock(B), 2))  # the book's check is independent of the ledger's
     with pytest.raises(ViolationError, match="at once"):
         book.begin(Belief("b", client(2, 11), lock(B), 2))
 
 
 @pytest.mark.parametrize("doubtful", [client(1, 10), client(9, 11)], ids=["old", "another"])
-def test_who_must_doubt_may_be_wrong(doubtful):
+def test_a_client_without_a_valid_session_lease_may_be_wrong(doubtful):
     ledger = Ledger()
     book = Book(ledger)
     assert not list(ledger.granted(1, lock(B), 1))
@@ -206,7 +206,7 @@ def test_who_must_doubt_may_be_wrong(doubtful):
     book.begin(Belief("b", client(2, 11), lock(B), 2))
 
 
-def test_tokens_rise():
+def test_tokens_increase():
     ledger = Ledger()
     book = Book(ledger)
     assert not list(ledger.granted(1, lock(A), 1))

@@ -1,4 +1,4 @@
-"""What a long file loses is gone at once, on any mount, and the chunkservers get its room back."""
+"""Data removed from a long file disappears at once on every mount, and its chunks are freed."""
 
 import pytest
 import trio
@@ -14,7 +14,7 @@ PATH = (b"file",)
 CHUNKS = 4
 SIZE = (CHUNKS - 1) * CHUNK_BYTES + 3
 SOON_S = 30.0
-"""Garbage is left alone for a while, in case that somebody knows of it."""
+"""Garbage is retained for a grace period, in case it is still referenced."""
 
 
 async def emptied(file: OpenFile) -> None:

@@ -1,4 +1,4 @@
-"""Members of a group on the simulated network: the connections and snapshots outlive everything."""
+"""Raft members on the simulated network: connections and snapshots survive all network faults."""
 
 from collections.abc import Awaitable, Callable
 
@@ -67,7 +67,7 @@ class Run:
             await trio.sleep(0.02)
 
     async def change(self, change: object) -> None:
-        """Have somebody make it, whoever leads; it may have been made before."""
+        """Have the current leader apply a change, which may already have been applied."""
         while True:
             leader = await self.leader()
             try:
@@ -146,7 +146,7 @@ async def snapshot_in_a_storm(run: Run) -> None:
 
 
 async def silent_deaths(run: Run) -> None:
-    """Machines that lose their power and are up again at once: nobody is told."""
+    """Machines lose power and restart at once, without notifying their peers."""
     for turn in range(6):
         await fill(run, f"{turn}.", 5)
         member = run.members[turn % 3]
@@ -155,7 +155,7 @@ async def silent_deaths(run: Run) -> None:
 
 
 async def partitions(run: Run) -> None:
-    """Each member is cut off in turn, in one direction or both; what is sent is held, or lost."""
+    """Partition each member in turn, in one direction or both; packets are held or lost."""
     for turn in range(6):
         host, others = HOSTS[turn % 3], [HOSTS[(turn + 1) % 3], HOSTS[(turn + 2) % 3]]
         links = [(host, other) for other in others] + [(other, host) for other in others]
@@ -180,11 +180,11 @@ def small_pieces(monkeypatch):
 
 @pytest.mark.parametrize("seed", tiers.seeds(2, quick=1))
 @pytest.mark.parametrize("story", STORIES)
-def test_all_agree_in_the_end(seed, story):
+def test_all_members_converge(seed, story):
     simulated(seed, story)
 
 
 @pytest.mark.slow
-def test_a_run_repeats_itself():
+def test_a_run_is_deterministic():
     for story in STORIES:
         assert simulated(7, story) == simulated(7, story)

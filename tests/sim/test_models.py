@@ -1,4 +1,4 @@
-"""The models themselves: what a file's bytes may be after accidents, what a tree answers."""
+"""Tests of the models: the possible data of a file after faults, and the results of a tree."""
 
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
@@ -32,7 +32,7 @@ def test_the_last_write_wins_and_the_gap_is_zeros():
     assert "expected 7" in (file.see_bytes(0, 100, b"aabb") or "")
 
 
-def test_what_was_synced_has_one_value_whatever_happens():
+def test_synced_data_has_one_value_after_any_fault():
     file = file_with((0, b"old!"))
     file.synced()
     assert file.all_synced()
@@ -90,7 +90,7 @@ def test_a_dead_client_leaves_each_dirty_byte_old_or_new_and_one_of_the_sizes():
     assert "size is 4" in (file.see_size(4) or "")
 
 
-def test_a_cut_is_certain_and_what_was_behind_never_comes_back():
+def test_a_truncation_is_durable_and_the_old_data_never_reappears():
     file = file_with((0, b"aaaaaaaa"))
     file.cut(3)
     file.write(6, b"b")
@@ -100,7 +100,7 @@ def test_a_cut_is_certain_and_what_was_behind_never_comes_back():
     assert file.see_bytes(0, 3, b"aaa") is None
 
 
-def test_a_failed_fsync_leaves_everything_unsynced_open():
+def test_a_failed_fsync_leaves_all_unsynced_data_uncertain():
     file = file_with((0, b"data"))
     file.failed()
     assert not file.certain()

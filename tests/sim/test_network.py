@@ -1,4 +1,4 @@
-"""The simulated network does what it says: order, loss, duplicates, partitions, deaths."""
+"""Tests of the simulated network: order, loss, duplicates, partitions, process deaths."""
 
 from collections.abc import Awaitable, Callable
 
@@ -50,7 +50,7 @@ class World:
 def simulate(
     body: Callable[[World, trio.Nursery], Awaitable[None]], network_seed: str = "seed"
 ) -> str:
-    """Run ``body`` on virtual time; gives the digest of the trace."""
+    """Run ``body`` in virtual time, and return the digest of the trace."""
 
     async def main() -> str:
         world = World(network_seed)
@@ -168,7 +168,7 @@ def test_a_blocked_link_holds_or_loses_one_direction(hold):
     simulate(body)
 
 
-def test_connecting_through_a_block_or_to_nobody_fails_in_words():
+def test_a_failed_connection_attempt_reports_its_cause():
     async def body(world: World, nursery: trio.Nursery) -> None:
         with pytest.raises(TideError, match="refuses"):
             await world.a.connect("tcp:b:8")

@@ -68,7 +68,7 @@ async def until(condition) -> None:
 
 
 async def volume(stage: Stage, name=WORK, parent=ROOT, **settings) -> int:
-    """A new volume, in a cluster that is at its final version."""
+    """Create a volume, and wait until the cluster is at its final version."""
     request = CreateVolume(name.decode(), parent, name, 0o777, 0, 0, Settings(**settings))
     root = (await administer(stage, request)).root
     await until(lambda: tables(stage).totals.migrated_index)
@@ -76,7 +76,7 @@ async def volume(stage: Stage, name=WORK, parent=ROOT, **settings) -> int:
 
 
 async def limited(stage: Stage, kind: OwnerKind, bytes_max=0, inodes_max=0) -> Owner:
-    """An owner in a new volume, who has this quota."""
+    """An owner with this quota, in a new volume."""
     owner = Owner(await volume(stage), kind, 0 if kind is OwnerKind.VOLUME else CALLER.uid)
     await set_limit(stage, owner, bytes_max, inodes_max)
     return owner
@@ -94,7 +94,7 @@ async def round_trips(user: User) -> Counter:
 
 
 async def put(user: User, directory, size=0):
-    """Write a new file; its path."""
+    """Write a new file and return its path."""
     path = (*directory, b"%d" % next(_numbers))
     file = await user.create(path, 0o644)
     try:
@@ -106,7 +106,7 @@ async def put(user: User, directory, size=0):
 
 
 async def settle_in(user: User, directory) -> None:
-    """Work in a new directory until changes there are written back."""
+    """Work in a new directory until the mount uses write-back for it."""
     await user.mkdir(directory, 0o777)
     for _ in range(5):
         await user.unlink(await put(user, directory))
@@ -115,7 +115,7 @@ async def settle_in(user: User, directory) -> None:
 
 
 async def put_unsent(user: User, directory, size=0):
-    """As ``put``, which must need no server."""
+    """Like ``put``, and check that no request is sent."""
     before = await round_trips(user)
     path = await put(user, directory, size)
     assert await round_trips(user) == before
@@ -123,7 +123,7 @@ async def put_unsent(user: User, directory, size=0):
 
 
 async def fill(user: User, directory, size=0) -> int:
-    """Write files until a quota refuses one; how many were accepted."""
+    """Write files until a quota refuses one; return how many were accepted."""
     for done in count():
         try:
             await put(user, directory, size)
@@ -135,7 +135,7 @@ async def fill(user: User, directory, size=0) -> int:
 
 
 async def unpack(user: User, top, directories=20) -> int:
-    """The round trips for a tree that is written as tar(1) does it for root."""
+    """Count the round trips for writing a tree as tar(1) does when run by root."""
     before = await round_trips(user)
     await user.mkdir(top, 0o755)
     for number in range(directories):
@@ -215,7 +215,7 @@ def test_bytes_are_accepted_up_to_the_quota(mode, size):
         await put_unsent(user, (WORK, b"d"), size)
         for _ in range(39):
             await put(user, (WORK, b"d"), size)
-        if mode != "coda":  # which keeps the bytes, and reports a conflict
+        if mode != "coda":  # coda retains the data, and reports a conflict
             assert await fill(user, (WORK, b"d"), size) == 0
         await user.sync_directory((WORK, b"d"))
         assert tables(stage).quotas.used(owner).stored_bytes == 40 * size
@@ -344,7 +344,7 @@ def test_a_user_at_the_limit_does_not_slow_others_down(host):
     play(scene)
 
 
-def test_an_idle_mount_gives_its_budgets_back():
+def test_an_idle_mount_returns_its_budgets():
     async def scene(stage: Stage) -> None:
         await limited(stage, OwnerKind.VOLUME, GIB)
         await settle_in(await stage.mount("c0"), (WORK, b"d"))
@@ -422,7 +422,7 @@ async def _change_something(user: User, directory, paths, chance: random.Random)
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_the_borders_of_volumes_hold_for_exclusive_inodes(mode):
+def test_volume_boundaries_are_enforced_under_write_leases(mode):
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0", mode)
         above = (await user.mkdir((b"above",), 0o777)).inode

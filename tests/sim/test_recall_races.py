@@ -1,7 +1,7 @@
-"""Recalls that meet something else: no write is lost, and nothing old is shown that a mode forbids.
+"""Recalls that race with other events: no write is lost, and no forbidden stale data is read.
 
-Each scene holds back just those messages that make two things meet. The mode is ``strict``, where
-all that is promised is recalled before it changes: see ``fs/messages/leases.py``.
+Each scene holds back exactly the messages that produce the race. The mode is ``strict``, in which
+every lease is recalled before its inode changes: see ``fs/messages/leases.py``.
 """
 
 import os
@@ -20,7 +20,7 @@ from .user import OpenFile, User, settled
 PATH, OTHER = (b"file",), (b"other",)
 HALF = 100_000
 AT = CHUNK_BYTES - HALF
-"""What is written here lies in two chunks, and so goes out in two messages."""
+"""A write at this offset spans two chunks, and so is sent in two messages."""
 LENGTH = 2 * HALF
 OLD, NEW = b"o" * LENGTH, b"n" * LENGTH
 SOON_S = 3.0
@@ -28,7 +28,7 @@ LEASE_S = SESSION_LEASE_MS / 1000
 
 
 class Pair:
-    """Two mounts that have the same file open, with OLD in it, which both may believe."""
+    """Two mounts that have the same file open, and have both cached its content OLD."""
 
     def __init__(self, stage: Stage, users: list[User], files: list[OpenFile]) -> None:
         self.stage = stage
@@ -47,7 +47,8 @@ class Pair:
 
 @asynccontextmanager
 async def meanwhile(do: Callable[[], Awaitable[object]]):
-    """It is under way while the block runs, and over when it ends. What it gave is in the list."""
+    """Run ``do`` concurrently with the block, and wait for it at the end. The list gets its
+    result."""
     found: list[object] = []
 
     async def note() -> None:
@@ -59,7 +60,7 @@ async def meanwhile(do: Callable[[], Awaitable[object]]):
 
 
 async def within(seconds: float, do: Awaitable[object]) -> object:
-    """What it gives, by then."""
+    """Await ``do`` with a timeout."""
     with trio.fail_after(seconds):
         return await do
 
@@ -67,8 +68,8 @@ async def within(seconds: float, do: Awaitable[object]) -> object:
 # --- against a flush -----------------------------------------------------------------------------
 
 
-def test_a_connection_breaks_while_what_is_recalled_is_being_written():
-    """Nobody sees one half of the write: the file stays the writer's until it is committed."""
+def test_a_connection_breaks_during_the_flush_for_a_recall():
+    """No reader sees half of the write: the writer retains its write lease until the commit."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -86,8 +87,8 @@ def test_a_connection_breaks_while_what_is_recalled_is_being_written():
     play(scene)
 
 
-def test_a_connection_breaks_while_what_is_recalled_is_being_told():
-    """The same for a small file, of which the servers were to hear later."""
+def test_a_connection_breaks_during_the_write_back_for_a_recall():
+    """The reader of a small file waits for the change in the writer's write-back log."""
 
     async def scene(stage: Stage) -> None:
         writer, reader = await stage.mount("c0"), await stage.mount("c1")
@@ -107,9 +108,9 @@ def test_a_connection_breaks_while_what_is_recalled_is_being_told():
     play(scene)
 
 
-def test_a_replica_fails_while_what_is_recalled_is_being_written():
-    """The writer sends all of it again, and needs no new promise for that, which it would get only
-    behind who waits for it."""
+def test_a_replica_fails_during_the_flush_for_a_recall():
+    """The writer resends all the data. It needs no new lease for that, which would be granted only
+    after the waiting reader."""
     data = b"n" * (FRAME_PAYLOAD_MAX_BYTES + HALF)  # in two messages, to one chunk
 
     async def scene(stage: Stage) -> None:
@@ -128,8 +129,8 @@ def test_a_replica_fails_while_what_is_recalled_is_being_written():
     play(scene)
 
 
-def test_what_is_recalled_cannot_be_written_for_a_long_time():
-    """Who says so keeps its session, and what it wrote: others wait."""
+def test_the_flush_for_a_recall_is_blocked_for_a_long_time():
+    """A writer that reports the delay retains its session and its data; other clients wait."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -147,8 +148,8 @@ def test_what_is_recalled_cannot_be_written_for_a_long_time():
     play(scene)
 
 
-def test_who_writes_finds_the_disk_full_after_one_half():
-    """What is there of the write then is seen by all, whatever they had cached."""
+def test_the_disk_becomes_full_halfway_through_a_write():
+    """All mounts then see the same partial write, whatever they had cached."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -178,8 +179,8 @@ def test_who_writes_finds_the_disk_full_after_one_half():
 # --- against an open -----------------------------------------------------------------------------
 
 
-def test_a_file_is_opened_while_its_last_name_is_taken_away():
-    """Who opens what is promised asks nobody; so the recall, which is on its way, finds it open."""
+def test_a_file_is_opened_while_its_last_name_is_removed():
+    """An open under a lease sends no request, so the recall in flight finds the file open."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -204,8 +205,9 @@ def test_a_file_is_opened_while_its_last_name_is_taken_away():
 # --- against a new connection --------------------------------------------------------------------
 
 
-def test_nothing_is_believed_while_a_session_is_taken_up_anew():
-    """The metaserver has let others change the file before the client hears that it is linked."""
+def test_the_cache_is_not_used_while_a_session_is_resumed():
+    """The metaserver lets other clients change the file before the client learns of the
+    resumption."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -226,8 +228,8 @@ def test_nothing_is_believed_while_a_session_is_taken_up_anew():
 
 
 @pytest.mark.parametrize("drift", [-1, 1])
-def test_who_is_cut_off_stops_believing_before_others_may_write(drift):
-    """Whichever of the two clocks is the faster one."""
+def test_a_partitioned_reader_stops_using_its_cache_before_others_write(drift):
+    """This holds whichever of the two clocks is faster."""
 
     async def scene(stage: Stage) -> None:
         stage.drift("c1", drift)
@@ -255,8 +257,8 @@ def test_who_is_cut_off_stops_believing_before_others_may_write(drift):
     play(scene)
 
 
-def test_who_writes_and_is_cut_off_writes_nothing_late():
-    """What it had sent arrives when its session is over, and others have written since."""
+def test_late_writes_of_a_partitioned_writer_are_refused():
+    """The write arrives after its session has ended and another client has written."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -283,8 +285,8 @@ def test_who_writes_and_is_cut_off_writes_nothing_late():
     play(scene)
 
 
-def test_who_dies_has_written_one_copy_and_not_the_other():
-    """Whichever is read, it is the same."""
+def test_a_writer_dies_after_writing_only_one_replica():
+    """Both replicas then return the same data."""
 
     async def scene(stage: Stage) -> None:
         writer, reader = await stage.mount("c0"), await stage.mount("c1")
@@ -314,7 +316,8 @@ def test_who_dies_has_written_one_copy_and_not_the_other():
 
 
 def test_the_leader_dies_while_it_waits_for_a_recall():
-    """The next one knows of no promise, and lets nobody write before all have come back."""
+    """The next leader knows of no lease, and allows no write until all sessions have
+    reconnected."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -333,9 +336,9 @@ def test_the_leader_dies_while_it_waits_for_a_recall():
     play(scene, members=3)
 
 
-def test_the_leader_dies_before_it_hears_of_a_write():
-    """Who holds a file alone tells of its changes later; the next leader does not know that there
-    are any, and answers nobody before it could hear of them."""
+def test_the_leader_dies_before_it_receives_a_buffered_write():
+    """The holder of a write lease sends its changes later. The next leader does not know of them,
+    and answers no client until they could have arrived."""
 
     async def scene(stage: Stage) -> None:
         writer, reader = await stage.mount("c0"), await stage.mount("c1")
@@ -357,7 +360,7 @@ def test_the_leader_dies_before_it_hears_of_a_write():
 
 
 def test_two_processes_that_open_a_file_at_once_share_it():
-    """An open file of ``afs`` is a copy of its own only of another version."""
+    """In mode ``afs``, open files have separate containers only for different versions."""
 
     async def scene(stage: Stage) -> None:
         there, here = await stage.mount("c0", "afs"), await stage.mount("c1", "afs")
@@ -383,7 +386,7 @@ def test_two_processes_that_open_a_file_at_once_share_it():
 # --- against each other --------------------------------------------------------------------------
 
 
-def test_two_mounts_write_what_the_other_one_has_alone():
+def test_two_mounts_recall_each_others_write_leases():
     """Both recalls are under way at once, and both are answered."""
 
     async def scene(stage: Stage) -> None:

@@ -1,4 +1,4 @@
-"""The RPC shell on the simulated network: every call ends, and with the answer that is its own."""
+"""The RPC shell on a faulty simulated network: every call ends, and gets its own reply."""
 
 import pytest
 import trio
@@ -19,7 +19,7 @@ CALLS = 200
 
 
 def weather_run(seed: int) -> tuple[str, dict[str, int]]:
-    """A caller and a server in drops, duplicates and resets: the digest, and outcomes counted."""
+    """Run calls under drops, duplicates and resets; return the digest and the outcome counts."""
     trace = Trace()
     postman = Postman()
     network = SimulatedNetwork(postman, f"network {seed}", trace, split)
@@ -82,7 +82,7 @@ def weather_run(seed: int) -> tuple[str, dict[str, int]]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_call_ends_with_its_own_answer_or_an_honest_error(seed):
+def test_every_call_ends_with_its_own_reply_or_a_network_error(seed):
     digest, counts = weather_run(seed)
     assert counts["answered"] > CALLS * 0.7, counts
     assert counts["TIMED_OUT"] > 0

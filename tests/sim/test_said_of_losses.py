@@ -1,5 +1,8 @@
-"""What is said of losses is true: who was told is not told again at the unmount, and nothing is
-called a bug that is the end of a session."""
+"""Losses are reported accurately.
+
+A reported loss is not reported again at the unmount, and the end of a session is not logged as a
+bug.
+"""
 
 import logging
 import os
@@ -15,8 +18,8 @@ LEASE_S = SESSION_LEASE_MS / 1000
 SOON_S = 3.0
 
 
-def test_what_fsync_and_close_have_told_is_no_news_at_the_unmount():
-    """The disk is full, and the turn to append is over while fsync is under way."""
+def test_a_loss_reported_by_fsync_and_close_is_not_reported_at_unmount():
+    """The disk is full, and the append lock is released while fsync is in progress."""
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0", "nfs")
@@ -36,13 +39,13 @@ def test_what_fsync_and_close_have_told_is_no_news_at_the_unmount():
     play(scene)
 
 
-def test_a_file_that_was_removed_before_the_session_ended_is_no_bug(caplog):
-    """The servers hear of it in the next one."""
+def test_a_removal_before_the_session_ended_logs_no_error(caplog):
+    """The servers receive the removal in the next session."""
 
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0")
         await user.mkdir(DIRECTORY, 0o755)
-        for number in range(4):  # so that the mount has the directory alone
+        for number in range(4):  # so that the mount gets a write lease on the directory
             await (await user.create((*DIRECTORY, b"%d" % number), 0o644)).close()
             await trio.sleep(SOON_S)
         file = await user.create(PATH, 0o644)

@@ -1,4 +1,4 @@
-"""An ``afs`` mount that is cut off for longer than its session, while a close is under way."""
+"""An ``afs`` mount that is partitioned for longer than its session lease during a close."""
 
 import pytest
 import trio
@@ -26,8 +26,8 @@ async def content(user: User) -> bytes:
 
 @pytest.mark.parametrize("length", [100, 100_000])
 @pytest.mark.parametrize("replaced", [False, True])
-def test_what_was_published_and_replaced_does_not_come_back(length, replaced):
-    """The answer is lost, and nobody knows whether it was done: others have seen it meanwhile."""
+def test_published_data_that_was_replaced_does_not_reappear(length, replaced):
+    """The reply is lost, so the publication is in doubt, but another mount has already seen it."""
     mine, theirs = b"m" * length, b"t" * length
 
     async def scene(stage: Stage) -> None:

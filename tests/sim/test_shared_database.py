@@ -1,4 +1,4 @@
-"""Several mounts write and sync pages of one file, each its own, while servers and links fail.
+"""Several mounts write and sync disjoint pages of one file, while servers and links fail.
 
 Every call returns, and every page is at least as new as it was at its last sync.
 """
@@ -32,7 +32,7 @@ BURSTS = 8
 
 
 class Writers:
-    """What they have synced, and who of them is at work."""
+    """The writing hosts, and the last synced number of each page."""
 
     def __init__(self, stage: Stage, chance: random.Random) -> None:
         self.synced = [0] * PAGES
@@ -42,12 +42,12 @@ class Writers:
         self._numbers = count(1)
 
     async def work(self, user: User, host: str) -> None:
-        """In bursts, so that each is the only writer for a while."""
+        """Write in bursts, so that each mount is the only writer for a while."""
         chance, mine = self._chance, range(self.hosts.index(host), PAGES, len(self.hosts))
         file = await user.open(PATH)
         for _ in range(BURSTS):
             await trio.sleep(chance.choice((0, 0.05, 0.5, 2)) * chance.random())
-            with suppress(TideError):  # after its session has ended, and another one has written
+            with suppress(TideError):  # its session has ended, and another mount has written
                 for _ in range(chance.randrange(1, 12)):
                     await self._commit(file, chance.sample(mine, chance.choice((1, 1, 3))))
                 if chance.random() < 0.3:
@@ -63,7 +63,7 @@ class Writers:
             self.synced[at] = number
 
     async def disturb(self) -> None:
-        """One fault after the other, for ever."""
+        """Inject one fault after another, for ever."""
         stage, chance = self._stage, self._chance
         while True:
             await trio.sleep(chance.random())

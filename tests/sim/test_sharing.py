@@ -1,4 +1,4 @@
-"""Counter files and journals that are known to be wrong."""
+"""Tests of the checkers of counter files and journals, with contents known to be wrong."""
 
 import pytest
 from tidefs.tests.sim.appenders import Journal, Record, parse
@@ -23,7 +23,7 @@ def test_counting(tally):
         tally.see(one)
 
 
-def test_a_lost_update_is_seen(tally):
+def test_a_lost_update_is_detected(tally):
     mine, other = tally.one_more(tally.empty, 0), tally.one_more(tally.empty, 1)
     tally.acknowledge(0, mine)
     tally.acknowledge(1, other)
@@ -32,7 +32,7 @@ def test_a_lost_update_is_seen(tally):
             tally.see(data)
 
 
-def test_what_nobody_counted_is_seen(tally):
+def test_a_count_that_was_never_written_is_detected(tally):
     with pytest.raises(ViolationError):
         tally.see(tally.one_more(tally.empty, 0)[:-1])
     other = Tally((b"u",), 2, on_chunks=False, flock=True, sync=False)
@@ -56,13 +56,13 @@ def packed(*records):
     return b"".join(record.pack(50) for record in records)
 
 
-def test_records_are_found_again():
+def test_records_are_parsed():
     assert parse(packed(A, C)) == ([A, C], 0)
     assert parse(packed(A)[:-1] + packed(C)) == ([C], 49)
     assert parse(bytes(7) + packed(C) + b"\xab") == ([C], 8)
 
 
-def test_what_was_acknowledged_is_there_once(journal):
+def test_an_acknowledged_record_must_be_present_once(journal):
     journal.check(packed(A, C))
     journal.check(packed(C, A, B))
     journal.check(packed(A, C) + bytes(50))  # B, whose client died
@@ -71,12 +71,12 @@ def test_what_was_acknowledged_is_there_once(journal):
             journal.check(wrong)
 
 
-def test_what_overlaps_is_seen(journal):
+def test_overlapping_records_are_detected(journal):
     with pytest.raises(ViolationError, match="missing"):
         journal.check(packed(A)[:40] + packed(C))
 
 
-def test_gaps_and_disorder_are_seen(journal):
+def test_gaps_and_reordering_are_detected(journal):
     with pytest.raises(ViolationError, match="a hole at 50"):
         journal.check(packed(A) + bytes(51) + packed(C))
     with pytest.raises(ViolationError, match="belong to no record"):

@@ -1,5 +1,4 @@
-"""The simulator as a person runs it: seeds pass, some twice with the same trace; a failure can be
-replayed."""
+"""Tests of the simulator's command: seeds pass, repeat their traces, and can be replayed."""
 
 import subprocess
 import sys
@@ -14,7 +13,7 @@ RUN = Path(__file__).with_name("run.py")
 
 
 def run(*arguments: str) -> "subprocess.CompletedProcess[str]":
-    """``run.py`` with these arguments; its output is text."""
+    """Run ``run.py`` with these arguments, and capture its output as text."""
     command = [sys.executable, str(RUN), *arguments]
     return subprocess.run(command, check=False, capture_output=True, text=True)
 
@@ -48,7 +47,7 @@ def test_a_trace_of_one_seed_is_written(tmp_path):
     assert any(" disk " in line for line in lines)
 
 
-def test_a_failure_says_how_to_replay_it():
+def test_a_failure_prints_its_replay_command():
     mutation = "sees-no-circle"
     done = run("--seeds", "20", "--twice-every", "0", "--mutation", mutation)
     assert done.returncode == 1, done.stdout[-1000:]
@@ -56,6 +55,6 @@ def test_a_failure_says_how_to_replay_it():
     assert f"--mutation {mutation}" in done.stdout
 
 
-def test_what_makes_no_sense_is_refused():
+def test_invalid_arguments_are_refused():
     assert run("--trace", "x").returncode == 2
     assert run("--mutation", "nonsense").returncode == 2

@@ -23,7 +23,7 @@ from .user import User
 
 BYTES_PER_S = 125_000
 AWAY_S = 30
-"""Longer than a session lives."""
+"""Longer than the session lease."""
 BIG = (b"big",)
 CONTENT = random.Random(1).randbytes(4 * MIB)
 
@@ -87,7 +87,7 @@ class Laptop:
         self.mend()
 
     async def delivers(self, content: bytes) -> None:
-        """Everything is sent, without a conflict, and no staging file is left."""
+        """Check that everything is sent, without a conflict, and that no staging file remains."""
         await met_servers(self.stage.cluster, "laptop")
         assert (await self.office.read_all(BIG))[1] == content
         assert [entry.name for entry in await self.office.entries(())] == [*BIG]
@@ -142,7 +142,7 @@ def run(monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 @pytest.mark.parametrize("hold", [False, True])
-def test_an_upload_resumes_after_two_long_cuts(run: Run, hold: bool) -> None:
+def test_an_upload_resumes_after_two_long_partitions(run: Run, hold: bool) -> None:
     async def scene(laptop: Laptop) -> None:
         await laptop.write_offline()
         for count in (3 * MIB // 2, 7 * MIB // 2):

@@ -1,4 +1,5 @@
-"""The room of a file is given back once nobody has it open, whatever was under way at its close."""
+"""The space of a removed file is freed after its last close, whatever was in flight at the
+close."""
 
 import trio
 from tidefs.fs.limits import SESSION_LEASE_MS
@@ -10,8 +11,8 @@ SOON_S = 5.0
 LEASE_S = SESSION_LEASE_MS / 1000
 
 
-def test_a_file_is_closed_while_the_servers_are_told_that_it_is_open():
-    """It was opened without a question; then another mount removes its name."""
+def test_a_file_is_closed_while_its_open_is_being_reported():
+    """The file was opened without a request; then another mount removes its name."""
 
     async def scene(stage: Stage) -> None:
         writer, reader = await stage.mount("c0"), await stage.mount("c1")
@@ -30,7 +31,7 @@ def test_a_file_is_closed_while_the_servers_are_told_that_it_is_open():
 
 
 def test_a_file_is_closed_while_its_mount_gets_another_session():
-    """The servers were to be told that it is open, in the next session."""
+    """The open was due to be reported to the servers in the next session."""
 
     async def scene(stage: Stage) -> None:
         writer, reader = await stage.mount("c0"), await stage.mount("c1")

@@ -34,7 +34,7 @@ POLL_S = 0.01
 HOSTS = ("c0", "c1")
 HOUR_S = 3_600
 FAULT_MAX_S = 2.0
-"""With an election, still less than the lease of a session: so no call may fail."""
+"""Even with an election, this is shorter than the session lease, so no call may fail."""
 
 
 def raw(path):
@@ -52,7 +52,7 @@ class Kernel:
         self.contents = {}
 
     async def inode(self, path):
-        """Its attributes and its ACL, packed."""
+        """The attributes and the packed ACL of a path."""
         if path not in self.inodes:
             if path:
                 parent, _ = await self.inode(path[:-1])

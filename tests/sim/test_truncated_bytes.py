@@ -1,4 +1,4 @@
-"""What was truncated away never comes back: it reads as zeros when the file is longer again."""
+"""Truncated data never reappears: the range reads as zeros when the file grows again."""
 
 import pytest
 from tidefs.client.modes import MODES
@@ -25,8 +25,8 @@ async def by_its_size(file: OpenFile) -> None:
 
 @pytest.mark.parametrize("mode", sorted(MODES))
 @pytest.mark.parametrize("extend", [by_a_write_further_on, by_a_write_near_by, by_its_size])
-def test_whoever_has_read_the_shorter_file_sees_zeros_when_it_has_grown(mode, extend):
-    """The server still has the bytes, and the reader knows where they were."""
+def test_a_reader_of_the_truncated_file_sees_zeros_after_it_grows(mode, extend):
+    """The chunkserver still has the data, and the reader has cached its location."""
 
     async def read(user: User, offset: int) -> bytes:
         file = await user.open(PATH)

@@ -1,4 +1,4 @@
-"""Bytes, links and attributes in histories that are known to be right and known to be wrong."""
+"""Tests of the models of data, links and attributes, on histories known to be valid or invalid."""
 
 import random
 
@@ -27,7 +27,7 @@ UNITS = 4
 
 
 def line(*operations):
-    """One after the other: (what, answer)."""
+    """A sequential history from (what, answer) pairs."""
     return [
         Operation("a", what, 10 * at, 10 * at + 5, answer)
         for at, (what, answer) in enumerate(operations)
@@ -51,7 +51,7 @@ def wrong(*operations, in_parts=False):
 
 
 @pytest.mark.parametrize("in_parts", [False, True])
-def test_bytes_one_after_the_other(in_parts):
+def test_a_sequential_history_of_data(in_parts):
     history = line(
         (Size("f"), 0),
         (Put("f", 2, 2, 1), OK),
@@ -105,7 +105,7 @@ def test_a_write_of_many_units_is_seen_as_a_whole_or_in_parts():
     assert wrong(put, late, in_parts=True)
 
 
-def test_a_unit_that_was_seen_does_not_go_away():
+def test_a_unit_that_was_read_does_not_disappear():
     put = Operation("a", Put("f", 0, 2, 1), 1, 10, OK)
     new = Operation("b", Get("f", 1, 1), 2, 3, (1,))
     old = Operation("b", Get("f", 1, 1), 4, 5, ())
@@ -113,7 +113,7 @@ def test_a_unit_that_was_seen_does_not_go_away():
     assert right(put, old, new._replace(called=6, returned=7), in_parts=True)
 
 
-def test_a_write_whose_client_died_may_be_there_in_part():
+def test_a_write_whose_client_died_may_be_partially_applied():
     put = Operation("a", Put("f", 0, 2, 1), 1)
     for seen in ((1,), (0, 1), (1, 1), ()):
         assert right(put, Operation("b", Get("f", 0, 2), 2, 3, seen)), seen
@@ -132,8 +132,8 @@ operations = st.one_of(
 
 @given(st.lists(operations, max_size=12), st.randoms(use_true_random=False))
 @settings(max_examples=deep(60), deadline=None)
-def test_what_is_right_as_a_whole_is_right_in_parts(asked, chance):
-    """Each operation takes effect at a moment of its own; calls come before, returns after it."""
+def test_a_history_valid_per_file_is_valid_per_unit(asked, chance):
+    """Each operation takes effect at a distinct instant between its call and its return."""
     state, history = (), []
     for at, what in enumerate(asked):
         state, answer = do(state, what)
@@ -143,7 +143,7 @@ def test_what_is_right_as_a_whole_is_right_in_parts(asked, chance):
     assert right(*history, in_parts=True)
 
 
-def test_tags_of_what_was_read():
+def test_tags_are_decoded_from_data():
     file = SharedFile("f", 8, 4, appends=False)
     data = file.packed(7, 2) + file.packed(0, 1)
     assert file.tags(data) == (7, 7, 0)
@@ -157,7 +157,7 @@ def test_tags_of_what_was_read():
 # --- names and links ---------------------------------------------------------------------------
 
 
-def test_links_one_after_the_other():
+def test_a_sequential_history_of_links():
     assert right(
         *line(
             (Create("d/a", 1), OK),
@@ -182,7 +182,7 @@ def test_a_wrong_number_of_links(links):
     assert wrong(*line((Create("d/a", 1), OK), (Link(1, "e/b"), OK), (Stat("d/a"), (1, links))))
 
 
-def test_a_file_that_lost_its_last_name_gets_no_other():
+def test_a_file_without_a_name_cannot_be_linked():
     assert wrong(*line((Create("d/a", 1), OK), (Unlink("d/a"), OK), (Link(1, "d/b"), OK)))
 
 
@@ -194,7 +194,7 @@ def test_two_names_of_one_file_stay_when_one_is_renamed_to_the_other():
 # --- attributes --------------------------------------------------------------------------------
 
 
-def test_attributes_one_after_the_other():
+def test_a_sequential_history_of_attributes():
     assert right(
         *line(
             (SetAttributes("x", 0o644, 1), OK),
@@ -206,7 +206,7 @@ def test_attributes_one_after_the_other():
     )
 
 
-def test_one_request_sets_both_at_once():
+def test_one_request_sets_mode_and_time_atomically():
     before = line((SetAttributes("x", 0o644, 1), OK))
     both = Operation("a", SetAttributes("x", 0o600, 2), 11, 20, OK)
     assert right(*before, both, Operation("b", Show("x"), 12, 13, Shown(0o600, 2)))
@@ -214,7 +214,7 @@ def test_one_request_sets_both_at_once():
     assert wrong(*before, both, Operation("b", Show("x"), 12, 13, Shown(0o600, 1)))
 
 
-def test_files_do_not_touch_each_other():
+def test_files_are_independent():
     history = line((Put("f", 0, 1, 1), OK), (Put("g", 0, 1, 2), OK), (Get("f", 0, 1), (1,)))
     random.Random(1).shuffle(history)
     assert right(*history)

@@ -49,7 +49,7 @@ def translated(method):
 
 
 class LocalFileSystem:
-    """A local directory with the face of a vfs. Inodes stay open, so their numbers stay theirs."""
+    """A local directory with the interface of a vfs. Inodes stay open, so no number is reused."""
 
     def __init__(self, directory: str) -> None:
         self._held = {1: os.open(directory, os.O_PATH)}
@@ -69,7 +69,7 @@ class LocalFileSystem:
         return self.getattr(number, None)
 
     def forget(self, inodes: Iterable[tuple[int, int]]) -> None:
-        """Nothing to do: all are held to the end."""
+        """Do nothing: all inodes stay open until the end."""
 
     @translated
     def lookup(self, parent, name):
@@ -182,7 +182,7 @@ class LocalFileSystem:
         return linux.copy_file_range(source, target, length, source_offset, target_offset)
 
     def flush(self, handle):
-        """Nothing is kept back."""
+        """Do nothing: no data is buffered."""
 
     @translated
     def release(self, handle):
@@ -190,7 +190,7 @@ class LocalFileSystem:
 
     @translated
     def fsync(self, handle, data_only):
-        """Taken for granted."""
+        """Do nothing: durability is not tested."""
 
     @translated
     def opendir(self, inode):
@@ -208,7 +208,7 @@ class LocalFileSystem:
         ]
 
     def releasedir(self, handle):
-        """Nothing is held."""
+        """Do nothing: a listing holds no resource."""
 
     @translated
     def setxattr(self, inode, name, value, flags):

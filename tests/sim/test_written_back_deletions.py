@@ -1,5 +1,7 @@
-"""A deletion that is written back enters the trash with the path and the permissions of its own
-moment, also if another mount changes a directory above it before the log is sent."""
+"""A written-back deletion enters the trash with the path and permissions at the time of deletion.
+
+This holds even if another mount changes an ancestor directory before the log is sent.
+"""
 
 import pytest
 import trio
@@ -34,10 +36,10 @@ def test_a_later_change_by_another_mount_has_no_effect(deletion, change, monkeyp
         await there.vfs.core.meta.call(SetTrash(ROOT, 3_600))
         await there.mkdir(PRIVATE, 0o700)
         await there.mkdir(PROJECT, 0o755)
-        for name in (b"1", b"2", b"3"):  # the mount claims the directory
+        for name in (b"1", b"2", b"3"):  # the mount acquires a write lease on the directory
             await (await here.create((*PROJECT, name), 0o644)).close()
             await trio.sleep(0.1)
-        await here.entries(PROJECT)  # with all names known, the mount creates and claims the next
+        await here.entries(PROJECT)  # with all names cached, new files get write leases
         for path in (KEYS, NEW):
             await (await here.create(path, 0o644)).close()
         await here.sync_directory(PROJECT)

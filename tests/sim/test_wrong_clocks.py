@@ -1,4 +1,4 @@
-"""Whoever leads, and whatever his clock says: files get the right time."""
+"""Files get the correct time, whichever member leads and whatever its clock shows."""
 
 import trio
 from tidefs.fs.attributes import Kind
@@ -13,7 +13,7 @@ YEAR_S = 365 * 86_400
 def test_files_get_the_time_of_most_metaservers():
     async def scene(stage: Stage) -> None:
         user = await stage.mount("c0", "nfs")
-        await trio.sleep(5)  # all have said that they know the rules
+        await trio.sleep(5)  # until all members have reported their supported version
         wrong = stage.leader()
         wrong.clock.wall_offset_s = 12 * YEAR_S
 

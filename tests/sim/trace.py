@@ -1,7 +1,7 @@
-"""The trace of one run: a line for everything that happened, with its virtual time.
+"""The trace of one run: a line for every event, with its virtual time.
 
-Two runs of one seed must give the same lines in the same order; comparing their digests is enough
-to see whether they did. The last lines are kept for the person who reads about a failure.
+Two runs of one seed must give the same lines in the same order, which is checked by comparing their
+digests. The last lines are retained for failure reports.
 """
 
 import hashlib

@@ -1,6 +1,6 @@
-"""Applications on mounts that are cut off at times, all of which change the same files.
+"""Applications that change the same files, on mounts that are offline at times.
 
-What may become of their changes stands in ``updates.py``.
+``updates.py`` has the rules for the outcome of their changes.
 """
 
 import re
@@ -30,7 +30,7 @@ DIRECTORY: Path = (b"common",)
 PLACES: tuple[Path, ...] = ((), (b"x",))
 NAMES = (b"a", b"b", b"c.txt")
 UNIT_BYTES = (12, 12, 3_000)
-"""One update takes so much room: with the last one files soon need chunks."""
+"""The sizes of one update: with the last size, files soon need chunks."""
 
 UNIT = re.compile(rb"<(\d+)>")
 REPLACEMENT = re.compile(rb"new(\d+)")
@@ -44,31 +44,30 @@ NOT_NOW = frozenset(
         Code.SESSION_EXPIRED,
     }
 )
-"""Others have changed the names, or what is asked for is on servers only. Or the session has ended,
-because a Recall was lost with the link, and nobody knows whether the change was made. A file that
-others have removed while it was open here cannot be synced or closed without servers: that is a
-known fault."""
+"""The expected errors: other clients have changed the names, or the data is not cached. Or the
+session has ended because a Recall was lost with the link, and the change is in doubt. An open file
+that another client has removed cannot be synced or closed offline: that is a known defect."""
 
 
 def is_not_now(error: TideError) -> bool:
-    """``DEVICE_ERROR``: the session has ended as above, and it had a turn to append."""
+    """Whether an error is expected. ``DEVICE_ERROR``: a session with an append lock has expired."""
     is_lost_turn = error.code is Code.DEVICE_ERROR and "has expired" in error.detail
     return error.code in NOT_NOW or is_lost_turn
 
 
 def _is_unfinished(path: Path, numbers: Collection[int]) -> bool:
-    """Whether a file was to replace another one, and who wrote it was killed meanwhile. Then it may
-    have the beginning of what the other one has."""
+    """Whether a file is a replacement whose writer was killed before finishing it. Such a file may
+    hold a prefix of the data of the file that it was to replace."""
     number = REPLACEMENT.fullmatch(path[-1])
     return number is not None and int(number[1]) not in numbers
 
 
 class NotNowError(Exception):
-    """It cannot be done at the moment."""
+    """The operation is impossible at the moment."""
 
 
 class Traveller(Sharer):
-    """One of them: the only one on its mount."""
+    """An application that updates shared files; the only one on its mount."""
 
     def __init__(self, cluster: Cluster, number: int, updates: Updates) -> None:
         super().__init__(cluster, f"t{number}")
@@ -84,7 +83,7 @@ class Traveller(Sharer):
             await user.mkdir((b"x",), 0o755)
 
     async def attach(self, user: User) -> None:
-        """At first it looks at everything, so that it is here."""
+        """Read the whole tree first, to fill the cache."""
         await super().attach(user)
         while not self._has_looked:
             try:
@@ -97,7 +96,7 @@ class Traveller(Sharer):
                 self._has_looked = True
 
     async def check_all(self, user: User) -> None:
-        """All updates are there, each of them once."""
+        """Check that every update is present exactly once."""
         if not self._is_first:
             return
         snapshot = await Snapshot.take(user, self._cluster.conditions.excuse)
@@ -122,7 +121,7 @@ class Traveller(Sharer):
         super().client_died()
 
     def detach(self) -> None:
-        """What it has not synced can still be lost."""
+        """Leave the mount. Unsynced updates can still be lost afterwards."""
         super().detach()
         self._machine.when_it_dies.append(self._lose_memory)
 
@@ -132,7 +131,7 @@ class Traveller(Sharer):
 
     def _lose_memory(self) -> None:
         mount = self._cluster.mounts.get(self._host)
-        if mount is not None:  # else it was unmounted, which has written everything
+        if mount is not None:  # otherwise it was unmounted, which flushed everything
             taken = mount.vfs.core.reintegrator._log.taken
             if died_taking_over(mount.disconnection):
                 taken = 0
@@ -155,7 +154,7 @@ class Traveller(Sharer):
         if self._random.random() < 0.1:
             self.user.forget()
 
-    # --- what it does --------------------------------------------------------------------------
+    # --- actions -------------------------------------------------------------------------------
 
     async def _update(self) -> None:
         """Open, read, write, close."""
@@ -182,7 +181,7 @@ class Traveller(Sharer):
         await self._look_again(path, change)
 
     async def _replace(self) -> None:
-        """As editors do: write another file, and move it there."""
+        """Save as editors do: write a new file, and rename it over the old one."""
         path, since = self._some_path(), trio.current_time()
         try:
             _, found = await self._try(f"read {as_text(path)}", partial(self.user.read_all, path))
@@ -197,7 +196,7 @@ class Traveller(Sharer):
         if self._random.random() < 0.5:
             await self._sync(file, change)
         await self._try("close", file.close)
-        # From here on it is done: under which name does not matter.
+        # From here on the update counts as made, under whichever name.
         self._answered(change)
         self._check_same_names(since)
         removal = self._begin(since, found, removes=True)
@@ -224,8 +223,8 @@ class Traveller(Sharer):
         await self._try(f"link {as_text(path)} {as_text(new_path)}", link)
 
     async def _look_again(self, path: Path, change: Change) -> None:
-        """What one has written is there, unless others have replaced it just then, or moved it
-        before the link went."""
+        """Check that an update is visible to its writer, unless another client has just replaced
+        the file, or moved it before the disconnection."""
         try:
             _, found = await self._try(f"see {as_text(path)}", partial(self.user.read_all, path))
         except NotNowError:
@@ -238,11 +237,11 @@ class Traveller(Sharer):
             elif self._updates.state_at(self._host, change.since) is not State.CONNECTED:
                 raise ViolationError(f"{self.name} does not see its update {change.number}")
 
-    # --- the parts -----------------------------------------------------------------------------
+    # --- helpers -------------------------------------------------------------------------------
 
     def _check_same_names(self, since: float) -> None:
-        """A name that was read without servers may be that of another file once they are back. To
-        remove that would be this application's doing, and no loss."""
+        """Abandon the operation after a reconnection. A name that was read offline may then refer
+        to another file, whose removal would be this application's fault and not a loss."""
         for at, host, state in self._cluster.states:
             if at >= since and host == self._host and state is State.CONNECTED:
                 raise NotNowError
@@ -261,7 +260,7 @@ class Traveller(Sharer):
         change.logged = self._cluster.mounts[self._host].vfs.core.reintegrator._log.end
 
     async def _try(self, text: str, ask: Callable[[], Awaitable[T]]) -> T:
-        """As ``_ask``, for what others may have made impossible."""
+        """Like ``_ask``, for an operation that other clients may have made impossible."""
 
         async def tried() -> T:
             try:
@@ -280,8 +279,7 @@ class Traveller(Sharer):
         self._updates.sync(change, began)
 
     def _numbers_in(self, data: bytes) -> list[int]:
-        """The updates that a file is made of. If somebody was killed while he wrote one, it may be
-        torn."""
+        """The updates that a file contains. An update may be torn if its writer was killed."""
         if b"\0" in data and not self._updates.may_be_torn:
             zeros = f"{data.count(0)} zeros in {len(data)} bytes"
             raise ViolationError(f"nobody has written this: {zeros}")

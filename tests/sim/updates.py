@@ -1,18 +1,18 @@
-"""Decides whether all updates of files are there, though they were made without servers. Pure.
+"""Checks that all updates of files survive, although they were made offline. Pure.
 
-Each update has a number. It reads the numbers in a file, and writes them back with its own one. So
-a file tells which updates it is made of, and an update which ones it was based on. Whatever was
-answered must be in a file at the end, be it a copy that was made for a conflict, or one on the disk
-of a machine whose list of conflicts names it. These explain that one is missing:
+Each update has a number. It reads the numbers in a file, and writes them back with its own. A file
+therefore shows which updates it contains, and an update which ones it was based on. At the end,
+every acknowledged update must be in some file, which may be a conflict copy, or a file on the disk
+of a machine whose conflict list names it. An update may be missing only if:
 
-- somebody removed the file, and had seen the update in it;
-- somebody replaced or removed the file at the same time: of two who close a file, the last one
-  wins, as in AFS. What was written without servers meets others while it is sent to them;
-- its machine lost power before a sync, and before the servers had it. Then everything is missing
-  that this machine did later.
+- a client that had seen the update in the file removed the file;
+- a client replaced or removed the file concurrently: the last close wins, as in AFS. An offline
+  write is concurrent with the writes made during its reintegration;
+- its machine lost power before a sync, and before the servers had the update. All later updates of
+  that machine are then missing as well.
 
-An update that no other one in its file was based on is the newest there. If it is the newest of two
-files, it was carried out twice.
+An update is the newest in a file if no other update in the file was based on it. An update that is
+the newest in two files was applied twice.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -29,19 +29,20 @@ class Change:
     number: int
     host: str
     since: float
-    """It began to look then."""
+    """The time at which the application began to read the file."""
     seen: Collection[int] = ()
     answered: float = inf
-    """Then it was told that it is done."""
+    """The time at which the change was acknowledged."""
     excused: bool = False
-    """It may be lost: it was replaced at once, or was in memory only when the mount died."""
+    """Whether it may be lost: it was replaced at once, or was only in memory when the mount
+    died."""
     inode: int = 0
     """The file, by its number on that machine."""
     synced: bool = False
-    """A sync has returned that began later, or was one of this file."""
+    """Whether a sync has returned that began later, or that was of this file."""
     logged: int = 0
-    """Up to this change of its mount's modification log it is in there. (The log is in memory, as
-    in other modes with write-back, until the servers or the log of changes have it.)"""
+    """The end of the mount's write-back log after this change. (The log is in memory, as in other
+    write-back modes, until the servers or the offline log have its changes.)"""
 
     def meets(self, other: "Change") -> bool:
         return self.since <= other.answered and other.since <= self.answered
@@ -54,15 +55,15 @@ class Updates:
     changes: list[Change] = field(default_factory=list)
     count: int = 0
     states: list[tuple[float, str, State]] = field(default_factory=list)
-    """When which machine got into which state."""
+    """The connectivity transitions: (time, host, new state)."""
     cuts: list[list[Change]] = field(default_factory=list)
-    """What each power cut may have taken, in order: of that, any number from the end."""
+    """For each power loss, the updates at risk, in order: any suffix of them may be lost."""
     may_be_torn: bool = False
-    """A machine has lost power after it had written to a file in place, and not synced it. As on
-    any disk there may be zeros in it."""
+    """Whether a machine lost power after an unsynced write in place. As on any disk, the file may
+    then contain zeros."""
 
     def begin(self, host: str, now: float, seen: Collection[int], *, removes: bool) -> Change:
-        """Somebody is about to change a file, in which these updates were."""
+        """Record the start of a change to a file that contained the updates ``seen``."""
         number = 0
         if not removes:
             self.count += 1
@@ -78,8 +79,9 @@ class Updates:
                 change.synced = True
 
     def die(self, host: str, now: float, taken: int) -> None:
-        """The process on this host is dead. What was synced counts as done, also if the file was
-        not closed. So many changes had left its modification log: of the others any may be lost."""
+        """Record the death of the mount process on a host. Synced updates count as acknowledged,
+        even if the file was not closed. ``taken`` changes had left the write-back log; any of the
+        others may be lost."""
         for change in self.changes:
             if change.host != host:
                 continue
@@ -90,7 +92,7 @@ class Updates:
             change.logged = 0
 
     def lose_power(self, host: str, is_local_only: Callable[[int], bool]) -> None:
-        """The host loses power. ``is_local_only``: whether no server has the bytes of an inode."""
+        """Record a power loss. ``is_local_only``: whether no server has the data of an inode."""
         unsynced = [one for one in self.changes if one.host == host and not one.synced]
         done = [one for one in unsynced if one.number and one.answered < inf]
         self.cuts.append([one for one in done if is_local_only(one.inode)])
@@ -100,8 +102,8 @@ class Updates:
     def wrong(
         self, files: Mapping[str, Collection[int]], listed: Collection[int] = ()
     ) -> Iterator[str]:
-        """What cannot be, a sentence each. ``files``: the updates in each file, by its name;
-        ``listed``: those in files that are in a list of conflicts, and not in the tree."""
+        """One sentence for each violation. ``files``: the updates in each file, by its name;
+        ``listed``: the updates in files that are in a conflict list and not in the tree."""
         there = {number for numbers in files.values() for number in numbers}
         lost = self._lost(there)
         for change in self.changes:
@@ -113,8 +115,9 @@ class Updates:
         yield from self._twice(files)
 
     def _lost(self, there: Collection[int]) -> set[Change]:
-        """What power cuts explain: what is behind the last one that is there. A file that only one
-        machine has is changed in place, as on any disk: so its bytes may be newer than the rest."""
+        """The losses that power failures explain: the updates after the last surviving one. A file
+        that only one machine has is changed in place, as on any disk, so its data may be newer than
+        the rest."""
         lost: set[Change] = set()
         for cut in self.cuts:
             for change in reversed(cut):
@@ -141,7 +144,8 @@ class Updates:
         return False
 
     def _is_late(self, other: Change, lost: Change) -> bool:
-        """Whether it was made with servers, to the same file, while the lost one was sent there."""
+        """Whether ``other`` changed the same file, connected, while ``lost`` was being
+        reintegrated."""
         at_close, _ = self._since(other.host, other.answered)
         if at_close is not State.CONNECTED or not {*other.seen} & {*lost.seen}:
             return False
@@ -154,11 +158,11 @@ class Updates:
         return other.since <= sent and other.answered >= begun
 
     def state_at(self, host: str, moment: float) -> State:
-        """That of a machine."""
+        """The connectivity state of a host at a given time."""
         return self._since(host, moment)[0]
 
     def _since(self, host: str, moment: float) -> tuple[State, list[tuple[float, State]]]:
-        """The state of a machine at a moment, and what followed."""
+        """The state of a host at a given time, and its later transitions."""
         known = [(since, state) for since, name, state in self.states if name == host]
         before = [state for since, state in known if since <= moment]
         return before[-1] if before else State.CONNECTED, known[len(before) :]

@@ -1,7 +1,7 @@
-"""What an application and the kernel do with a mount, in terms of the vfs: paths, open files.
+"""The system calls of an application, translated to the vfs as a kernel would: paths, open files.
 
-Each call walks from the root by lookups, as a kernel without a name cache would, and remembers its
-lookup counts so that it can forget inodes as the kernel does under memory pressure.
+Each call resolves its path from the root by lookups, like a kernel without a dentry cache. The
+lookup counts are recorded, so that inodes can be forgotten as under memory pressure.
 """
 
 import os
@@ -23,10 +23,10 @@ from .model import Path
 T = TypeVar("T")
 
 FIRST_OPEN_FILE = 1 << 32
-"""Owners of locks are numbers; those of open files and those of processes are different ones."""
+"""The first lock owner number of open files; processes use lower numbers."""
 
 READ_MAX_BYTES = 1 << 20
-"""No kernel asks for more at once, and a client's cache holds more than that."""
+"""The largest read that a kernel sends; a client's cache holds more than this."""
 
 CALLER = Caller(uid=1000, gid=1000, pid=7, umask=0)
 
@@ -39,19 +39,19 @@ class MountRoot(NamedTuple):
 
 
 MOUNT_ROOTS: WeakKeyDictionary[FileSystem, MountRoot] = WeakKeyDictionary()
-"""Those of the mounts that show only a part of the tree."""
+"""The roots of the mounts that show only a part of the tree."""
 
 _CHANGED: WeakKeyDictionary[FileSystem, dict[int, trio.Lock]] = WeakKeyDictionary()
 
 
 def changing(vfs: FileSystem, inode: int) -> trio.Lock:
-    """The kernel's lock of an inode (i_rwsem): of one mount, only one call at a time writes to a
+    """The kernel's lock of an inode (i_rwsem): on one mount, only one call at a time writes to a
     file, or changes its size or attributes."""
     return _CHANGED.setdefault(vfs, {}).setdefault(inode, trio.Lock())
 
 
 async def settled(answer: MaybeAwaitable[T]) -> T:
-    """The answer, waited for when it has to be."""
+    """Return the result, awaiting it if necessary."""
     return await answer if isinstance(answer, Awaitable) else answer
 
 
@@ -103,8 +103,8 @@ class OpenFile:
             return None
 
     async def copy_to(self, offset: int, target: "OpenFile", to: int, data: bytes) -> None:
-        """copy_file_range(2), until it is done. As the kernel does, what the file system does not
-        copy is read and written; ``data`` is known to be there."""
+        """Call copy_file_range(2) until all is copied. Like the kernel, fall back to a write if the
+        file system cannot copy. ``data`` is the known content of the source range."""
         copied = 0
         try:
             while copied < len(data):
@@ -125,7 +125,7 @@ class OpenFile:
             await target.write(to + copied, data[copied:])
 
     async def close(self) -> None:
-        """close(2) and the last reference: flush tells the error, release always follows."""
+        """close(2) of the last reference: flush reports the error, and release always follows."""
         owners = () if self._process is None else (self._process,)
         try:
             await settled(self._vfs.flush(self.handle, *owners))
@@ -135,8 +135,8 @@ class OpenFile:
     # --- locks ---------------------------------------------------------------------------------
 
     def owner(self, process: int, *, flock: bool) -> int:
-        """Who locks, as the kernel numbers it: a process with fcntl(2), else this open file. From
-        now on it is closed by that process."""
+        """The lock owner, as the kernel numbers it: the process for fcntl(2), otherwise this open
+        file. From now on, that process closes the file."""
         self._process = process
         return self._number if flock else process
 
@@ -196,7 +196,7 @@ class User:
         return known
 
     def forget(self) -> None:
-        """As the kernel does when it wants its memory back: give up everything looked up."""
+        """Forget all inodes that were looked up, as the kernel does under memory pressure."""
         counts, self._looked_up = self._looked_up, {}
         self.vfs.forget(counts.items())
 
@@ -224,7 +224,7 @@ class User:
         return await self.link_inode((await self.look(path)).inode, new_path)
 
     async def link_inode(self, inode: int, new_path: Path) -> Attributes:
-        """The second half of link(2): what has the name was looked up before."""
+        """The second half of link(2), after the source has been looked up."""
         parent = await self._parent(new_path)
         return self._count(await settled(self.vfs.link(inode, parent, new_path[-1]))).attributes
 
@@ -310,5 +310,5 @@ class User:
 
 
 def as_text(path: Path) -> str:
-    """For traces: a path like an ``ls`` shows it."""
+    """A path as text, for traces."""
     return "/" + "/".join(name.decode("utf-8", "backslashreplace") for name in path)

@@ -1,12 +1,12 @@
-"""The required outcome of offline edits, computed from what applications were told. Pure.
+"""The required outcome of offline edits, computed from the results that applications got. Pure.
 
 A *document* is a file, or a database: a main file with its companion ``NAME-wal``. An *edit* reads
-a document and writes *versions*. A version lists its own number and those of all its ancestors.
-The rules, after all logs have drained:
+a document and writes *versions*. A version lists its own number and those of all its ancestors. The
+rules, after all logs have drained:
 
 1. Every version that was closed or fsynced is in the tree, or in a cache under a listed conflict,
-   itself or as an ancestor. Only session semantics excuse a loss: a connected client that never
-   lost its servers during the edit overwrites a version that arrived meanwhile.
+   itself or as an ancestor. Only session semantics excuse a loss: a client that was connected
+   throughout its edit overwrites a version that arrived meanwhile.
 2. A refused save replaces nothing: the name keeps a complete version.
 3. Every file holds exactly one version, unless a crash interrupted a write in place.
 4. A companion is next to the main file that it was written for, also in a conflict copy.
@@ -279,7 +279,8 @@ class Versions:
         return State.CONNECTED in states and is_earlier
 
     def _unlinks(self, other: Edit, edit: Edit) -> bool:
-        """What a connected client writes to a file that has lost its name is gone, as in POSIX."""
+        """As in POSIX, a connected client's writes to a file that has lost its name are
+        discarded."""
         return other.style in (Style.RENAME, Style.BACKUP) and self._arrives_during(other, edit)
 
     def _is_raced(self, document: str) -> bool:

@@ -1,9 +1,10 @@
-"""Applications on several mounts of a mode that caches: they open the same files, read and write
-them, close them, look at names and attributes, and note what they see. What may be seen stands in
-``close_to_open.py``.
+"""Applications on several mounts of a caching mode that use the same files and record the results.
 
-Each block of a file is a register of its own, each name in the directory one as well, and so is the
-time of one more file.
+They open, read, write and close the files, and read names and attributes. ``close_to_open.py``
+defines the allowed results.
+
+Each block of a file is a register, and so are each name in the directory and the mtime of one more
+file.
 """
 
 from collections.abc import Awaitable, Callable
@@ -41,7 +42,7 @@ DOINGS = (
 
 
 class Ledger(Book):
-    """The book of one run. Mounts are numbered as they come."""
+    """The book of one run. Mounts are numbered in order of appearance."""
 
     def __init__(self, *, clocks_jump: bool) -> None:
         super().__init__(clocks_jump=clocks_jump)
@@ -55,7 +56,7 @@ class Ledger(Book):
 
 
 class Visitor(Sharer):
-    """One of them."""
+    """An application that tests close-to-open consistency."""
 
     def __init__(
         self, cluster: Cluster, name: str, number: int, ledger: Ledger, *, on_chunks: bool
@@ -72,7 +73,7 @@ class Visitor(Sharer):
     # --- as a Worker ---------------------------------------------------------------------------
 
     async def prepare(self, user: User) -> None:
-        """Everything is there, and has been closed."""
+        """Create and close all files."""
         if not self._is_first:
             return
         await self.attach(user)
@@ -144,8 +145,8 @@ class Visitor(Sharer):
             each.returned = returned
 
     async def _cut(self, shared: SharedFile, file: OpenFile, units: int) -> None:
-        """ftruncate(2): done on the servers when it returns. What is behind the end reads as zeros
-        once the file is longer again."""
+        """ftruncate(2), which is applied on the servers when it returns. The range beyond the end
+        reads as zeros once the file grows again."""
         called = self._ledger.now()
         gone = [
             self._ledger.write(self._mount, f"{shared.name}/{unit}", ABSENT, called)
@@ -166,7 +167,8 @@ class Visitor(Sharer):
         self._ledger.publish(self._mount, f"{shared.name}/", called, self._ledger.now())
 
     async def _of_file(self, shared: SharedFile, text: str, ask: Callable[[], Awaitable[T]]) -> T:
-        """An error says that what was written before may be lost, whoever wrote it here."""
+        """Call ``ask``. An error means that earlier writes of any program on this mount may be
+        lost."""
         try:
             return await self._ask(text, ask)
         except LostError:
@@ -217,7 +219,7 @@ class Visitor(Sharer):
             raise
 
     async def _list(self) -> None:
-        """opendir(3) asks the servers."""
+        """List the directory. opendir(3) queries the servers, so the result is current."""
         called = self._ledger.now()
         found = await self._ask("list names", partial(self.user.entries, NAMES))
         tags = {entry.name.decode(): entry.attributes.uid for entry in found}
@@ -226,12 +228,12 @@ class Visitor(Sharer):
             tag = tags.get(name, ABSENT)
             self._ledger.read(self._mount, f"names/{name}", tag, called, called, now)
 
-    # --- what the servers do at once -----------------------------------------------------------
+    # --- synchronous changes -------------------------------------------------------------------
 
     async def _at_once(
         self, register: str, value: int, called: float, ask: Callable[[], Awaitable[T]]
     ) -> T | None:
-        """A change of names or attributes: done on the servers when it returns. None: refused."""
+        """Change a name or attributes, applied on the servers when it returns. None: refused."""
         written = self._ledger.write(self._mount, register, value, called)
 
         async def changed() -> T | None:

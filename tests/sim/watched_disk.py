@@ -1,7 +1,7 @@
-"""The crash disk of one process, with every sync in the trace, and a seam for lies.
+"""The crash disk of one process, with every sync traced and a hook for faulty syncs.
 
-A server gets a new ``WatchedDisk`` for each of its lives. When its process dies, whatever its
-tasks still do while they unwind must not reach the disk: a killed process runs no ``finally``.
+A server gets a new ``WatchedDisk`` at each start. When its process dies, the operations of its
+unwinding tasks must not reach the disk: a killed process runs no ``finally``.
 """
 
 from collections.abc import Callable, Sequence
@@ -17,19 +17,19 @@ from .postman import Postman
 from .trace import Trace
 
 Lie = Callable[[str], float]
-"""How many seconds after a sync of this path has returned it is really done (0: before): for tests
-of the simulator."""
+"""The number of seconds after its return at which a sync of this path takes effect (0: before it
+returns). For tests of the simulator."""
 
 NEVER = inf
 
 
 def honest(_path: str) -> float:
-    """No lies."""
+    """The default: every sync takes effect before it returns."""
     return 0.0
 
 
 class KilledError(BaseException):
-    """The process was killed in the middle of a write: nothing that it does for errors is done."""
+    """The process was killed in the middle of a write: none of its error handling may run."""
 
 
 class WatchedFile:
@@ -109,7 +109,7 @@ class WatchedFile:
 
 
 class WatchedDisk:
-    """The disk port of one life of one server."""
+    """The disk port of one run of one server."""
 
     def __init__(
         self, disk: CrashDisk, host: str, trace: Trace, postman: Postman, lie: Lie = honest
@@ -124,7 +124,7 @@ class WatchedDisk:
         """Called when the process dies in a write (``CrashDisk.die_after_writes``)."""
 
     def check(self) -> None:
-        """A dead process gets nothing done; its tasks are being cancelled."""
+        """Refuse the operations of a dead process, whose tasks are being cancelled."""
         if self.dead:
             raise TideError(Code.DEVICE_ERROR, f"the process on {self._host} was killed")
 

@@ -1,4 +1,4 @@
-"""Says what is in a packet, and insists that it is whole frames."""
+"""Describes the contents of a packet, and asserts that it consists of whole frames."""
 
 from tidefs.fs.codec import unpack
 from tidefs.fs.errors import Code
@@ -19,7 +19,7 @@ def split(packet: bytes) -> list[str]:
 
 
 def frames(packet: bytes) -> list[bytes]:
-    """Its frames. AssertionError when it is not whole frames."""
+    """The frames of a packet. AssertionError if it does not consist of whole frames."""
     found = []
     at = 0
     while at < len(packet):

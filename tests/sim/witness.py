@@ -1,10 +1,11 @@
-"""Applications on several mounts, all about the same few files and names, that record what they
-ask and are told: of mounts of one mode, the history must be linearizable (Herlihy and Wing 1990).
+"""Witnesses: applications on several mounts that record their calls on the same files and names.
 
-What each kind of them does stands in ``name_witness.py``, ``byte_witness.py`` and
-``attribute_witness.py``. An operation whose client died, or whose session was lost, may have
-happened or not, and at any later moment: what was sent may still be under way. A question that
-failed for such a reason says nothing, and is forgotten.
+For mounts of one mode, the history must be linearizable (Herlihy and Wing 1990).
+``name_witness.py``, ``byte_witness.py`` and ``attribute_witness.py`` define the kinds of witnesses.
+
+An operation whose client died, or whose session was lost, may take effect at any later time or
+never, because its request may still be in flight. A read that failed for such a reason is dropped
+from the history.
 """
 
 from abc import abstractmethod
@@ -28,26 +29,26 @@ T = TypeVar("T")
 
 DIRECTORY: Path = (b"witnessed",)
 FIRST_TAG = 100_000
-"""Tags that callers give are below; this much each witness may give out."""
+"""The size of each witness's range of tags. The tags of callers are below this value."""
 
 ANSWERS = frozenset({EXISTS, NO_ENTRY, NO_ATTRIBUTE})
-"""Errors, by name, that say something about the object."""
+"""The names of the errors that report the state of the object."""
 
 IN_A_ROW_MAX = 3
-"""So many calls come one after the other, without a pause."""
+"""The maximum number of consecutive calls without a pause."""
 
 FORGET_IN = 0.1
-"""So often the kernel wants memory back, and forgets inodes."""
+"""The probability per step that the kernel forgets its inodes."""
 SYNC_IN = 0.05
-"""And so often something is synced, and with it all that was done on this mount."""
+"""The probability per step of a sync, which covers all changes made on this mount."""
 
 
 class Witness(Sharer):
-    """One of them. Some have files open for long, some open them for a few calls; and some only
-    look: who is cut off can do so for a while, where it may believe what it knows."""
+    """The base class of witnesses. Some hold files open for long, others for a few calls. Some only
+    read, which a partitioned mount can continue to do while its cache is valid."""
 
     may_be_done_in_part = False
-    """Whether an operation for which there was no room may have done something."""
+    """Whether an operation that failed for lack of space may have had a partial effect."""
 
     def __init__(self, cluster: Cluster, name: str, number: int, history: History) -> None:
         super().__init__(cluster, name)
@@ -64,13 +65,13 @@ class Witness(Sharer):
         self._life = self._history.lives.of(user.vfs)
 
     def client_died(self) -> None:
-        """What was not synced may be lost: the last of it, and nothing before that."""
+        """Record the death: a suffix of the unsynced changes may be lost, and nothing else."""
         if self._life is not None:
             self._life.died, self._life = self._history.now, None
         super().client_died()
 
     async def finish(self) -> None:
-        """The mount may die when this one is not there any more."""
+        """Close and sync, because the mount may die after this witness has left."""
         await super().finish()
         with suppress(LostError):
             await self._sync()
@@ -86,7 +87,7 @@ class Witness(Sharer):
                     await self._sync()
 
     async def _sync(self) -> None:
-        """All that this mount has done is durable, whatever is synced."""
+        """Sync a directory, which makes all changes of this mount durable."""
         done, life = self._history.passed(), self._life
         await self._ask("sync", partial(self.user.sync_directory, ()))
         if life is not None:
@@ -108,17 +109,17 @@ class Witness(Sharer):
 
     @abstractmethod
     async def _witness_something(self) -> None:
-        """One call, recorded."""
+        """Make and record one call."""
 
-    # --- for those who inherit -----------------------------------------------------------------
+    # --- for subclasses ------------------------------------------------------------------------
 
     def _tag(self) -> int:
-        """One that nobody else gives."""
+        """A new, unique tag."""
         self._next_tag += 1
         return self._next_tag
 
     def _begin(self, what: object) -> int:
-        """It is asked; the number names it in the history."""
+        """Record a call, and return its number in the history."""
         number = self._history.call(self.name, what)
         if self._life is not None:
             self._history.lives.note(number, self._life)
@@ -127,8 +128,9 @@ class Witness(Sharer):
     async def _witness(
         self, what: object, ask: Callable[[], Awaitable[T]], told: Callable[[T], object]
     ) -> T | None:
-        """Ask, and record it with what was ``told``; what came back, None for an error that says
-        something about the object. LostError: nobody knows, and files are to be opened anew."""
+        """Call ``ask``, and record its result as converted by ``told``. Return the result, or None
+        for an error that reports the state of the object. LostError: the outcome is unknown, and
+        the files must be reopened."""
         self._doing = str(what)
         trace = self._cluster.trace
         trace.note("op", f"{self.name} {what}")
@@ -157,15 +159,15 @@ class Witness(Sharer):
         raise LostError from error
 
     def _refusal(self, _what: object, error: TideError) -> str | None:
-        """What it says about the object, if it does."""
+        """The result to record if the error reports the state of the object, otherwise None."""
         return error.code.name if error.code.name in ANSWERS else None
 
 
 def is_done(_answer: object) -> object:
-    """What is told of an operation whose answer says no more than that."""
+    """The recorded result of an operation that only reports success."""
     return OK
 
 
 async def make(user: User, path: Path) -> OpenFile:
-    """A file that is there before anything goes wrong."""
+    """Create a file, before any fault is injected."""
     return await user.create(path, 0o644)

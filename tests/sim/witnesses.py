@@ -1,4 +1,5 @@
-"""Who works on the same files and names through several mounts in one run, and what is checked."""
+"""Creates the applications that share files across mounts in one run, and prepares their
+history."""
 
 from collections.abc import Iterable, Iterator
 
@@ -21,7 +22,7 @@ from .witness import Witness
 
 
 def make_witnesses(cluster: Cluster, options: Options, history: History) -> Iterator[Witness]:
-    """As the options say."""
+    """Create the witnesses that the options specify."""
     for number in range(options.name_witnesses):
         yield NameWitness(cluster, f"d{number}", number, history)
     files = files_of(options)
@@ -40,14 +41,14 @@ def make_witnesses(cluster: Cluster, options: Options, history: History) -> Iter
 
 
 def make_visitors(cluster: Cluster, options: Options, ledger: Ledger) -> Iterator[Visitor]:
-    """As the options say."""
+    """Create the visitors that the options specify."""
     on_chunks = POWER_LOSSES.isdisjoint(options.faults)
     for number in range(options.visitors):
         yield Visitor(cluster, f"v{number}", number, ledger, on_chunks=on_chunks)
 
 
 def make_mappers(cluster: Cluster, options: Options, ledger: Ledger) -> Iterator[Mapper]:
-    """As the options say."""
+    """Create the mappers that the options specify."""
     on_chunks = POWER_LOSSES.isdisjoint(options.faults)
     for number in range(options.mappers):
         place = Place(mode_named(options.mode), number % options.clients, options.clients)
@@ -55,12 +56,11 @@ def make_mappers(cluster: Cluster, options: Options, ledger: Ledger) -> Iterator
 
 
 def files_of(options: Options) -> list[SharedFile]:
-    """Files of which the bytes are witnessed.
+    """The files whose data is witnessed.
 
-    What is on chunks and was not synced may be lost with the power, after it was seen: then only
-    what the metaservers keep is witnessed. And only in modes with promises a read(2) or write(2)
-    of several blocks is to be seen as a whole: in the others each block is asked for, and sent, by
-    itself.
+    Unsynced data in chunks may be lost in a power failure after it was read, so runs with that
+    fault witness only inline data. A read(2) or write(2) of several blocks must be atomic only in
+    modes with leases: the other modes request and send each block separately.
     """
     return shared_files(
         whole=mode_named(options.mode).leases,
@@ -69,7 +69,7 @@ def files_of(options: Options) -> list[SharedFile]:
 
 
 def taken_apart(operations: Iterable[Operation], options: Options) -> list[Operation]:
-    """All that was recorded, in pieces that are to be linearizable each."""
+    """The recorded operations, split into the parts that must each be linearizable."""
     units = {file.name: file.units for file in files_of(options) if file.in_parts}
     if units:
         operations = sent_twice(operations, units, servers_fail=bool(options.faults))

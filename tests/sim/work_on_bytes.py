@@ -1,4 +1,4 @@
-"""Operations on the bytes of files."""
+"""Operations on the data of files."""
 
 from collections.abc import Awaitable, Callable
 
@@ -113,7 +113,7 @@ class WorkOnBytes(Work):
         )
 
     async def _seek(self) -> None:
-        """What is said to be a hole has to be zeros."""
+        """Seek to the next data. A range that is reported as a hole must read as zeros."""
         if not self.handles:
             return
         handle = self._random.choice(self.handles)
@@ -137,7 +137,7 @@ class WorkOnBytes(Work):
         )
 
     async def _copy(self) -> None:
-        """From a file that nothing can happen to any more, at borders of chunks."""
+        """Copy from a fully synced file, at chunk boundaries."""
         sources = [handle for handle in self.handles if handle.node.file.all_synced()]
         if not sources:
             return
@@ -178,7 +178,8 @@ class WorkOnBytes(Work):
     async def _data_step(
         self, text: str, handle: Handle, ask: Callable[[], Awaitable[None]]
     ) -> bool:
-        """As ``_step``, for what has no other error than an accident's; whether it succeeded."""
+        """Like ``_step``, for an operation that only a fault can fail; return whether it
+        succeeded."""
         self._begin(text)
         try:
             await ask()
@@ -192,7 +193,7 @@ class WorkOnBytes(Work):
         return True
 
     def _offset(self, node: Node) -> int:
-        """Somewhere in the file, at its end, behind it, or around the border of a chunk."""
+        """A random offset: within the file, at its end, beyond it, or near a chunk boundary."""
         size = node.file.size
         reach = self._taste.write_max_bytes
         if self._taste.far_offsets and self._random.random() < 0.2:

@@ -12,7 +12,7 @@ OPEN_MAX = 4
 
 
 class WorkOnNames(Work):
-    """The part of an application that makes, moves and removes names."""
+    """The part of an application that creates, moves and removes names."""
 
     # --- names ---------------------------------------------------------------------------------
 
@@ -80,7 +80,7 @@ class WorkOnNames(Work):
         path, new_path = self._some(), self._fresh()
         node = node_at(self.tree, path)
         if node is not None and node.kind is Kind.DIRECTORY and node_at(self.tree, new_path):
-            return  # two reasons to refuse: the kernel looks at the name first
+            return  # two errors apply: the kernel checks the name first
         await self._step(
             f"link {as_text(path)} {as_text(new_path)}",
             lambda tree: tree.link(path, new_path),
@@ -112,7 +112,7 @@ class WorkOnNames(Work):
         node = node_at(self.tree, path)
         upwards = new_path == path[: len(new_path)] and new_path != path
         if upwards and node is not None and node.kind is not Kind.DIRECTORY:
-            return  # two reasons to refuse: the kernel has its own first
+            return  # two errors apply: the kernel reports its own first
         await self._step(
             f"rename {as_text(path)} {as_text(new_path)} {flags.name}",
             lambda tree: tree.rename(path, new_path, flags),
@@ -164,7 +164,7 @@ class WorkOnNames(Work):
         path, mtime_ns = self._some(), self._random.randrange(10**18)
         node = node_at(self.tree, path)
         if any(handle.node is node for handle in self.handles):
-            return  # its bytes may still be on their way, with a time of their own
+            return  # its data may still be in flight, with its own mtime
 
         def change(tree: Tree) -> Node:
             node = tree.find(path)

@@ -1,6 +1,6 @@
-"""Snapshots of the directory in which an application works: each must stay as the model was then.
+"""Snapshots of an application's directory: each must stay equal to the model at its creation.
 
-They have a chance of their own, so runs without them are what they were.
+Snapshots use a separate random generator, so that runs without them are unaffected.
 """
 
 import random
@@ -18,11 +18,11 @@ from .worker import Work
 
 SNAPSHOTS_MAX = 4
 UNKNOWN = frozenset({Code.SESSION_EXPIRED, Code.NO_SPACE, Code.NOT_CACHED})
-"""After these nobody knows whether there is a snapshot, or there is none."""
+"""The errors after which it is unknown whether the snapshot exists."""
 
 
 class WorkOnSnapshots(Work):
-    """The part of an application that makes snapshots now and then."""
+    """The part of an application that occasionally creates snapshots."""
 
     def seed(self, seed: str) -> None:
         super().seed(seed)
@@ -32,7 +32,7 @@ class WorkOnSnapshots(Work):
         self._count = 0
 
     async def look_back(self) -> None:
-        """After an operation."""
+        """After an operation, occasionally create, check or remove a snapshot."""
         if not self._likes_snapshots or self._conditions.works_without_servers:
             return
         luck = self._chance.random()
@@ -46,7 +46,7 @@ class WorkOnSnapshots(Work):
     async def _make_snapshot(self) -> None:
         files = self.tree.files()
         if self.handles or self._shapes or not all(file.certain() for file in files):
-            return  # the model cannot say what is in it
+            return  # the model cannot predict the snapshot's contents
         if len(self._kept) >= SNAPSHOTS_MAX:
             await self._remove_snapshot(next(iter(self._kept)))
         self._count += 1
@@ -56,7 +56,7 @@ class WorkOnSnapshots(Work):
         if await self._ask(CreateSnapshot(directory, name, self.name.encode() + name)):
             kept = deepcopy(self.tree)
             for node in [kept.root, *(node for _, node in kept.paths())]:
-                node.inode = None  # it has another number there
+                node.inode = None  # inodes have other numbers in a snapshot
             self._kept[name] = kept
 
     async def _check_snapshot(self, name: bytes) -> None:
@@ -73,7 +73,7 @@ class WorkOnSnapshots(Work):
         await self._ask(RemoveSnapshot((await self.user.look(())).inode, name))
 
     async def _ask(self, request: CreateSnapshot | RemoveSnapshot) -> bool:
-        """Whether it was done; False: perhaps."""
+        """Send a request; return True if it was applied, False if its outcome is unknown."""
         try:
             await self.user.vfs.core.meta.call(request)
         except TideError as error:
@@ -86,7 +86,7 @@ class WorkOnSnapshots(Work):
         return self._conditions.excuse(code, data=True) or self._conditions.unclear(code)
 
     async def check_all(self, user: User) -> Snapshot:
-        """Also the snapshots."""
+        """Compare the tree and all its snapshots with the model."""
         seen = await super().check_all(user)
         before, self._user = self._user, user
         for name in self._kept:
@@ -95,7 +95,7 @@ class WorkOnSnapshots(Work):
         return seen
 
     def servers_lost_power(self) -> None:
-        """What was not synced may be lost in snapshots as well."""
+        """Unsynced data may be lost in snapshots as well."""
         super().servers_lost_power()
         for tree in self._kept.values():
             for _, node in tree.paths():

@@ -1,8 +1,8 @@
-"""How an application works: each operation is asked, then compared with what the model says.
+"""The core of an application: each operation is executed, and its result compared with the model.
 
-An operation whose answer never came (the client crashed), or that ended with the word that nobody
-knows (its session was lost), may have happened or not: then the tree has two possible shapes, and a
-look at what is there decides which one it is.
+An operation that was never answered (the client crashed), or that ended in doubt (its session was
+lost), may or may not have taken effect. The tree then has two possible shapes, and a scan of the
+file system decides between them.
 """
 
 import random
@@ -32,7 +32,7 @@ NODES_MAX = 40
 LOOK_AGAIN_S = 1.0
 NEED_BYTES = ("open", "truncate")
 BELIEF_S = NFS_TTL_MAX_MS / 1000 + 1
-"""After so long nothing is believed any more that a client learned before."""
+"""The time after which all earlier cache entries of a client have expired."""
 
 
 @dataclass(eq=False)
@@ -44,13 +44,13 @@ class Handle:
     wrote: bool = False
 
     def change(self, offset: int, data: bytes) -> None:
-        """Tell the model what is about to be written."""
+        """Apply an imminent write to the model."""
         self.node.file.write(offset, data)
         self.wrote = True
 
 
 class Shape(NamedTuple):
-    """What the tree may be, and which of its nodes the open files stand for."""
+    """A possible state of the tree, and the nodes of the open files in it."""
 
     tree: Tree
     nodes: list[Node]
@@ -84,20 +84,20 @@ class Work:
     def seed(self, seed: str) -> None:
         self._random.seed(seed)
 
-    # --- life ----------------------------------------------------------------------------------
+    # --- life cycle ----------------------------------------------------------------------------
 
     async def attach(self, user: User) -> None:
-        """Work goes on through this mount; after a crash, first look at what is there."""
+        """Continue on this mount; after a crash, first determine the shape of the tree."""
         self._user = user
         if self._shapes:
             await self._settle_shape("after a crash of the client")
         elif self._conditions.works_without_servers and not self._has_looked:
-            # What is listed once is known from then on, and so is all that is made there.
+            # A directory that is listed once stays cached, with everything that is created in it.
             await self._take_snapshot()
         self._has_looked = True
 
     async def prepare(self, user: User) -> None:
-        """Make the files that a taste for bytes alone works on."""
+        """Create the files for a workload without namespace operations."""
         if "create" in self._taste.weights:
             return
         for name in NAMES[:3]:
@@ -106,19 +106,19 @@ class Work:
             self.tree.make((name,), Node(Kind.FILE, 0o644, inode=file.inode))
 
     def doing(self) -> str:
-        """What it waits for, for the reader of a failure."""
+        """The current activity, for failure reports."""
         return f"{self.name} {self._doing}"
 
     def detach(self) -> None:
-        """Leave this mount in good order, with everything closed."""
+        """Leave this mount cleanly, with all files closed."""
         self._doing = "is done here"
         assert not self.handles
         self._user = None
 
     def client_died(self) -> None:
-        """The mount is gone, and with it what it had not published."""
+        """Record the death of the mount, which may lose its unpublished data."""
         if self._user is None:
-            return  # it was not at work there yet
+            return  # the application had not started on that mount
         self._trace.note("op", f"{self.name} lost its mount")
         self.handles.clear()
         if not self._shapes:
@@ -131,7 +131,7 @@ class Work:
         self._user = None
 
     def servers_lost_power(self) -> None:
-        """A machine with chunks of ours crashed."""
+        """Record the crash of a chunkserver machine."""
         shapes = self._shapes or [Shape(self.tree, [handle.node for handle in self.handles])]
         for shape in shapes:
             held = {id(node.file): node.file for node in shape.nodes}
@@ -140,17 +140,17 @@ class Work:
                 file.servers_lost_power(held_open=key in held)
 
     async def check_all(self, user: User) -> Snapshot:
-        """Compare everything with the model; gives what was seen."""
+        """Compare the whole tree with the model, and return what was read."""
         snapshot = await Snapshot.take(user, self._conditions.excuse)
         wrong = differences(self.tree, snapshot)
         if wrong:
             self._fail("the tree is not what it must be: " + "; ".join(wrong[:5]))
         return snapshot
 
-    # --- when nobody knows ---------------------------------------------------------------------
+    # --- operations in doubt -------------------------------------------------------------------
 
     def _possible_shapes(self, pending: Callable[[Tree], object] | None) -> list[Shape]:
-        """The tree without, and with, the operation that nobody saw the end of."""
+        """The tree without, and with, the operation in doubt."""
         as_it_was = Shape(self.tree, [handle.node for handle in self.handles])
         if pending is None:
             return [as_it_was]
@@ -167,12 +167,13 @@ class Work:
                 self._fail(f"{when}: " + "; or ".join(reasons))
             self._doing = f"does not find what it did: {reasons}"
             for path in snapshot.seen:
-                if path and b" (conflict, " in path[-1]:  # of a file that it had replaced itself
+                if path and b" (conflict, " in path[-1]:  # a conflict with its own replacement
                     await self.user.unlink(path)
             await trio.sleep(LOOK_AGAIN_S)
 
     def _differences(self, snapshot: Snapshot) -> list[str]:
-        """What is wrong in each possible shape; nothing: one of them is right, and is taken."""
+        """The differences from each possible shape. If one shape matches, adopt it and return
+        none."""
         reasons = []
         for shape in self._shapes:
             wrong = differences(shape.tree, snapshot)
@@ -185,7 +186,7 @@ class Work:
         return reasons
 
     async def _take_snapshot(self) -> Snapshot:
-        """Once everything is within reach."""
+        """Scan the tree, retrying until all of it is available."""
         while True:
             try:
                 return await Snapshot.take(self.user, self._conditions.excuse)
@@ -209,7 +210,7 @@ class Work:
         *,
         data: bool = False,
     ) -> tuple[T, S] | None:
-        """Ask the file system, then the model; None when both refuse for the same reason."""
+        """Run an operation on the file system, then on the model; None if both refuse it alike."""
         self._begin(text)
         self._pending = change
         try:
@@ -255,14 +256,15 @@ class Work:
     # --- choosing ------------------------------------------------------------------------------
 
     def _some(self, *kinds: Kind) -> Path:
-        """An existing path of one of these kinds if there is one; now and then any, or none."""
+        """An existing path of one of these kinds, if any; occasionally a random, possibly missing
+        one."""
         if self._random.random() < 0.05:
             return self._fresh()
         paths = [path for path, node in self.tree.paths() if not kinds or node.kind in kinds]
         return self._random.choice(paths) if paths else self._fresh()
 
     def _fresh(self) -> Path:
-        """A place for a new name, which may be taken."""
+        """A path for a new name, which may already exist."""
         places: list[Path] = [()]
         for path, node in self.tree.paths():
             if node.kind is Kind.DIRECTORY and len(path) < DEPTH_MAX:
@@ -273,7 +275,8 @@ class Work:
         return (*place, self._random.choice(wanted))
 
     def _some_with_xattrs(self) -> Path:
-        """The kernel lets only files and directories have attributes of users."""
+        """A path for xattr operations: the kernel allows user xattrs only on files and
+        directories."""
         path = self._some(Kind.FILE, Kind.DIRECTORY)
         node = node_at(self.tree, path)
         if node is not None and node.kind not in {Kind.FILE, Kind.DIRECTORY}:

@@ -1,7 +1,7 @@
 """One application with all its operations: random work in a directory of its own.
 
-Nobody else touches that directory, so the model knows every answer. How an operation is asked and
-judged is in ``worker.py``.
+No other application touches that directory, so the model predicts every result. ``worker.py``
+executes and checks the operations.
 """
 
 from .work_on_bytes import WorkOnBytes
