@@ -1,4 +1,4 @@
-"""What others send to a server: before the TLS handshake, and after it."""
+"""Fuzz targets that send data to a server, before and after the TLS handshake."""
 
 import random
 
@@ -23,7 +23,7 @@ class Greetings:
         self.last = b""
 
     async def feed(self) -> bool:
-        """Good is what the server answers with a handshake of its own."""
+        """Send one message; return whether the server answered with a TLS handshake."""
         await self._server.start()
         self.last = message = self._next()
         caller = await self._server.reach()
@@ -59,7 +59,7 @@ class SecuredFrames:
         self.last = b""
 
     async def feed(self) -> bool:
-        """Good is what the server does not close the connection for."""
+        """Send one frame; return whether the server kept the connection open."""
         await self._server.start()
         numbers, self.last = self._numbers, next_frame(self._mutator, self._numbers)
         if self._caller is None:

@@ -1,7 +1,7 @@
 """A metaserver and two chunkservers with access control, in one process and in virtual time.
 
-Only the ports are simulated, so no address that a request names leads out of the process. TLS is
-left out: the host of a connection says who speaks.
+Only the ports are simulated, so no address in a request leads out of the process. TLS is omitted:
+the host of a connection determines the principal.
 """
 
 import logging
@@ -144,7 +144,7 @@ class Cluster:
         assert self.state.authority() is not None
 
     async def client(self, access=None):
-        """A new machine with this access, or of the owner of the cluster."""
+        """A client on a new machine, with this access or as the owner of the cluster."""
         if access is not None and self.state.access(access.number) is None:
             await (await self.client()).call(AddAccess(access))
             await trio.sleep(0.1)  # the chunkservers get new keys
@@ -179,7 +179,7 @@ async def running(seed=0, version=NEWEST):
 
 
 class Client:
-    """A session that sends what it is given, and gives up each promise at once."""
+    """A session that sends arbitrary requests and releases each recalled lease at once."""
 
     def __init__(self, ports, nursery):
         self.session = 0
@@ -236,7 +236,7 @@ class Client:
         await self.call(meta.Commit(inode, 0, None, [meta.Patch(0, len(data))], [], 0, False), data)
 
     async def write(self, inode, data, offset=0):
-        """Write to the first chunk of a file, and commit; the layout."""
+        """Write to the first chunk of a file, commit, and return the layout."""
         layout = await self.call(meta.GetLayout(inode, 0, 1, True))
         (place,), (capability,) = layout.chunks, layout.capabilities
         first, *chain = place.replicas
@@ -251,7 +251,7 @@ class Client:
         return layout
 
     async def read(self, inode):
-        """The contents of a small file: one for each replica that differs."""
+        """The set of distinct contents that the replicas of a small file hold."""
         content, inline = await self.exchange(meta.GetContent(inode, 0))
         if content.inline:
             return {bytes(inline)}

@@ -1,8 +1,8 @@
 """Well-formed but hostile requests, derived from the registry of messages and their field types.
 
-A request is first made plausible, from what earlier replies have told, so that it passes the first
-checks. Then up to three of its values are replaced by hostile ones. A new kind of request needs no
-change here; ``_plausible`` can be taught its fields if too few of them succeed.
+A request is first built from values of earlier replies, so that it passes the first checks. Then up
+to three of its values are replaced by hostile ones. A new kind of request needs no change here; add
+its fields to ``_plausible`` if too few such requests succeed.
 """
 
 from functools import cache
@@ -70,7 +70,7 @@ class Hostile:
         self._entries = []
         """(directory, name, attributes)"""
         self._chunks = []
-        """(attributes, place, capability)"""
+        """(attributes, chunk location, capability)"""
         self._seen = {}
         """The numbers in replies, by the name of their field."""
         self._log = modlog.LogBegun(0, 0, 0)
@@ -136,7 +136,7 @@ class Hostile:
         return self._struct(_fields(kind), self._subject(kind), leaves), leaves
 
     def _entry(self):
-        """Mostly one of the live tree."""
+        """A random known directory entry, usually outside snapshots."""
         for _ in range(self._numbers.choice((1, 8, 8, 8))):
             entry = self._numbers.choice(self._entries)
             if not views.is_in_snapshot(entry[0]):

@@ -1,4 +1,4 @@
-"""Damages messages: flips, cuts, repeats, joins, and puts numbers there that are often wrong."""
+"""Corrupts messages: flips bits, deletes, repeats and splices bytes, inserts boundary values."""
 
 import random
 
@@ -8,7 +8,7 @@ from tidefs.fs.rpc.frames import MAGIC, PREFIX
 INTERESTING = (0, 1, 2, 7, 8, 39, 40, 127, 128, 255, 4096, 0x7FFF, 0xFFFF, 0x7FFFFFFF, 0x80000000,
                0xFFFFFFFF, (1 << 63) - 1, 1 << 63, (1 << 64) - 1)  # fmt: skip
 DEEP = b"\x91" * 1000 + b"\x01"
-"""A list in a list, and so on; msgpack packs no such thing, but unpacks it."""
+"""Deeply nested lists, which msgpack unpacks but refuses to pack."""
 VALUES = (
     *map(pack, (None, True, -1, 1.5, b"bytes", "text", [], {"key": 1}, "long" * 3000)),
     *map(pack, INTERESTING),
@@ -16,7 +16,8 @@ VALUES = (
 )
 LENGTH_MAX = 1 << 14
 LENGTH_REPAIRED = 0.7
-"""How often a message is made to agree with its own length or checksum: so it gets further in."""
+"""The fraction of messages whose length or checksum is corrected, so that they reach deeper
+code."""
 
 
 class Mutator:
@@ -35,7 +36,7 @@ class Mutator:
         )
 
     def next(self, seed: bytes | None = None) -> bytes:
-        """One message; now and then one that is not damaged."""
+        """The next message; occasionally an undamaged one."""
         numbers = self._numbers
         data = bytearray(numbers.choice(self._seeds) if seed is None else seed)
         for _ in range(numbers.choice((0, 1, 1, 1, 2, 3, 5))):
@@ -73,7 +74,7 @@ class Mutator:
 
 
 def next_frame(frames: Mutator, numbers: random.Random) -> bytes:
-    """A damaged frame, or a whole one with any values as its header."""
+    """A damaged frame, or a well-formed frame with arbitrary header values."""
     if numbers.random() < 0.1:
         count = numbers.randrange(8)
         return frame_of(pack(numbers.randrange(8)), *(numbers.choice(VALUES) for _ in range(count)))
@@ -87,7 +88,7 @@ def frame_of(*values: bytes) -> bytes:
 
 
 def as_frame(message: bytes) -> bytes:
-    """With a prefix that fits what follows it."""
+    """The message with a frame prefix that matches its body."""
     body = message[PREFIX.size :]
     payload_bytes = min(int.from_bytes(message[8:12], "big"), len(body)) if len(message) > 12 else 0
     header_bytes = len(body) - payload_bytes
@@ -96,7 +97,7 @@ def as_frame(message: bytes) -> bytes:
 
 
 def as_client_hello(message: bytes) -> bytes:
-    """As one record of TLS, with the lengths of the record and of the handshake message in it."""
+    """The message as one TLS record, with correct record and handshake message lengths."""
     body = message[9:]
     start = b"\x16\x03\x03" + (4 + len(body)).to_bytes(2, "big")
     return start + b"\x01" + len(body).to_bytes(3, "big") + body

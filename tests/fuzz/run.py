@@ -1,9 +1,9 @@
-"""Feeds decoders and servers with damaged messages: no crash, no hang, no growing memory.
+"""Feeds damaged messages to decoders and servers, and detects crashes, hangs and memory growth.
 
     python tests/fuzz/run.py --messages 1000000 [--seed 1] [--target frames]
 
-The targets share the messages evenly. Fails at the first exception that is not the target's own,
-at a message that takes a second, and when memory grows between the first tenth and the end.
+The targets share the messages evenly. The run fails at the first exception that the target does not
+expect, at a message that takes a second, and if memory grows between the first tenth and the end.
 """
 
 import argparse
@@ -25,11 +25,11 @@ PAGE_BYTES = resource.getpagesize()
 
 
 class Finding(Exception):  # noqa: N818 - it is what was looked for
-    """Something is wrong with a target."""
+    """A defect that the fuzzer found in a target."""
 
 
 class Figures(NamedTuple):
-    """What a run of one target saw."""
+    """The statistics of a run of one target."""
 
     messages: int
     good: int
@@ -44,7 +44,7 @@ def resident_bytes() -> int:
 
 
 def fuzz(name: str, count: int, seed: int) -> Figures:
-    """Feed one target with so many messages. Finding. A hang ends the process."""
+    """Feed ``count`` messages to one target. A defect raises Finding; a hang ends the process."""
     try:
         return trio.run(_fuzz, name, count, seed, clock=MockClock(autojump_threshold=0))
     finally:

@@ -1,4 +1,4 @@
-"""One valid example of every message there is: what a fuzzer begins with."""
+"""One valid example of every message: the seed corpus of the fuzzer."""
 
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -27,7 +27,7 @@ CLIENT = Identity("sea", "client", 0)
 
 
 def message_types(base: type[Message] = Message) -> Iterator[type[Message]]:
-    """Every message class that stands for itself."""
+    """Every message class that has fields."""
     for kind in base.__subclasses__():
         if kind.__struct_fields__:
             yield kind
@@ -59,7 +59,7 @@ _SAMPLES: dict[type, Callable[[Any], Any]] = {
     msgspec.inspect.NoneType: lambda info: None,
     msgspec.inspect.Type: lambda info: 7,
 }
-"""By the kind of type, as msgspec describes it."""
+"""Sample generators by msgspec type class."""
 
 
 BODIES: dict[Opcode, bytes] = {
@@ -141,7 +141,7 @@ def frames() -> list[bytes]:
 
 
 def keys_and_certificates() -> list[bytes]:
-    """In DER, the same each time."""
+    """A certificate and public keys in DER, identical on every call."""
     name = x509.Name([])
     key = Ed25519PrivateKey.from_private_bytes(bytes(32))
     since, until = datetime(2000, 1, 1, tzinfo=UTC), datetime(2100, 1, 1, tzinfo=UTC)
@@ -155,8 +155,8 @@ def keys_and_certificates() -> list[bytes]:
 
 
 def greetings() -> list[bytes]:
-    """What may come first from who connects: TLS 1.3 (RFC 8446), alone and with what follows it, an
-    alert, a frame without TLS, and another protocol."""
+    """Possible first bytes from a peer: a TLS 1.3 ClientHello (RFC 8446), alone and with following
+    records, an alert, a frame without TLS, and another protocol."""
     hello = tls_record(HANDSHAKE, b"\x01" + _counted(3, _client_hello()))
     finished = tls_record(CHANGE_CIPHER, b"\x01") + tls_record(ENCRYPTED, b"\xa5" * 58)
     alert = tls_record(ALERT, b"\x02\x28")
@@ -173,12 +173,12 @@ def tls_record(kind: int, content: bytes) -> bytes:
 
 
 def _counted(size: int, content: bytes) -> bytes:
-    """With its length in front of it, as a number of ``size`` bytes."""
+    """The content, prefixed with its length as a number of ``size`` bytes."""
     return len(content).to_bytes(size, "big") + content
 
 
 def _client_hello() -> bytes:
-    """The least that a server agrees to: one cipher, one curve, one kind of signature."""
+    """The minimal ClientHello that a server accepts: one cipher, curve and signature algorithm."""
     share = b"\x00\x1d" + _counted(2, b"\x09" + bytes(31))  # of x25519
     extensions = {
         10: _counted(2, b"\x00\x1d"),  # supported_groups

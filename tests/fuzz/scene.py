@@ -1,4 +1,4 @@
-"""The files that a hostile client finds, and what must be true when it has gone."""
+"""The initial files for a hostile client, and the invariants that are checked after its run."""
 
 import random
 from contextlib import closing
@@ -68,7 +68,8 @@ class Scene:
         return self
 
     async def ask(self, request, payload=b"", **where):
-        """The outcome of a request of the hostile client, which learns from it."""
+        """Send a request as the hostile client, record the reply for later requests, and return the
+        outcome."""
         outcome = await self.client.outcome(request, payload, **where)
         if not isinstance(outcome, Code):
             self.hostile.learn(request, outcome)
@@ -86,7 +87,7 @@ class Scene:
 
 
 async def walk(client, root):
-    """Read a tree as a mount would, with snapshots and trash; the listings with their requests."""
+    """Read a tree as a mount would, with snapshots and trash; return (request, listing) pairs."""
     found, todo, seen = [], [root], set()
     for name in (NAME, TRASH_NAME):
         for volume in (await client.call(volumes.ListVolumes())).volumes:
@@ -111,13 +112,13 @@ async def walk(client, root):
 
 
 def check_state(state):
-    """What fsck checks."""
+    """Run the checks of fsck."""
     findings = check(state)
     assert not findings, findings
 
 
 def check_twin(state, log, directory):
-    """A member that replays the log on LMDB has the same bytes."""
+    """Check that a member that replays the log on LMDB reaches an identical state."""
     directory.mkdir()
     with closing(LmdbKeyValue(str(directory))) as kv:
         twin = State(kv)

@@ -1,7 +1,8 @@
-"""A server that others reach over TLS, and what must be as before when they have gone.
+"""A TLS server to be fuzzed, and checks that it releases the resources of closed connections.
 
-It runs in the event loop of the fuzzer, in virtual time: an answer that never comes is missed at
-once. A Unix socket stands for TCP. What was sent there has arrived, so an idle server has seen it.
+The server runs in the event loop of the fuzzer, in virtual time, so a missing reply is detected at
+once. A Unix socket replaces TCP. It delivers data immediately, so an idle server has processed all
+input.
 """
 
 import logging
@@ -36,11 +37,11 @@ ADDRESS = "tcp:sea:1"
 ANSWER_MAX_BYTES = 1 << 20
 TIMEOUT_S = 60
 LINE_MAX = 5_000
-"""Who can have longer lines logged can fill the disk with them."""
+"""A peer that can cause longer log lines can fill the disk with them."""
 
 
 class Kept(NamedTuple):
-    """What a server has for those who are connected."""
+    """The resources that a server holds for its connections."""
 
     tasks: int
     descriptors: int
@@ -49,17 +50,17 @@ class Kept(NamedTuple):
 
 
 class Caller:
-    """One connection to the server, from the side that sends what it likes."""
+    """The fuzzer's end of one connection to the server."""
 
     def __init__(self, stream: Stream, below: "Caller | None" = None) -> None:
-        """``below``: the same connection, past TLS."""
+        """``below``: the same connection, below the TLS layer."""
         self.is_open = True
         self.below = below
         self.stream = stream
         self._buffer = memoryview(bytearray(1 << 16))
 
     async def send(self, data: bytes) -> None:
-        """Send all of it, unless the server closes the connection."""
+        """Send all the data, unless the server closes the connection."""
         rest = memoryview(data)
         with trio.fail_after(TIMEOUT_S), suppress(TideError):
             while rest:
@@ -68,7 +69,7 @@ class Caller:
                     await self.stream.wait_writable()
 
     def receive(self) -> bytes:
-        """What has arrived. ``is_open`` says afterwards whether there may be more."""
+        """Return the data that has arrived, and update ``is_open``."""
         received = bytearray()
         try:
             while count := self.stream.receive_nowait(self._buffer):
@@ -79,7 +80,7 @@ class Caller:
         return bytes(received)
 
     def end_tls(self) -> None:
-        """Say that nothing more will come, and stay connected."""
+        """Send the TLS close notification, but keep the socket open."""
         with suppress(ssl.SSLWantReadError):
             self.stream._tls.unwrap()
         self.stream._flush()
@@ -99,7 +100,7 @@ class Server:
         self._crash: Exception | None = None
 
     async def start(self) -> None:
-        """Once. It runs as long as the event loop."""
+        """Start the server unless it is running. It runs as long as the event loop."""
         if self._ready.is_set():
             return
         self._task = trio.lowlevel.spawn_system_task(self._run)
@@ -115,14 +116,14 @@ class Server:
         return caller
 
     async def handshake(self, *, has_access: bool) -> Caller:
-        """Connect, and speak TLS from then on."""
+        """Connect and complete the TLS handshake."""
         below = await self.reach()
         secure = TlsStream(below.stream, self._contexts[has_access], is_server=False)
         await secure.handshake()
         return Caller(secure, below)
 
     async def check(self) -> None:
-        """Whatever has arrived by now, it has hurt nobody else."""
+        """Check that the input so far has not affected the server or its other client."""
         await wait_all_tasks_blocked()
         if self._crash is not None:
             raise self._crash
@@ -130,12 +131,12 @@ class Server:
         assert not self.alarm.heard, self.alarm.heard
 
     async def check_forgotten(self) -> None:
-        """Nothing is left of who has gone."""
+        """Check that no resources of closed connections remain."""
         await trio.sleep(
             2 * RECHECK_INTERVAL_S
-        )  # until its second look the guard has the last in hand
+        )  # the guard references the last peer until its second check
         await wait_all_tasks_blocked()
-        kept = self._kept()  # less is possible: garbage of others, which had files open
+        kept = self._kept()  # may be lower: garbage of other tests had open files
         assert all(map(le, kept, self._before)), f"{kept} is left, and was {self._before}"
 
     def _kept(self) -> Kept:
@@ -184,7 +185,7 @@ class Server:
 
 
 def _count(task: trio.lowlevel.Task) -> int:
-    """A task, and those that it has started."""
+    """The number of tasks in the tree rooted at ``task``."""
     return 1 + sum(_count(one) for it in task.child_nurseries for one in it.child_tasks)
 
 
@@ -199,7 +200,7 @@ def identity(directory: Path, authority: Authority, principal: Principal) -> Cre
 
 
 def answer(incoming: Incoming) -> Awaitable[None] | None:
-    """The handler: every other request it answers later."""
+    """The request handler. It defers the reply to methods with an odd number."""
     reply = sample(reply_type(type(incoming.request)))
     payload = incoming.payload
     if isinstance(incoming.request, ReadChunk):
@@ -216,7 +217,7 @@ def answer(incoming: Incoming) -> Awaitable[None] | None:
 
 
 def ask(peer: Peer) -> None:
-    """A server has questions, too: what arrives may be taken for the answer."""
+    """Send a request from the server, so that fuzzed input may be taken for the reply."""
     peer.post(SyncChunk(1, 1), done=lambda outcome, payload: None)
 
 
@@ -234,7 +235,7 @@ class OneSocket(RealNetwork):
 
 
 class Noted:
-    """A listener that knows which of its streams are still in memory."""
+    """A listener that tracks which of its streams are still in memory."""
 
     def __init__(self, inner: Listener, streams: WeakSet[Stream]) -> None:
         self._inner = inner
@@ -251,7 +252,7 @@ class Noted:
 
 
 class Alarm(logging.Handler):
-    """Hears of errors that nobody expected, and of lines that are too long."""
+    """Records unexpected errors and overlong log lines."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -259,7 +260,7 @@ class Alarm(logging.Handler):
         self.heard: list[str] = []
         self._log = logging.getLogger("tidefs.fs")
         self._log.addHandler(self)
-        # Others might keep the errors, and so keep all that the server had in hand at that time.
+        # Other handlers might retain the exceptions, and with them all that the server referenced.
         self._log.propagate = False
 
     def emit(self, record: logging.LogRecord) -> None:

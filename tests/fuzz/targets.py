@@ -1,4 +1,4 @@
-"""What is fuzzed: each target takes one damaged message, and may raise only its own error."""
+"""The fuzz targets. Each takes one damaged message, and may raise only its own error type."""
 
 import random
 from base64 import encodebytes
@@ -35,12 +35,12 @@ class Target(Protocol):
     """One decoder, or one server."""
 
     async def feed(self) -> bool:
-        """Take one message; whether it was good. Any exception that comes out is a bug."""
+        """Process one message; return whether it was accepted. Any escaping exception is a bug."""
         ...
 
     @property
     def last(self) -> bytes:
-        """The message that was taken last."""
+        """The most recent message."""
         ...
 
 
@@ -69,7 +69,7 @@ class KernelRequests:
 
 
 class Frames:
-    """fs/frames and fs/calls: a stream into a connection that answers, and into one that asks."""
+    """fs/frames and fs/calls: a stream fed to the server end and the client end of a connection."""
 
     def __init__(self, numbers: random.Random) -> None:
         self._numbers = numbers
@@ -113,7 +113,7 @@ def _take(end: Connection, frame: Frame) -> None:
 
 
 def _opened() -> tuple[Connection, Connection]:
-    """The accepting and the asking end of a connection; the second waits for replies."""
+    """The server end and the client end of a connection; the client end waits for replies."""
     asks = Connection("unix:/fuzz", hello=CLIENT.hello())
     answers = Connection("unix:/fuzz#1", identity=SERVER)
     answers.received(Frame([HELLO, list(_fields(CLIENT.hello()))], EMPTY))
@@ -138,7 +138,7 @@ def _requests() -> list[Request[Any]]:
 
 
 class Messages:
-    """fs/messages: each type from bytes that are not quite it."""
+    """fs/messages: decoding of each message type from damaged bytes."""
 
     def __init__(self, numbers: random.Random) -> None:
         self._numbers = numbers
@@ -157,7 +157,8 @@ class Messages:
 
 
 class Certificates:
-    """fs/tls: what a machine without an identity sends for one, and what it is sent."""
+    """fs/tls: the public key that a machine sends to enrol, and the certificate that it
+    receives."""
 
     def __init__(self, numbers: random.Random) -> None:
         self._numbers = numbers

@@ -11,14 +11,14 @@ from tidefs.tests.fuzz.targets import OF_DECODERS, OF_SERVERS, TARGETS
 
 
 @pytest.mark.parametrize("name", OF_DECODERS)
-def test_damaged_messages_end_in_an_error_of_their_own(name):
+def test_damaged_messages_raise_only_the_decoder_error(name):
     figures = fuzz(name, 4000, seed=1)
     assert figures.good > 100, "some go through"
     assert figures.messages - figures.good > 1000
 
 
 @pytest.mark.parametrize("name", OF_SERVERS)
-def test_damaged_messages_hurt_no_server(name):
+def test_damaged_messages_do_not_affect_a_server(name):
     figures = fuzz(name, 150, seed=1)
     assert figures.good > 10, "some go through"
     assert figures.messages - figures.good > 50
@@ -42,8 +42,8 @@ def test_every_request_has_an_example():
 
 
 @pytest.mark.parametrize("opcode", BODIES, ids=lambda opcode: opcode.name)
-def test_each_shorter_message_is_refused_or_means_less(opcode):
-    """What lies behind a message in the buffer is another one's, and must not be looked at."""
+def test_a_truncated_message_is_refused_or_decoded_within_its_bounds(opcode):
+    """The bytes after a message in the buffer belong to another message and must not be read."""
     message = kernel_message(opcode, BODIES[opcode])
     buffer = memoryview(bytearray(b"\xa5" * 4096))
     for length in range(40, len(message) + 1):
@@ -58,7 +58,7 @@ def test_each_shorter_message_is_refused_or_means_less(opcode):
             assert arguments == decode(memoryview(cut), length)[1]
 
 
-def test_a_message_that_lies_about_its_length_is_refused():
+def test_a_message_with_a_wrong_length_is_refused():
     message = kernel_message(Opcode.LOOKUP, b"name\0")
     with pytest.raises(MalformedRequestError, match="are 45"):
         decode(memoryview(message + b"x"), 46)

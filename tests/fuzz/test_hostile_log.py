@@ -1,4 +1,4 @@
-"""A log with hostile entries, as a leader without validation writes it, is replayed."""
+"""Replay of a log with hostile entries, such as a leader without validation would write."""
 
 import subprocess
 import sys

@@ -30,7 +30,7 @@ def weight(kind):
 
 
 async def attack(scene):
-    """Send the requests; how many of each kind succeeded."""
+    """Send the requests; return how many of each kind succeeded."""
     numbers, client, done = scene.numbers, scene.client, Counter()
     for kind in numbers.choices(kinds(), [*map(weight, kinds())], k=REQUESTS):
         request, payload = scene.hostile.request(kind)
@@ -48,7 +48,7 @@ async def attack(scene):
 
 
 def run_attack(access, version, seed, directory):
-    """One run with all its checks; the log."""
+    """Perform one run with all its checks, and return the log."""
 
     async def run():
         async with running(seed, version) as cluster:

@@ -1,4 +1,4 @@
-"""Sequences of requests that a short run of the fuzzer is not sure to find."""
+"""Request sequences that a short run of the fuzzer may not find."""
 
 from functools import wraps
 
@@ -39,7 +39,7 @@ BOTH = pytest.mark.parametrize("version", [2, NEWEST])
 
 
 async def written(scene):
-    """A new file of the client, its chunk, and the capability to write that."""
+    """A new file of the client, its chunk, and the capability to write the chunk."""
     inode = await scene.client.file(scene.home, b"mine", uid=USER)
     layout = await scene.client.write(inode, DATA)
     return inode, layout.chunks[0], layout.capabilities[0]
@@ -58,7 +58,7 @@ def clone_of_nothing(place, version, capability, source):
 
 @BOTH
 @in_scene
-async def test_a_capability_from_before_a_snapshot_writes_at_no_version(scene):
+async def test_a_capability_from_before_a_snapshot_is_refused_at_every_version(scene):
     client = scene.client
     inode, place, capability = await written(scene)
     past = inode_in(await snapshot(scene), inode)

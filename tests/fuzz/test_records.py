@@ -1,4 +1,4 @@
-"""TLS that is in order and meant badly, and readers that are slow."""
+"""Tests of valid but malicious TLS records, and of slow readers."""
 
 import random
 import re
@@ -71,7 +71,7 @@ def key_changes(secret):
         secret = derive("traffic upd", 48)
 
 
-async def test_who_asks_for_new_keys_must_read_them(ends, tmp_path, monkeypatch):
+async def test_a_peer_that_requests_key_updates_must_read_them(ends, tmp_path, monkeypatch):
     monkeypatch.setattr(stream_module, "CONTROL_BACKLOG_MAX_BYTES", 1024)
     client, server = ends
     (secret,) = re.findall("CLIENT_TRAFFIC_SECRET_0 .* (.*)", (tmp_path / "keys").read_text())
@@ -90,7 +90,7 @@ async def test_who_asks_for_new_keys_must_read_them(ends, tmp_path, monkeypatch)
 
 
 class Backlog(Sequence):
-    """Many frames that wait, of which only the first may be looked at."""
+    """A long queue of frames, of which only the first few may be accessed."""
 
     def __len__(self):
         return 1 << 30
@@ -100,13 +100,13 @@ class Backlog(Sequence):
         return bytes(1000)
 
 
-async def test_a_slow_reader_costs_only_what_he_reads(ends):
+async def test_the_cost_of_a_slow_reader_is_bounded_by_what_it_reads(ends):
     _, server = ends
     assert server.send_nowait(Backlog()) < 1_000_000
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_pieces_are_what_was_to_be_sent(seed, monkeypatch):
+def test_the_pieces_add_up_to_the_data_to_send(seed, monkeypatch):
     monkeypatch.setattr(stream_module, "ENCRYPTED_AT_ONCE_BYTES", 100)
     chance = random.Random(seed)
     buffers = [chance.randbytes(chance.choice((0, 1, 30, 99, 100, 101, 350))) for _ in range(30)]
@@ -117,7 +117,7 @@ def test_pieces_are_what_was_to_be_sent(seed, monkeypatch):
         assert all(len(piece) == 100 for piece in pieces[:-1])
 
 
-def test_a_certificate_of_an_unknown_version_is_none():
+def test_a_certificate_of_an_unknown_version_is_invalid():
     certificate = keys_and_certificates()[0].replace(b"\xa0\3\2\1\2", b"\xa0\3\2\1\x42", 1)
     text = encodebytes(certificate)
     with pytest.raises(TideError) as caught:

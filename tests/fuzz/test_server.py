@@ -1,4 +1,4 @@
-"""What others may do to a server, and short runs of the fuzzer are not sure to."""
+"""Hostile behaviour towards a server that short runs of the fuzzer may not produce."""
 
 import pytest
 import trio
@@ -37,7 +37,7 @@ def request(number, message, payload=()):
     return b"".join(encode((REQUEST, number, message.METHOD, 1000, message), payload))
 
 
-async def test_who_speaks_without_tls_and_leaves_at_once_is_not_missed(server, autojump_clock):
+async def test_a_peer_without_tls_that_disconnects_at_once_is_harmless(server, autojump_clock):
     caller = await server.reach()
     await caller.send(HELLO_FRAME)
     caller.close()
@@ -66,8 +66,10 @@ async def test_the_numbers_of_requests_may_be_far_apart(server, autojump_clock, 
     ],
     ids=["any", "refusal", "reason", "notice", "cluster", "role"],
 )
-async def test_deep_and_long_values_are_not_shown_whole(server, autojump_clock, has_access, values):
-    """The server looks at its log itself."""
+async def test_deep_and_long_values_are_not_logged_in_full(
+    server, autojump_clock, has_access, values
+):
+    """The ``Server`` helper checks the length of the log lines."""
     for hello in (b"", HELLO_FRAME):
         caller = await server.handshake(has_access=has_access)
         await caller.send(hello + frame_of(*values))
@@ -75,7 +77,7 @@ async def test_deep_and_long_values_are_not_shown_whole(server, autojump_clock, 
         caller.close()
 
 
-async def test_strangers_cannot_fill_the_log(server, autojump_clock):
+async def test_unauthenticated_peers_cannot_fill_the_log(server, autojump_clock):
     for number in range(5):
         caller = await greet(server, has_access=False)
         await caller.send(frame_of(pack(REFUSAL), pack(7), pack(f"reason {number}")))
@@ -84,7 +86,7 @@ async def test_strangers_cannot_fill_the_log(server, autojump_clock):
     assert server.alarm.lines == 1
 
 
-async def test_a_stranger_gets_no_memory_and_little_time(server, autojump_clock):
+async def test_an_unauthenticated_peer_has_a_size_limit_and_a_timeout(server, autojump_clock):
     caller = await greet(server, has_access=False)
     await caller.send(PREFIX.pack(MAGIC, 100, 1 << 20, 0))
     await server.check()
@@ -100,8 +102,8 @@ async def test_a_stranger_gets_no_memory_and_little_time(server, autojump_clock)
     caller.close()
 
 
-async def test_a_connection_ends_with_its_tls(server, autojump_clock):
-    """Also when the end comes together with something else."""
+async def test_a_tls_close_notification_closes_the_connection(server, autojump_clock):
+    """This also holds when the close notification arrives together with other data."""
     caller = await greet(server, has_access=True)
     caller.end_tls()
     await server.check()
@@ -115,7 +117,9 @@ async def test_a_connection_ends_with_its_tls(server, autojump_clock):
     [(ReadChunk(1, 1, 0, 1 << 16), b""), (sample(WriteChunk), bytes(1 << 16))],
     ids=["answered later", "at once"],
 )
-async def test_who_does_not_read_is_cut_off(server, autojump_clock, monkeypatch, asked, payload):
+async def test_a_peer_that_does_not_read_is_disconnected(
+    server, autojump_clock, monkeypatch, asked, payload
+):
     monkeypatch.setattr(peer_module, "SEND_BACKLOG_MAX_BYTES", 1 << 20)
     others = set(server.streams)
     caller = await greet(server, has_access=True)
