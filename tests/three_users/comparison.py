@@ -36,7 +36,8 @@ def text(path: Path) -> str:
 
 
 class Item(NamedTuple):
-    """A name in ``.trash``. ``path``: before the deletion. ``chain``: from its hour on."""
+    """A name in ``.trash``. ``path``: its path before the deletion. ``chain``: the permissions from
+    its hourly directory down."""
 
     place: Path
     path: Path
@@ -50,7 +51,8 @@ class Item(NamedTuple):
 
 
 Trash = dict[Path, tuple[Item, Deletion | None]]
-"""By place. A directory that only leads to deleted names has no deletion."""
+"""The items by their path in ``.trash``. A directory that only leads to deleted names has no
+deletion."""
 
 
 async def survey(root: Process) -> list[Item]:
@@ -165,7 +167,8 @@ async def check_access(process: Process, user: User, probe: Probe) -> bool:
 
 
 async def check_attributes(root: Process, model: Model) -> None:
-    """Those of the tree. An unchanged inode number shows that a restore has copied nothing."""
+    """Check the attributes of the tree. An unchanged inode number shows that a restore copied
+    nothing."""
     for path, node in model.root.walk():
         status = await root.status(path)
         expect(status is not None, True, f"{text(path)} exists")

@@ -1,7 +1,7 @@
-"""The tree, its snapshots and its trash, by POSIX and docs/reference/. Pure.
+"""A model of the tree, its snapshots and its trash, according to POSIX and docs/reference/. Pure.
 
-The trash is a flat list of deletions. Hours and numbered versions are left out, because they depend
-on the clock; ``comparison.py`` assigns each deletion its place in ``.trash``.
+The trash is a flat list of deletions. Hourly directories and numbered versions are omitted, because
+they depend on the clock; ``comparison.py`` assigns each deletion its path in ``.trash``.
 """
 
 from collections.abc import Iterator
@@ -121,7 +121,7 @@ def is_within(path: Path, directory: Path) -> bool:
 
 
 class Model:
-    """Two volumes, whose roots everybody may write to at first."""
+    """Two volumes, whose roots are initially writable by all users."""
 
     def __init__(self) -> None:
         everybody = Permissions(*ROOT, 0o777)
@@ -200,7 +200,7 @@ class Model:
         ]
 
     def snapshot(self, path: Path, name: str) -> None:
-        """In place of another volume a snapshot has an empty directory."""
+        """Create a snapshot. It has an empty directory in place of another volume."""
         copy = deepcopy(self.at(path))
         if not path:
             copy.entries[TEAM[0]].entries.clear()

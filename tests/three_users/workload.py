@@ -1,7 +1,7 @@
 """Seeded random operations of three users on two mounts, applied to a system and to the model.
 
-One operation runs at a time, so the model knows each result. Few names are used, so that they meet
-in the trash.
+One operation runs at a time, so the model predicts each result. Few names are used, so that they
+collide in the trash.
 """
 
 import json
@@ -64,10 +64,10 @@ WEIGHTS = {
 }
 COMMAND_WEIGHTS = {"trash_restore": 3, "trash_empty": 1, "snapshot_restore": 2}
 FIRST_WEIGHT = 10
-"""That of an operation until it has run once."""
+"""The weight of an operation until it has run once."""
 
 Rule = Callable[[User], bool]
-"""Who may make a change."""
+"""Whether a user may make a change."""
 
 
 class ImpossibleError(Exception):
@@ -99,8 +99,8 @@ class Workload:
             await self._root.chmod(volume, self.model.at(volume).permissions.mode)
 
     async def begin_trash(self) -> None:
-        """Purge the trash, and model it from now on. Hours from cluster version 2 stay: they have
-        no index, so the comparison does not visit them."""
+        """Purge the trash, and model it from now on. Hourly directories from cluster version 2
+        remain: they have no index, so the comparison does not visit them."""
         await self._sync()
         for item in reversed(await comparison.survey(self._root)):
             await (self._root.rmdir if item.entry.is_directory else self._root.unlink)(item.place)
@@ -167,7 +167,8 @@ class Workload:
         return self._system.process(self._mount, ROOT)
 
     async def _call(self, may: Rule, call: str, *arguments: object) -> User:
-        """Make a change as a random user, or as root if that user may not. Returns who made it."""
+        """Make a change as a random permitted user, or as root if there is none. Return that
+        user."""
         user = self._random.choice(USERS)
         if not may(user):
             if self._system.is_real:
@@ -230,7 +231,7 @@ class Workload:
         return self._pick(self._paths(directories=self._random.random() < 0.7))
 
     def _target(self, names: str, volume: Path | None = None, *, replacing: bool = False) -> Path:
-        """A free name; with ``replacing`` also that of a file."""
+        """A free name; with ``replacing``, possibly the name of a file."""
         nodes = dict(self.model.root.walk())
         paths = [
             (*directory, name)
@@ -293,7 +294,8 @@ class Workload:
         node.writes += 1
 
     async def _link(self) -> None:
-        """By root: whether others may link depends on the setting fs.protected_hardlinks."""
+        """Link as root: whether other users may link depends on the setting
+        fs.protected_hardlinks."""
         path = self._pick(self._paths(directories=False))
         new_path = self._target(FILE_NAMES, volume_of(path))
         await self._call_as(ROOT, "link", path, new_path)
@@ -329,7 +331,7 @@ class Workload:
         self.model.delete(path)
 
     async def _remove_tree(self) -> None:
-        """``rm -r``. A chmod in its middle divides the tree in the trash, as a new hour does."""
+        """``rm -r``. A chmod in the middle splits the tree in the trash, as a new hour does."""
         top = self._pick([one for one in self._paths(directories=True) if one not in VOLUMES])
         below = [*self.model.at(top).walk(top)]
         if any(node.snapshots for _, node in below):
@@ -387,8 +389,8 @@ class Workload:
         del self.model.at(path).snapshots[name]
 
     async def _snapshot_restore(self) -> None:
-        """The command may replace a file that needs no replacement, so the trash tells which names
-        it has deleted."""
+        """Restore a snapshot. The command may replace a file unnecessarily, so the names that it
+        deleted are read from the trash."""
         top, name = self._pick(self._snapshots())
         model, directory = self.model, self.model.at(top)
         live = {
@@ -409,7 +411,7 @@ class Workload:
         kept = {path: node for path, node in live.items() if path not in new}
         self._roll_back(top, directory.snapshots[name], kept)
         await self.check()
-        for other in undo:  # its name has the time, and the next restore may choose it again
+        for other in undo:  # its name contains the time, so the next restore may reuse it
             await self._remove_snapshot((top, other))
 
     def _roll_back(self, top: Path, snapshot: Node, kept: dict[Path, Node]) -> None:
@@ -437,7 +439,8 @@ class Workload:
     # --- the trash
 
     async def _deleted_file(self) -> tuple[Path, Deletion, Rule]:
-        """Its place, its deletion, and who may take it out of the trash."""
+        """A deleted file's path in the trash, its deletion, and the rule for removing it from
+        there."""
         deletion = self._pick([one for one in self.model.trash if not one.node.is_directory])
         place = next(place for place, (_, one) in (await self._trash()).items() if one is deletion)
         chain = (*self.model.chain(volume_of(deletion.path)), *deletion.above)
