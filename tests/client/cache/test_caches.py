@@ -1,4 +1,4 @@
-"""The small caches and tables on their own: blocks, names, attributes, read-ahead, modes."""
+"""Unit tests of the small caches and tables: blocks, dentries, attributes, read-ahead, modes."""
 
 import itertools
 import os
@@ -47,7 +47,7 @@ class TestBlocks:
         assert bytes(cache.get(7, 1000, 1000 + len(data))) == data
         assert bytes(cache.get(7, 2000, 2010)) == data[1000:1010]
 
-    def test_the_oldest_leaves(self):
+    def test_the_least_recently_used_block_is_evicted(self):
         cache = self.make(2)
         for index in range(3):
             cache.put(7, index * CACHE_BLOCK_BYTES, bytes(CACHE_BLOCK_BYTES), pinned=False)
@@ -68,7 +68,7 @@ class TestBlocks:
         cache.drop(8, 0)
         assert cache.used_bytes == cache.pinned_bytes == 0
 
-    def test_small_files_take_little(self):
+    def test_small_files_use_little_memory(self):
         cache = self.make(2)
         for inode in range(100):
             cache.put(inode, 0, b"x" * 1000, pinned=False)
@@ -87,7 +87,7 @@ class TestBlocks:
         cache.put(7, 0, b"own", pinned=True)
         assert bytes(cache.get(7, 0, 6)) == b"ownnew"
 
-    def test_a_buffer_that_somebody_holds_is_not_used_again(self):
+    def test_a_buffer_that_is_still_referenced_is_not_reused(self):
         cache = self.make(1)
         cache.put(7, 0, b"a" * CACHE_BLOCK_BYTES, pinned=False)
         held = cache.get(7, 0, 10)
@@ -97,8 +97,8 @@ class TestBlocks:
 
 
 class TestNames:
-    def test_a_name_of_which_a_reply_tells_is_not_absent(self):
-        """Though the reply is of an older version of the directory."""
+    def test_a_name_seen_in_a_reply_is_not_cached_as_absent(self):
+        """This applies even if the reply describes an older version of the directory."""
         names = DentryCache()
         names.see(1, 5, own=False)
         names.put(1, b"a", ABSENT, 5)
@@ -108,7 +108,7 @@ class TestNames:
         names.may_exist(1, b"a")
         assert names.get(1, b"a") is None, "it is asked for"
 
-    def test_a_name_is_known_at_a_version(self):
+    def test_a_dentry_is_valid_for_one_directory_version(self):
         names = DentryCache()
         names.put(1, b"a", 5, 3)
         assert names.get(1, b"a") is None, "a directory that was not seen"
@@ -156,7 +156,7 @@ class TestNames:
 
 
 class TestAttributes:
-    def test_trust_grows_while_nothing_changes(self):
+    def test_the_time_to_live_grows_while_nothing_changes(self):
         clock = Clock()
         cache = AttributesCache(clock, MODES["nfs"].attributes, lambda: 0)
         cache.see(attributes())
@@ -191,14 +191,14 @@ class TestLeases:
         trust = Validity(ValidityBasis.LEASED)
         self.cache = AttributesCache(self.clock, trust, lambda: self.lease_until_ns)
 
-    def test_what_is_not_promised_is_not_believed(self):
+    def test_attributes_without_a_lease_are_invalid(self):
         self.cache.see(attributes())
         assert self.cache.get_valid(2) is None
         self.cache.see(attributes(), leased=True)
         assert self.cache.get_valid(2) is not None
         assert self.cache.trust_ms(2) == 0, "the kernel asks each time"
 
-    def test_until_it_is_recalled(self):
+    def test_attributes_are_valid_until_the_lease_is_recalled(self):
         self.cache.see(attributes(), leased=True)
         self.cache.see(attributes(3), leased=True)
         self.cache.recall(2)
@@ -207,24 +207,24 @@ class TestLeases:
         assert not self.cache.all_valid([2, 3])
         assert self.cache.all_valid([3])
 
-    def test_on_a_new_connection_nothing_is_promised(self):
+    def test_a_new_connection_has_no_leases(self):
         self.cache.see(attributes(), leased=True)
         self.cache.recall_all()
         assert self.cache.get_valid(2) is None
         self.cache.see(attributes(), leased=True)
         assert self.cache.get_valid(2) is not None
 
-    def test_no_longer_than_the_lease(self):
+    def test_validity_ends_with_the_session_lease(self):
         self.cache.see(attributes(), leased=True)
         self.cache.grant_write_lease(2)
         self.clock.now += 10 * SECOND
         assert self.cache.get_valid(2) is None
         assert not self.cache.has_write_lease(2)
-        self.lease_until_ns += 5 * SECOND  # the session lived on, and was never recalled
+        self.lease_until_ns += 5 * SECOND  # the session was renewed, and nothing was recalled
         assert self.cache.get_valid(2) is not None
         assert self.cache.has_write_lease(2)
 
-    def test_not_while_a_change_of_ours_may_have_been_made(self):
+    def test_attributes_are_invalid_while_a_local_change_is_in_flight(self):
         self.cache.see(attributes(change=5), leased=True)
         ended = self.cache.begin_change([2, 77])
         assert self.cache.get_valid(2) is None
@@ -234,7 +234,7 @@ class TestLeases:
         assert known is not None, "our own change ends no promise"
         assert known.attributes.change == 6
 
-    def test_claims_go_with_the_promise(self):
+    def test_a_recall_also_ends_the_write_lease(self):
         self.cache.grant_write_lease(2)
         assert not self.cache.has_write_lease(2), "nothing is known of it"
         for recall in (lambda: self.cache.recall(2), self.cache.recall_all):
@@ -260,7 +260,7 @@ class TestReadAhead:
         assert asked[-1][1] >= offset + READ_AHEAD_BYTES // 2 - 128 * KIB
         assert len(asked) < 60
 
-    def test_a_random_reader_gets_what_he_asks_for_unless_the_file_is_soon_here(self):
+    def test_random_reads_fetch_larger_units_only_if_the_file_fits_the_cache(self):
         reader = ReadAhead()
         for offset in (10 << 20, 500 << 20, 3 << 20, 90 << 20):
             assert reader.follow(offset, 4 * KIB) is None
@@ -277,7 +277,7 @@ class TestModes:
         assert caught.value.code is Code.INVALID
         assert "uncached, nfs" in str(caught.value)
 
-    def test_trust(self):
+    def test_time_to_live(self):
         trust = Validity(ValidityBasis.UNTIL, 10, 100)
         assert [trust.ttl_ms_for(age) for age in (-5, 50, 500)] == [10, 50, 100]
         assert Validity(ValidityBasis.NEVER).ttl_ms_for(500) == 0
@@ -294,7 +294,7 @@ class TestHandles:
         assert caught.value.code is Code.STALE_HANDLE
 
 
-def test_the_servers_know_less_of_a_file_that_was_changed_beforehand():
+def test_a_reply_does_not_undo_changes_in_the_write_back_log():
     files = FileTable(deferred={2})
     file = files.get(attributes())
     file.write(0, b"bytes", SECOND)

@@ -46,7 +46,7 @@ def test_against_a_set_of_numbers(steps, asked):
         assert around[0] <= start < around[1]
 
 
-def test_in_words():
+def test_repr_merging_and_clearing():
     found = IntervalSet([(5, 7), (0, 3)])
     assert repr(found) == "IntervalSet([(0, 3), (5, 7)])"
     found.add(3, 5)
