@@ -1,7 +1,7 @@
-"""A mount in mode coda on the cluster without network, and a link to it that can be cut.
+"""A ``coda`` mount on the in-process cluster, with a link that tests can break.
 
-Everything of the product runs but the network: the journal, the emulator, the containers, and the
-client that sends the changes when the servers are back.
+Everything except the network is product code: the journal, the emulator, the containers, and the
+client that reintegrates the changes after reconnection.
 """
 
 from contextlib import asynccontextmanager
@@ -27,8 +27,11 @@ ROOT = 1
 
 
 class Link:
-    """The metaservers as a mount reaches them: ``RemoteServers``. ``silent``: nothing arrives.
-    ``deaf``: requests arrive, and answers do not."""
+    """A mount's link to the metaservers; implements ``RemoteServers``.
+
+    With ``silent``, nothing is delivered. With ``deaf``, requests are delivered but replies are
+    not.
+    """
 
     def __init__(self, meta):
         self.meta = meta
@@ -49,7 +52,7 @@ class Link:
         self._changed = trio.Event()
 
     def go(self, *, silent=False, deaf=False):
-        """From now on the link is like this."""
+        """Set the failure mode of the link."""
         self.silent, self.deaf = silent, deaf
         self._tell()
 
@@ -90,7 +93,7 @@ class Link:
 
 
 class LinkedChunks(FakeChunks):
-    """The chunkservers at the other end of the link. ``are_down``: none of them runs."""
+    """The chunkservers behind the link. With ``are_down``, none is running."""
 
     def __init__(self, cluster, link):
         super().__init__(cluster)
@@ -115,13 +118,13 @@ class LinkedChunks(FakeChunks):
 
 
 def forget_leases(cluster, meta):
-    """As when the lease of a session has ended."""
+    """Drop the client's leases, as when its session lease expires."""
     for leased in cluster.leases.values():
         leased.pop(meta, None)
 
 
 class CutMount:
-    """The mount, and what happens to its link."""
+    """A mount with controls for its link."""
 
     def __init__(self, cluster, link, chunks, vfs, servers, local, containers, kernel):
         self.chunks = chunks
@@ -146,7 +149,7 @@ class CutMount:
             await self.servers.changed.wait()
 
     async def leave(self, *, expires=False):
-        """The link goes. ``expires``: nobody hears of the session for longer than its lease."""
+        """Break the link. With ``expires``, the outage outlasts the session lease."""
         self.wire.go(silent=True)
         await self.reaches(State.DISCONNECTED)
         if expires:
@@ -154,14 +157,14 @@ class CutMount:
         forget_leases(self.cluster, self.wire.meta)
 
     async def come_back(self):
-        """The servers answer again, and get all changes."""
+        """Restore the link and wait until all changes are reintegrated."""
         if self.wire.meta.session not in self.cluster.metas:
             self.wire.meta.lose_session()
         self.wire.go()
         await self.reaches(State.CONNECTED)
 
     async def write_file(self, parent, name, content, flags=0):
-        """Write a file as a program does; its inode."""
+        """Create, write and close a file, and return its inode number."""
         known, opened = await self.create(parent, name, 0o644, flags | 2, ME)
         await self.write(opened.handle, 0, content)
         await self.flush(opened.handle)
@@ -178,7 +181,7 @@ class CutMount:
 
 @asynccontextmanager
 async def on_a_link(cluster, *, disk=None, linked=True, **options):
-    """A mount in mode coda. ``linked``: a server answers at its start."""
+    """Yield a ``coda`` mount. ``linked`` says whether a server is reachable at startup."""
     disk = disk or CrashDisk(SimulatedRandomness("the mount's disk"))
     mode = MODES["coda"]
     async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""A machine without servers for tests: the real emulator, on a tree that it knows completely."""
+"""An offline client for tests: the real emulator on a fully cached tree."""
 
 from tidefs.client.coda.disconnected.emulator import Emulator
 from tidefs.client.coda.disconnected.logged import request_of
@@ -29,7 +29,7 @@ class Storage(MemoryKeyValue):
 
 
 class Clock:
-    """Each look takes a second."""
+    """A clock that advances by one second whenever the wall time is read."""
 
     def __init__(self):
         self.now_ns = START_NS
@@ -43,14 +43,14 @@ class Clock:
 
 
 class Offline:
-    """A machine that has seen all of a state, and works without it."""
+    """An offline client that has cached the whole of a server state."""
 
     def __init__(self, state, *, optimises=True):
         self.kv = Storage()
         self.tree = Tree(self.kv)
         self.log = OfflineLog(self.kv, self.tree, optimises=optimises)
         self.emulator = Emulator(self.kv, self.tree, self.log, Clock(), None)
-        self.bytes = {}  # of files that were written here
+        self.bytes = {}  # contents of the files written locally
         self.tree.node(state.attributes(ROOT))
         self.learn(state, ROOT)
 
@@ -63,24 +63,24 @@ class Offline:
                 self.learn(state, entry.attributes.inode)
 
     def do(self, request):
-        """The reply, or the error."""
+        """Return the reply to the request, or its error code."""
         try:
             return self.emulator.answer(request)
         except TideError as error:
             return error.code
 
     def write(self, inode, content, mtime_ns=None):
-        """A program has written a file and closed it."""
+        """Store new contents, as when a program writes and closes a file."""
         self.bytes[inode] = content
         return self.emulator.store(inode, len(content), len(content), mtime_ns)
 
     def changes(self):
-        """The log: requests, by name."""
+        """Return the request names in the offline log."""
         return [type(request_of(change)).__name__ for _, change in self.log.all()]
 
 
 def tree_of(state, content=lambda inode: None):
-    """All that a user sees of a state, by path, except ctime."""
+    """Return everything that a user can see of a state, except ctime, by path."""
     found = {}
     names_of = {}
 
@@ -106,5 +106,5 @@ def tree_of(state, content=lambda inode: None):
 
 
 def copied(request):
-    """As it arrives."""
+    """Return the request after a serialisation round trip."""
     return type(request)(*unpack(pack(request)))

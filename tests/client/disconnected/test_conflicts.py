@@ -1,4 +1,4 @@
-"""The list of conflicts: its numbers, its cost, and what it says after the machine has stopped."""
+"""The conflict list: numbering, cost, and contents after a machine crash."""
 
 from tidefs.client.coda.disconnected import records
 from tidefs.client.coda.disconnected.conflicts import LOST, Conflict, Conflicts, Kind, RemoteEntry
@@ -11,7 +11,7 @@ def damaged(ours, detail):
     return Conflict(Kind.DAMAGED, "/f", ours, detail, 1)
 
 
-def test_files_that_never_were_on_the_disk_are_told_of_as_lost():
+def test_files_that_never_reached_the_disk_are_reported_as_lost():
     conflicts = Conflicts(MemoryKeyValue())
     lost, there = "aside/inode-7.1", "aside/inode-7.10"
     conflicts.add(damaged(lost, f"it is kept as {lost}"))
@@ -26,7 +26,7 @@ def test_files_that_never_were_on_the_disk_are_told_of_as_lost():
 
 
 def test_numbers_are_not_used_again_after_a_restart():
-    """Also if release 0.2, which has no counter, wrote the last record."""
+    """This also applies if release 0.2, which has no counter, wrote the last record."""
     kv = MemoryKeyValue()
     kv.put(keys.numbered(records.CONFLICT, 7), pack(("damaged", "/f", "", "old", 1, "")))
     assert Conflicts(kv).resolved(7)
@@ -62,7 +62,7 @@ def test_recording_reads_no_other_conflict():
     assert len(costs) == 1
 
 
-def test_a_later_refusal_does_not_replace_the_record_of_kept_bytes():
+def test_a_later_refusal_does_not_replace_the_record_of_quarantined_data():
     conflicts = Conflicts(MemoryKeyValue())
     for kept in ("", "aside/inode-7.1", "", "aside/inode-7.2", ""):
         conflicts.add(Conflict(Kind.REFUSED, "/f", kept, "quota", 1))

@@ -1,5 +1,8 @@
-"""The state of a mount on links of all kinds. Each is a function: the round trip at a second, None
-when the answer is lost."""
+"""The connectivity state of a mount on various links.
+
+A link is a function from the time in seconds to the round-trip time, or to None if the reply is
+lost.
+"""
 
 import random
 
@@ -17,7 +20,7 @@ PROBE_MS = 1_000
 
 
 def drive(link, seconds, connectivity=None, *, order_at=None, unsent=False):
-    """The states with the time at which each began, as ``DisconnectableServers`` asks."""
+    """Probe as ``DisconnectableServers`` does, and return each state with its start time."""
     connectivity = connectivity or Connectivity(0)
     now_ms, states = 0, [(0, connectivity.state)]
     while now_ms < seconds * 1000:
@@ -42,11 +45,11 @@ def kinds(states):
     return [state for _, state in states]
 
 
-def test_a_good_link_stays():
+def test_a_good_link_stays_connected():
     assert drive(lambda at: 2, 100) == [(0, CONNECTED)]
 
 
-def test_silence_is_noticed_in_seconds_and_so_is_its_end():
+def test_an_outage_and_its_end_are_detected_within_seconds():
     states = drive(lambda at: 2 if at < 50 or at > 100 else None, 200)
     assert kinds(states) == [CONNECTED, DISCONNECTED, CONNECTED]
     assert 3 < states[1][0] - 50 < 7
@@ -64,7 +67,7 @@ def test_a_link_that_becomes_slow_makes_a_weak_connection():
 
 
 @pytest.mark.parametrize("round_trip_ms", range(50, 1_000, 50))
-def test_no_round_trip_makes_it_flap(round_trip_ms):
+def test_no_round_trip_time_causes_flapping(round_trip_ms):
     noise = random.Random(round_trip_ms)
     states = drive(lambda at: int(round_trip_ms * noise.uniform(0.7, 1.3)), 1_000)
     assert len(states) <= 2
@@ -78,13 +81,13 @@ def test_a_lossy_link_does_not_flap(loss):
 
 
 @pytest.mark.parametrize("period_s", [10, 14, 20, 30])
-def test_a_link_that_comes_and_goes_is_not_believed_for_long(period_s):
-    """Such as in a train with many tunnels."""
+def test_an_intermittent_link_causes_few_state_changes(period_s):
+    """An example is a train that passes through many tunnels."""
     states = drive(lambda at: 20 if at % period_s < period_s / 2 else None, 3_600)
     assert len(states) < 20
 
 
-def test_after_a_bad_time_a_good_link_is_believed_soon():
+def test_the_mount_reconnects_soon_after_an_unstable_period():
     def link(at):
         return 20 if at % 12 < 6 or at > 600 else None
 
@@ -93,7 +96,7 @@ def test_after_a_bad_time_a_good_link_is_believed_soon():
     assert states[-1][0] < 600 + 2 * STEADY_MAX_MS / 1000
 
 
-def test_an_order_stays_until_it_is_taken_back():
+def test_a_forced_state_lasts_until_it_is_cancelled():
     states = drive(lambda at: 2, 100, order_at=(50, Order.DISCONNECT))
     assert kinds(states) == [CONNECTED, DISCONNECTED]
     states = drive(lambda at: 2, 100, order_at=(50, Order.WEAK))
@@ -106,12 +109,12 @@ def test_an_order_stays_until_it_is_taken_back():
     assert connectivity.next_state(51_000 * NS_PER_MS, unsent=True) is State.REINTEGRATING
 
 
-def test_a_process_that_stood_still_asks_before_it_disconnects():
+def test_a_stalled_process_probes_before_it_disconnects():
     connectivity = Connectivity(0)
     connectivity.answered(1_000 * NS_PER_MS, 2)
     assert connectivity.next_state(60_000 * NS_PER_MS, unsent=False) is CONNECTED
 
 
-def test_changes_are_sent_before_it_is_connected():
+def test_changes_are_reintegrated_before_the_state_is_connected():
     states = drive(lambda at: 2, 20, Connectivity(0, DISCONNECTED), unsent=True)
     assert kinds(states) == [DISCONNECTED, State.REINTEGRATING]

@@ -1,4 +1,4 @@
-"""O_APPEND in a mode that works without servers: nothing is lost that anybody appends."""
+"""O_APPEND in a mode that supports offline work: no client's appends are lost."""
 
 import os
 
@@ -22,7 +22,7 @@ async def close(mount, handle):
 
 
 @pytest.mark.parametrize("before", [0, 5, 100 * KIB])
-async def test_appends_of_all_are_kept(autojump_clock, cluster, before):
+async def test_appends_of_all_clients_are_preserved(autojump_clock, cluster, before):
     async with (
         on_a_link(cluster) as first,
         on_a_link(cluster) as second,
@@ -49,7 +49,7 @@ async def test_appends_of_all_are_kept(autojump_clock, cluster, before):
             assert (await mount.read_file(inode))[before:] == content
 
 
-async def test_a_log_that_stays_open_is_seen_soon(autojump_clock, cluster):
+async def test_appends_to_an_open_file_become_visible_soon(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"log", b"begin")
         handle = await opened(mount, inode)
@@ -71,8 +71,8 @@ async def test_a_log_that_stays_open_is_seen_soon(autojump_clock, cluster):
         assert len(cluster.calls) == calls
 
 
-async def test_what_others_append_meanwhile_is_kept(autojump_clock, cluster):
-    """The link goes when this machine does not know of it yet."""
+async def test_concurrent_remote_writes_are_preserved(autojump_clock, cluster):
+    """The link fails before this client has learned of the remote write."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"log", b"begin")
         handle = await opened(mount, inode)

@@ -1,4 +1,4 @@
-"""What programs see of files while the link goes, and when it comes back."""
+"""File behaviour that programs see during disconnection and after reconnection."""
 
 import os
 
@@ -21,7 +21,7 @@ async def refused(awaitable):
     return caught.value.code
 
 
-async def test_a_trip(autojump_clock, cluster):
+async def test_an_offline_write_reaches_the_servers_after_reconnection(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"home")
         await mount.leave()
@@ -34,7 +34,7 @@ async def test_a_trip(autojump_clock, cluster):
         assert cluster.content(inode) == b"road"
 
 
-async def test_extended_attributes_that_are_set_here_are_known(autojump_clock, cluster):
+async def test_locally_set_extended_attributes_are_readable_offline(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inodes = [await mount.write_file(ROOT, b"old", b"")]
         await mount.leave()
@@ -59,7 +59,7 @@ async def test_truncate_of_a_file_that_is_not_open(autojump_clock, cluster, size
         assert cluster.content(inode) == expected
 
 
-async def test_what_is_not_cached_can_be_emptied(autojump_clock, cluster):
+async def test_an_uncached_file_can_be_truncated_to_zero(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", LARGE)
         mount.containers.clear()
@@ -88,7 +88,7 @@ async def test_an_unnamed_file_gets_a_name(autojump_clock, cluster):
         assert cluster.content(there) == b"complete"
 
 
-async def test_an_unnamed_file_without_a_name_is_gone(autojump_clock, cluster):
+async def test_an_unnamed_file_that_is_never_linked_is_deleted(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         await mount.leave()
         _, opened = await mount.tmpfile(ROOT, 0o644, os.O_RDWR, ME)
@@ -173,7 +173,7 @@ async def test_fsync_makes_changes_durable(autojump_clock, cluster):
 
 
 async def test_a_clock_that_is_set_back(autojump_clock, cluster, monkeypatch):
-    """By 20 years, and right again afterwards. Versions say what is newer, not times."""
+    """The clock goes back 20 years and is then corrected. Versions decide order, not times."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"home")
         await mount.leave()

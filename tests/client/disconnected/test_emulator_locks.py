@@ -1,4 +1,4 @@
-"""Locks of programs whose machine loses its servers, and gets them back."""
+"""File locks across disconnection and reconnection."""
 
 import os
 
@@ -17,7 +17,7 @@ ANNE, BERT = 1, 2
 
 
 async def locks(mount, handle, owner, lock=ALL, *, flock=False):
-    """Whether the lock was to be had at once."""
+    """Try to acquire the lock without waiting, and return whether it was granted."""
     try:
         await mount.setlk(handle, owner, lock, wait=False, flock=flock)
     except TideError as error:
@@ -33,7 +33,9 @@ async def opened(mount, inode):
 
 @pytest.mark.parametrize("expires", [False, True])
 @pytest.mark.parametrize("flock", [False, True])
-async def test_a_lock_lasts_in_both_directions(autojump_clock, cluster, expires, flock):
+async def test_a_lock_survives_disconnection_and_reconnection(
+    autojump_clock, cluster, expires, flock
+):
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"file", b"data")
         handle = await opened(mount, inode)
@@ -71,8 +73,8 @@ async def test_a_mount_that_starts_offline_grants_locks(autojump_clock, cluster,
 
 
 @pytest.mark.parametrize("expires", [False, True])
-async def test_what_changed_on_the_way_is_so_afterwards(autojump_clock, cluster, expires):
-    """One lock is released, and another one is new."""
+async def test_offline_lock_changes_apply_after_reconnection(autojump_clock, cluster, expires):
+    """One lock is released and another is acquired while offline."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"file", b"data")
         handle = await opened(mount, inode)
@@ -104,8 +106,9 @@ async def test_a_lock_that_another_client_got_is_lost(autojump_clock, cluster):
         await mount.write(handles[1], 0, b"kept")
 
 
-async def test_who_waits_goes_on_waiting(autojump_clock, cluster):
-    """First for another client, then for a process of the same machine, and for a client again."""
+async def test_a_waiter_keeps_waiting_across_disconnection(autojump_clock, cluster):
+    """The waiter is blocked by another client, then by a local process, then by the client
+    again."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"file", b"data")
         handle, elsewhere = await opened(mount, inode), await opened(other, inode)
@@ -134,7 +137,7 @@ async def test_who_waits_goes_on_waiting(autojump_clock, cluster):
         assert not await locks(other, elsewhere, ANNE, LockRange(True, 5, 6, 7))
 
 
-async def test_only_the_machine_itself_counts_without_servers(autojump_clock, cluster):
+async def test_only_local_locks_block_while_offline(autojump_clock, cluster):
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await mount.write_file(ROOT, b"file", b"data")
         handle, elsewhere = await opened(mount, inode), await opened(other, inode)

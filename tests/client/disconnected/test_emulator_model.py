@@ -1,7 +1,7 @@
-"""Random operations of one mount, while its link comes and goes, against a model of a local disk.
+"""Random operations of one mount on an intermittent link, compared with a local disk model.
 
-Nobody else changes anything. So programs must not notice, and the servers must have the same tree
-in the end.
+No other client changes anything, so programs must see no difference, and the servers must end up
+with the same tree.
 """
 
 import os
@@ -30,7 +30,7 @@ class File:
 
 
 def shown(content, mode):
-    """A file, in few words."""
+    """Return a short summary of a file."""
     return len(content), content[:3], checksum(content), mode
 
 
@@ -45,7 +45,8 @@ class Run:
         self.trace = []
 
     def place(self):
-        """A directory, with the names that lead to it, and a name."""
+        """Pick a random directory and name; return the directory's path, the directory, the
+        name."""
         names, directory = [], self.root
         while self.random.random() < 0.4:
             below = [name for name, one in directory.items() if isinstance(one, dict)]
@@ -62,7 +63,7 @@ class Run:
         return inode
 
     async def attempt(self, expected, awaitable):
-        """The result; ``expected``: the error, if there must be one."""
+        """Return the result. ``expected`` is the error code if the operation must fail."""
         try:
             result = await awaitable
         except TideError as error:
@@ -79,7 +80,7 @@ class Run:
         there = directory.get(name)
         flags = os.O_RDWR | self.random.choice([0, os.O_TRUNC, os.O_APPEND])
         if any(one[0] is there for one in self.opened):
-            flags &= ~os.O_TRUNC  # who has it open would keep the old content
+            flags &= ~os.O_TRUNC  # open handles would still see the old contents
         parent = await self.inode(names)
         if isinstance(there, dict):
             await self.attempt(
@@ -133,7 +134,7 @@ class Run:
             inode = await self.inode([*names, name])
             await self.mount.setattr(inode, NewAttributes(size=size, mode=0o600), None)
             there.content, there.mode = there.content[:size].ljust(size, b"\0"), 0o600
-            await self.mount.read_file(inode)  # which is not here any more
+            await self.mount.read_file(inode)  # the truncation dropped the file from the cache
 
     async def mkdir(self):
         names, directory, name = self.place()
@@ -197,7 +198,7 @@ class Run:
         assert await self.tree(ROOT) == self.expected()
 
     async def move(self):
-        """Change the state, or try to."""
+        """Change the connectivity state, or try to."""
         mount = self.mount
         if mount.servers.state is State.CONNECTED and self.random.random() < 0.3:
             mount.servers.connectivity.order = Order.WEAK
@@ -234,7 +235,7 @@ class Run:
         }
 
     def there(self, cluster, directory=ROOT):
-        """The tree as the servers have it."""
+        """Return the tree on the servers."""
         found = {}
         for entry in cluster.state.listing(directory, 0, 1000).entries:
             known = entry.attributes
@@ -262,7 +263,7 @@ STEPS = [
 
 
 @pytest.mark.parametrize("seed", range(deep(12)))
-async def test_a_local_disk(autojump_clock, cluster, seed):
+async def test_the_mount_behaves_like_a_local_disk(autojump_clock, cluster, seed):
     async with on_a_link(cluster) as mount:
         run = Run(mount, seed)
         await run.look()

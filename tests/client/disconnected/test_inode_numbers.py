@@ -1,4 +1,4 @@
-"""Inodes that were made here have two numbers."""
+"""Inodes created offline have a local and a remote number."""
 
 import pytest
 from tidefs.client.coda.disconnected.inode_numbers import InodeNumbers
@@ -22,7 +22,7 @@ from tidefs.metaserver.state.kv_memory import MemoryKeyValue
         (Reintegrated([], [(HERE, 7, 7)]), Reintegrated([], [(7, 7, 7)])),
     ],
 )
-def test_messages_have_the_numbers_of_their_readers(here, there):
+def test_inode_numbers_in_messages_are_translated_for_the_receiver(here, there):
     numbers = InodeNumbers(MemoryKeyValue())
     numbers.add(HERE, 7)
     assert numbers.to_servers(here) == there
@@ -30,7 +30,8 @@ def test_messages_have_the_numbers_of_their_readers(here, there):
 
 
 def test_a_number_that_the_servers_have_reserved():
-    """They do not know the inode. If they create it under that number later, it has only one."""
+    """The inode is local only. If the servers later create it under that number, it has just
+    one."""
     kv = MemoryKeyValue()
     InodeNumbers(kv).mark_local_only(7)
     numbers = InodeNumbers(kv)

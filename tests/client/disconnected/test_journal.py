@@ -1,4 +1,4 @@
-"""The journal: whatever happens to process, machine and disk, what was promised is there."""
+"""The journal preserves its guarantees across process, machine and disk failures."""
 
 import random
 
@@ -26,7 +26,7 @@ def disk():
 
 @pytest.fixture
 def small(monkeypatch):
-    """Files are written anew when they are small, and in small pieces."""
+    """Make the journal rewrite its file at a small size, and in small pieces."""
     monkeypatch.setattr(journal, "REWRITTEN_MIN_BYTES", 2 * KIB)
     monkeypatch.setattr(journal, "PAIRS_AT_ONCE", 3)
     monkeypatch.setattr(journal, "SPARE_BYTES", 16 * KIB)
@@ -47,7 +47,7 @@ async def reopened(disk):
     return await open_journal(disk, PATH)
 
 
-async def test_what_was_committed_is_there(tmp_path):
+async def test_committed_changes_survive_reopening(tmp_path):
     disk = RealDisk(str(tmp_path))
     first = await open_journal(disk, PATH)
     first.put(b"a", b"1")
@@ -65,18 +65,18 @@ async def test_what_was_committed_is_there(tmp_path):
 
 
 class History:
-    """A journal that is written at random, with all states that were committed."""
+    """Writes randomly to a journal and records every committed state."""
 
     def __init__(self, disk, seed):
         self.random = random.Random(seed)
         self.disk = disk
         self.committed = [{}]
         self.synced = 0
-        """The state that a sync has promised last."""
+        """The index of the last state that a sync made durable."""
         self.next = None
-        """The state whose commit was not answered."""
+        """The state whose commit has not returned."""
         self.ends_after = 1 << 30
-        """So many changes later the machine stops."""
+        """The number of changes until the machine crashes."""
 
     async def change(self, one):
         for _ in range(self.random.randrange(1, 4)):
@@ -124,7 +124,7 @@ async def test_a_kill_at_any_write_loses_nothing(disk, small, seed):
 
 
 @pytest.mark.parametrize("seed", range(deep(80)))
-async def test_a_stopped_machine_leaves_a_beginning(disk, small, seed):
+async def test_a_machine_crash_leaves_a_prefix_of_the_commits(disk, small, seed):
     history = History(disk, seed)
     for life in range(6):
         one = await open_journal(disk, PATH)
@@ -141,7 +141,8 @@ async def test_a_stopped_machine_leaves_a_beginning(disk, small, seed):
 
 
 async def written(disk, count=8):
-    """A journal of so many commits, each of one logged change; its bytes, and where each ends."""
+    """Write ``count`` commits of one change each; return the file contents and their end
+    offsets."""
     one = await open_journal(disk, PATH)
     ends = []
     for number in range(count):
@@ -159,7 +160,7 @@ def put_back(disk, content):
     file.close()
 
 
-async def test_a_torn_tail_is_cut_at_any_byte(disk, small, caplog):
+async def test_a_tail_torn_at_any_byte_is_truncated(disk, small, caplog):
     content, ends = await written(disk)
     for size in range(ends[3], len(content)):
         put_back(disk, content[:size])
@@ -179,7 +180,7 @@ async def test_a_torn_tail_is_cut_at_any_byte(disk, small, caplog):
     assert not disk.exists("aside")
 
 
-async def test_what_is_behind_damage_is_kept(disk, small, caplog):
+async def test_records_after_a_damaged_one_are_quarantined(disk, small, caplog):
     content, ends = await written(disk)
     for at in range(ends[2], ends[3]):
         damaged = bytearray(content)
@@ -199,7 +200,7 @@ async def test_what_is_behind_damage_is_kept(disk, small, caplog):
         assert state(again) == state(one)
 
 
-async def test_a_lost_page_costs_only_what_was_in_it(disk, small):
+async def test_a_lost_page_loses_only_its_own_records(disk, small):
     content, ends = await written(disk, count=400)
     content[4096:8192] = bytes(4096)
     put_back(disk, content)
@@ -209,7 +210,7 @@ async def test_a_lost_page_costs_only_what_was_in_it(disk, small):
     assert (len(state(one)), one.damage.changes) == (used, 400 - used - lost)
 
 
-async def test_a_damaged_first_line_costs_nothing(disk):
+async def test_a_damaged_first_line_loses_nothing(disk):
     content, _ = await written(disk)
     content[3] ^= 1
     put_back(disk, content)
@@ -219,9 +220,9 @@ async def test_a_damaged_first_line_costs_nothing(disk):
     assert one.damage.lost_bytes == 0
 
 
-async def test_an_end_that_was_cut_off_never_comes_back(disk):
-    """The machine stops before the cut is on the disk, and what is written next has the size of
-    what was there."""
+async def test_a_truncated_tail_never_reappears(disk):
+    """The machine crashes before the truncation is durable, and the next record has the same size
+    as the discarded one."""
     content, ends = await written(disk)
     damaged = bytearray(content)
     damaged[ends[5] - 1] ^= 1
@@ -254,7 +255,7 @@ async def test_a_later_format_is_refused(disk):
 
 
 def fill(one):
-    """Make changes until there is no room for more; how many."""
+    """Commit changes until the disk is full, and return their number."""
     for count in range(1 << 20):
         try:
             one.reserve()
@@ -275,7 +276,7 @@ async def test_a_full_disk_refuses_before_anything_is_changed(small):
     before = state(one)
     assert state(await reopened(disk)) == before
     one = await reopened(disk)
-    for extra in range(4):  # what belongs to accepted changes still has room
+    for extra in range(4):  # accepted changes still have space to complete
         one.reserve(accepted=True)
         one.put(b"end %d" % extra, bytes(3 * KIB))
         one.commit()
@@ -285,13 +286,13 @@ async def test_a_full_disk_refuses_before_anything_is_changed(small):
         one.commit()
     assert state(await reopened(disk)) == state(one)
     one = await reopened(disk)
-    disk.capacity_bytes *= 2  # room is made
+    disk.capacity_bytes *= 2  # space becomes available
     await one.tidy()
     one.reserve()
     assert one._file.end < 20 * KIB, "it was written anew"
 
 
-async def test_it_is_written_anew_while_commits_go_on(disk, small):
+async def test_the_journal_is_rewritten_while_commits_continue(disk, small):
     one = await open_journal(disk, PATH)
     for number in range(100):
         one.put(b"%03d" % number, bytes(100))
@@ -316,7 +317,7 @@ async def test_it_is_written_anew_while_commits_go_on(disk, small):
     assert state(await reopened(disk)) == state(one)
 
 
-async def test_its_size_follows_what_counts(disk, small):
+async def test_the_file_size_follows_the_live_data(disk, small):
     one = await open_journal(disk, PATH)
     for number in range(300):
         one.put(b"the same", b"%d" % number * 100)
@@ -326,8 +327,9 @@ async def test_its_size_follows_what_counts(disk, small):
     assert state(await reopened(disk)) == state(one)
 
 
-async def test_a_failed_sync_is_mended(disk):
-    """The kernel forgets what it could not write: a second sync of the same file says nothing."""
+async def test_the_journal_recovers_from_a_failed_sync(disk):
+    """The kernel drops pages that it failed to write, so a second sync of the file proves
+    nothing."""
     one = await open_journal(disk, PATH)
     one.put(b"a", b"1")
     disk.failing.add(PATH)
@@ -357,7 +359,7 @@ async def test_a_name_that_was_not_synced_is_synced_later(disk, monkeypatch):
 
 
 class Bytes:
-    """What a journal refers to: the values are names of bytes that are elsewhere."""
+    """Fake external contents, which the journal's values refer to by name."""
 
     def __init__(self, one):
         self.one = one
@@ -375,7 +377,7 @@ class Bytes:
         return synced
 
 
-async def test_nothing_is_synced_before_what_it_refers_to(disk):
+async def test_a_record_is_not_synced_before_the_data_it_refers_to(disk):
     one = Journal(disk, PATH)
     await one.load()
     await one.begin()
@@ -408,7 +410,7 @@ async def test_nothing_is_synced_before_what_it_refers_to(disk):
     assert set(state(again).values()) == before - {b"39", b"40"} | {b"46", b"47"}
 
 
-async def test_syncs_that_wait_share_one(autojump_clock, disk):
+async def test_waiting_syncs_are_batched(autojump_clock, disk):
     one = await open_journal(disk, PATH)
     disk.latency_s = 1
     one.put(b"a", b"1")

@@ -1,4 +1,4 @@
-"""What this machine finds at a start: the log of changes, and what is said when it is damaged."""
+"""Loading the offline log at startup, and reporting damage to it."""
 
 import pytest
 from tidefs.client.coda.disconnected.local import JOURNAL, open_local
@@ -25,7 +25,7 @@ def create(local, number):
     local.journal.commit()
 
 
-async def test_changes_behind_damage_are_on_the_list_of_conflicts(ports):
+async def test_changes_after_a_damaged_record_are_listed_as_conflicts(ports):
     local = await open_local(ports)
     for number in range(1, 6):
         create(local, number)

@@ -1,7 +1,7 @@
-"""Journals of released formats open for ever.
+"""Journals in released formats remain readable.
 
-``tests/released/journal-N`` is a journal of format N, as ``write`` has made it. A new format gets a
-new file, and the old ones stay as they are.
+``tests/released/journal-N`` is a journal of format N, created by ``write``. Each new format adds a
+file; existing files never change.
 """
 
 from pathlib import Path
@@ -34,7 +34,7 @@ def opened(directory):
 
 
 async def write(directory):
-    """Make a journal with records of each kind."""
+    """Create a journal with records of each kind."""
     local = await opened(directory)
     names = {b"old": Dentry(2, attributes.Kind.FILE, 3)}
     local.tree.node(known(ROOT, attributes.Kind.DIRECTORY))

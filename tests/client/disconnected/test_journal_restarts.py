@@ -1,4 +1,4 @@
-"""Work without servers, and the end of the process or of the machine at any moment."""
+"""Offline work with a process or machine crash at any moment."""
 
 import random
 
@@ -17,14 +17,14 @@ from tidefs.tests.sim.ports import SimulatedRandomness
 
 
 async def start_alone(laptop):
-    """Mount while no server answers."""
+    """Start the mount offline."""
     await laptop.start()
     laptop.servers.connectivity.order = Order.DISCONNECT
     laptop.servers.decide()
 
 
 async def written_back(disk):
-    """Some time has passed: the kernel has written everything to the disk."""
+    """Sync all files and directories, as the kernel's write-back eventually does."""
     for path in disk.paths():
         file = disk.open(path)
         await file.sync()
@@ -33,20 +33,20 @@ async def written_back(disk):
 
 
 def is_part(found, content):
-    """Whether each byte is that of the content, or was never written."""
+    """Return whether each byte either matches ``content`` or was never written."""
     if not content or len(found) > len(content):
         return False
     return all(one in (0, other) for one, other in zip(found, content, strict=False))
 
 
 class Worker:
-    """An application that replaces files as editors do: new bytes first, then the name."""
+    """An application that replaces files as editors do: write a new file, then rename it."""
 
     def __init__(self, laptop, seed):
         self.laptop = laptop
         self.random = random.Random(seed)
         self.states = []
-        """All states there were, with paths and bytes."""
+        """Every state so far, as a mapping from paths to contents."""
         self.made = 0
         self.synced = 0
         """The number of the state that was synced last."""
@@ -77,8 +77,8 @@ class Worker:
                 await trio.sleep(self.random.randrange(8))
 
     def was_at(self, found):
-        """Whether a state was like this since the last sync. Of a file that was being written when
-        the machine stopped, any part may be there."""
+        """Return whether ``found`` matches a state since the last sync. A file that was being
+        written during the crash may be partly present."""
         states = self.states[self.synced :]
         return any(
             found.keys() == state.keys()
@@ -91,7 +91,7 @@ class Worker:
 
     async def _write(self, path, now):
         content = self.random.randbytes(self.random.choice((0, 10, 5_000, 20_000)))
-        self.states.append(now | {path: b""})  # when it is made
+        self.states.append(now | {path: b""})  # the state just after creation
         await self.laptop.put(path, content)
         now[path] = content
         self.states.append(dict(now))
@@ -103,7 +103,7 @@ class Worker:
 
 
 @pytest.mark.parametrize("stops", ["process", "machine"])
-async def test_any_end_leaves_a_beginning_of_what_was_done(autojump_clock, stops):
+async def test_any_crash_leaves_a_prefix_of_the_operations(autojump_clock, stops):
     for seed in range(deep(8)):
         await work_and_stop(seed, stops)
 
@@ -134,8 +134,8 @@ async def work_and_stop(seed, stops):
         assert await anna.tree() == found
 
 
-async def test_what_was_written_is_there_without_a_close(autojump_clock):
-    """As on a local disk, also in a file that the servers know."""
+async def test_writes_survive_a_kill_without_a_close(autojump_clock):
+    """As on a local disk. This includes a file that exists on the servers."""
     async with laptops("anna") as (anna,):
         await anna.put("/old", b"old bytes")
         await anna.leave()
@@ -151,8 +151,8 @@ async def test_what_was_written_is_there_without_a_close(autojump_clock):
 
 
 @pytest.mark.parametrize("how", ["removed", "replaced"])
-async def test_an_open_file_that_was_removed_stays_away(autojump_clock, how):
-    """What was written to it is nowhere else, and looks like work that must not be lost."""
+async def test_an_open_file_that_was_removed_does_not_reappear(autojump_clock, how):
+    """The data exists only locally, so it resembles unsent work that must be preserved."""
     async with laptops("anna") as (anna,):
         await anna.put("/file", b"")
         await anna.put("/other", b"other")
@@ -186,13 +186,13 @@ async def test_a_file_that_is_changed_in_place_has_old_and_new_bytes(autojump_cl
             await start_alone(anna)
             try:
                 content = await anna.get("/file")
-            except TideError:  # nobody can tell damage from bytes that came before their name
+            except TideError:  # data written ahead of its record is indistinguishable from damage
                 (kept,) = (one.ours for one in anna.conflicts() if one.path == "/file")
                 content = bytes(anna.disk._files[kept].cache)
             assert (len(content), content.strip(b"-+")) == (8192, b"")
 
 
-async def test_damaged_bytes_are_kept_told_and_never_sent(autojump_clock, caplog):
+async def test_damaged_data_is_quarantined_reported_and_never_sent(autojump_clock, caplog):
     async with laptops("anna") as (anna,):
         await anna.leave()
         await anna.put("/good", b"good bytes")
@@ -210,7 +210,7 @@ async def test_damaged_bytes_are_kept_told_and_never_sent(autojump_clock, caplog
         assert await anna.tree() == {"/good": b"good bytes", "/bad": b""}
 
 
-async def test_a_full_disk_endangers_nothing(autojump_clock):
+async def test_a_full_disk_loses_no_data(autojump_clock):
     async with laptops("anna") as (anna,):
         await anna.leave()
         anna.disk.capacity_bytes = anna.disk._used_bytes + 3 * MIB
@@ -227,14 +227,14 @@ async def test_a_full_disk_endangers_nothing(autojump_clock):
         for path in list(written)[-5:]:
             await anna.user.unlink((path[1:].encode(),))
             del written[path]
-        await anna.put("/more", more)  # in the room of what was removed
+        await anna.put("/more", more)  # reuses the space of the removed files
         await anna.come_back()
         assert await anna.tree() == written | {"/more": more}
         assert anna.conflicts() == []
 
 
 async def fill(anna, written):
-    """Write files until there is no room, and note what a local disk would have."""
+    """Write files until the disk is full, and record what a local disk would contain."""
     for number in range(1000):
         path = f"/{number}"
         file = await anna.user.create((path[1:].encode(),), 0o644)
@@ -247,7 +247,7 @@ async def fill(anna, written):
         written[path] = content
 
 
-async def test_another_clusters_directory_is_begun_anew_and_nothing_is_lost(autojump_clock, caplog):
+async def test_the_cache_of_another_cluster_is_reset_without_losing_data(autojump_clock, caplog):
     async with laptops("anna") as (anna,):
         await anna.leave()
         await anna.put("/work", b"all my work")
@@ -268,7 +268,7 @@ async def test_another_clusters_directory_is_begun_anew_and_nothing_is_lost(auto
         await anna.start()
 
 
-async def test_a_kill_before_any_byte_has_changed_makes_no_conflict(autojump_clock):
+async def test_a_kill_before_any_byte_has_changed_causes_no_conflict(autojump_clock):
     async with laptops("anna", "ben") as (anna, ben):
         await ben.put("/file", b"as it was")
         await anna.leave()
@@ -283,7 +283,7 @@ async def test_a_kill_before_any_byte_has_changed_makes_no_conflict(autojump_clo
         assert anna.conflicts() == []
 
 
-async def test_a_file_that_was_emptied_stays_so_though_later_mounts_open_it(autojump_clock):
+async def test_a_truncated_file_stays_empty_when_later_mounts_open_it(autojump_clock):
     async with laptops("anna", "ben") as (anna, ben):
         await ben.put("/file", b"as it was")
         await anna.leave()

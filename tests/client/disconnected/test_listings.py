@@ -1,4 +1,4 @@
-"""Listings of directories while the link goes, as the kernel asks for them."""
+"""Directory listings during disconnection, requested as the kernel requests them."""
 
 import pytest
 from tidefs.fs.attributes import Kind
@@ -15,8 +15,8 @@ async def names_in(mount, inode):
     return [entry.name for entry, _ in found]
 
 
-async def test_every_directory_has_one_above_it(autojump_clock, cluster):
-    """A listing begins with it, though nobody has asked for it before."""
+async def test_the_parent_of_every_directory_is_known_offline(autojump_clock, cluster):
+    """A listing begins with the parent, even if no program has looked it up."""
     other = FakeMeta(cluster)
     made = await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))
     inode = made.attributes.inode
@@ -30,8 +30,10 @@ async def test_every_directory_has_one_above_it(autojump_clock, cluster):
             assert await names_in(mount, directory) == names
 
 
-async def test_names_of_others_and_own_ones_while_changes_are_sent(autojump_clock, cluster):
-    """The servers list neither what only this machine has, nor what it has removed."""
+async def test_listings_merge_local_and_remote_names_while_changes_are_sent(
+    autojump_clock, cluster
+):
+    """The servers' listing reflects neither local creations nor local removals."""
     other = FakeMeta(cluster)
     made = await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))
     directory = made.attributes.inode
@@ -54,8 +56,8 @@ async def test_names_of_others_and_own_ones_while_changes_are_sent(autojump_cloc
         assert (await mount.lookup(directory, b"theirs")).attributes.inode == theirs
 
 
-async def test_what_was_removed_in_a_directory_that_is_not_known_whole(autojump_clock, cluster):
-    """The servers still have it until they hear of that."""
+async def test_a_name_removed_from_a_partly_cached_directory_stays_absent(autojump_clock, cluster):
+    """The name exists on the servers until the removal is reintegrated."""
     other = FakeMeta(cluster)
     made = await other.call(MakeDirectory(ROOT, b"directory", 0o777, 0, 0))
     directory = made.attributes.inode

@@ -1,4 +1,4 @@
-"""The log of changes: what it keeps, and its limit."""
+"""The offline log: its contents and its limits."""
 
 import pytest
 from tidefs.client.coda.disconnected import offline_log
@@ -64,7 +64,7 @@ def test_a_log_is_the_same_after_a_restart(machine):
     assert not again.touches(inode)
 
 
-def test_what_the_servers_had_is_kept_until_they_have_the_change(machine):
+def test_the_base_is_retained_until_the_change_is_reintegrated(machine):
     old = machine.tree.find(ROOT, b"old")
     before = machine.tree.inode(old).attributes()
     machine.do(meta.SetAttributes(old, mode=0o600))

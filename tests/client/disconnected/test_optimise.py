@@ -1,4 +1,4 @@
-"""A log that is kept short ends in the same tree as one with every change."""
+"""An optimised offline log produces the same tree as a log with every change."""
 
 import random
 
@@ -32,7 +32,7 @@ def new_cluster():
 
 
 class Sent:
-    """Servers to which a log is sent, change by change."""
+    """Servers that receive an offline log one change at a time."""
 
     def __init__(self, machine):
         self.cluster = new_cluster()
@@ -54,7 +54,7 @@ class Sent:
             self.numbers[change.made] = self.begun.first + len(self.numbers)
         if isinstance(request, meta.Publish):
             if not self.machine.tree.inode(request.inode).links:
-                return  # its bytes are gone
+                return  # the file's data has been deleted
             payload = self.machine.bytes[request.inode]
             request = meta.Publish(request.inode, 0, len(payload), request.mtime_ns, 0)
         made = to_send(
@@ -73,7 +73,7 @@ class Sent:
 
 
 class Program:
-    """Does the same on several machines."""
+    """Runs the same operations on several machines."""
 
     def __init__(self, *machines):
         self.machines = machines
@@ -89,7 +89,7 @@ class Program:
         return [one.number for one in known if one.kind is Kind.DIRECTORY and one.links]
 
     def step(self, kind, first, second, value):
-        """One system call, on what the numbers choose."""
+        """Run one system call on the entries that the numbers select."""
         directories = self.directories()
         parent = directories[first % len(directories)]
         name = NAMES[first // 7 % len(NAMES)]
@@ -150,7 +150,7 @@ def test_both_logs_end_in_the_same_tree(steps):
 
 
 def test_long_random_work():
-    """The same, with much more that can be merged."""
+    """Compare both logs on long runs, in which many more changes can be merged."""
     for seed in range(deep(4)):
         draw = random.Random(seed)
         state = new_cluster().state
@@ -172,7 +172,7 @@ def create(machine, name, parent=ROOT):
     return made.attributes.inode
 
 
-def test_a_file_that_came_and_went_leaves_only_the_time_of_its_directory(machine):
+def test_a_created_and_removed_file_leaves_only_a_directory_time_update(machine):
     for _ in range(10):
         machine.write(create(machine, b"new"), b"bytes")
         machine.do(meta.Rename(ROOT, b"new", ROOT, b"newer", 0))
@@ -189,15 +189,15 @@ def test_bytes_are_sent_once(machine):
     assert request_of(machine.log.change(2)) == meta.Publish(inode, 0, 9, 9, 0)
 
 
-def test_a_file_is_replaced_atomically_there_too(machine):
-    """An editor saves again and again: there is always a file with this name."""
+def test_a_file_is_replaced_atomically_on_the_servers_too(machine):
+    """An editor saves repeatedly; the name must exist at all times."""
     for _ in range(5):
         machine.write(create(machine, b"a.new"), b"bytes")
         machine.do(meta.Rename(ROOT, b"a.new", ROOT, b"a", 0))
     assert machine.changes() == ["Create", "Publish", "Rename"]
 
 
-def test_permissions_are_never_given_earlier(machine):
+def test_permissions_are_never_granted_earlier(machine):
     inode = machine.tree.find(ROOT, b"a")
     machine.do(meta.SetAttributes(inode, mode=0o600))
     machine.do(meta.Rename(ROOT, b"a", machine.tree.find(ROOT, b"c"), b"hidden", 0))
@@ -207,7 +207,7 @@ def test_permissions_are_never_given_earlier(machine):
     assert machine.changes() == ["SetAttributes", "Rename", "SetAttributes"]
 
 
-def test_what_is_being_sent_stays(machine):
+def test_changes_in_flight_are_not_optimised_away(machine):
     inode = create(machine, b"new")
     machine.write(inode, b"1")
     machine.log.freeze([1, 2])
@@ -225,7 +225,7 @@ def test_moves_back_and_forth_do_not_add_up(machine):
 
 
 def same_as_whole(*requests):
-    """Both logs of these changes end in the same tree; the short one."""
+    """Assert that both logs produce the same tree; return the machine with the optimised log."""
     state = new_cluster().state
     short, whole = Offline(state), Offline(state, optimises=False)
     for request in requests:
@@ -234,7 +234,7 @@ def same_as_whole(*requests):
     return short
 
 
-def test_what_was_replaced_by_a_file_that_is_gone_is_gone():
+def test_a_replaced_file_stays_deleted_when_its_replacement_is_removed():
     machine = same_as_whole(
         meta.Create(ROOT, b"new", Kind.FILE, 0o644, 1, 2, 0, True, False),
         meta.Rename(ROOT, b"new", ROOT, b"a", 0),
@@ -244,7 +244,7 @@ def test_what_was_replaced_by_a_file_that_is_gone_is_gone():
     assert "Unlink" in machine.changes()
 
 
-def test_two_names_of_a_file_are_moved_on_their_own():
+def test_two_names_of_a_file_are_renamed_independently():
     same_as_whole(
         meta.Create(ROOT, b"one", Kind.FILE, 0o644, 1, 2, 0, True, False),
         meta.Link(FIRST_LOCAL_INODE, ROOT, b"two"),
@@ -254,7 +254,7 @@ def test_two_names_of_a_file_are_moved_on_their_own():
 
 
 def test_a_directory_is_not_moved_into_itself():
-    """The new place has left the directory only after its first move."""
+    """The destination leaves the directory's subtree only after the directory's first rename."""
     first = FIRST_LOCAL_INODE
     names = (b"top", b"moved", b"between", b"inner", b"place", b"other")
     parents = (ROOT, first, first + 1, first + 2, first + 3, ROOT)

@@ -1,4 +1,4 @@
-"""Files that were being written without servers when the machine lost power."""
+"""Files that were being written offline when the machine lost power."""
 
 from contextlib import suppress
 
@@ -15,18 +15,18 @@ OLD, NEW = b"-" * 8192, b"+" * 12_000
 
 
 async def lose_power(laptop, seed):
-    """And start again without servers."""
+    """Cut the power and restart offline."""
     laptop.kill()
     laptop.disk.crash(SimulatedRandomness(f"{seed}"))
     await start_alone(laptop)
 
 
 def kept(laptop):
-    """What people find on the machine, because the list of conflicts names it."""
+    """Return the contents of the quarantined files that the conflict list names."""
     return [laptop.disk.content(one.ours) for one in laptop.conflicts() if one.ours[:1] != "/"]
 
 
-async def test_what_the_servers_have_is_not_replaced_by_a_part_of_something(autojump_clock):
+async def test_the_remote_version_is_not_replaced_by_a_partial_file(autojump_clock):
     told = 0
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):
@@ -41,7 +41,7 @@ async def test_what_the_servers_have_is_not_replaced_by_a_part_of_something(auto
     assert told
 
 
-async def test_the_list_of_conflicts_and_what_it_names_survive_the_next_power_cut(autojump_clock):
+async def test_the_conflict_list_and_its_files_survive_the_next_power_cut(autojump_clock):
     told = 0
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):
@@ -70,7 +70,7 @@ async def test_a_file_that_stays_open_is_synced_after_a_while(autojump_clock):
             assert anna.conflicts() == []
 
 
-async def test_a_file_that_was_written_before_the_link_broke_is_kept(autojump_clock):
+async def test_a_file_written_before_the_link_broke_is_preserved(autojump_clock):
     async with laptops("anna") as (anna,):
         file = await anna.user.create((b"file",), 0o644)
         await file.write(0, b"with servers, ")
@@ -81,7 +81,7 @@ async def test_a_file_that_was_written_before_the_link_broke_is_kept(autojump_cl
         assert await anna.get("/file") == b"with servers, without"
 
 
-async def test_what_was_synced_waits_for_servers_that_know_the_file(autojump_clock):
+async def test_synced_data_is_retained_until_the_servers_are_reachable(autojump_clock):
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):
             file = await anna.user.create((b"file",), 0o644)
@@ -95,8 +95,8 @@ async def test_what_was_synced_waits_for_servers_that_know_the_file(autojump_clo
             assert anna.conflicts() == []
 
 
-async def test_damaged_bytes_that_are_kept_are_told_of_after_a_power_cut(autojump_clock):
-    """The journal may have lost that they were."""
+async def test_quarantined_data_is_still_reported_after_a_power_cut(autojump_clock):
+    """The journal may have lost the record of the quarantine."""
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):
             await anna.leave()
@@ -114,8 +114,8 @@ async def test_damaged_bytes_that_are_kept_are_told_of_after_a_power_cut(autojum
             assert kept(anna) == [b"all\x21my work"], f"seed {seed}"
 
 
-async def test_a_file_without_a_name_is_gone_with_the_process(autojump_clock):
-    """It was synced, and removed while it was open, and the servers have forgotten it."""
+async def test_an_orphan_is_deleted_when_the_process_dies(autojump_clock):
+    """The file was synced and then removed while open, and the servers have deleted it."""
     async with laptops("anna") as (anna,):
         file = await anna.user.create((b"file",), 0o644)
         await file.write(0, OLD)

@@ -1,4 +1,4 @@
-"""The change from the servers to this machine, and back, under programs that have files open."""
+"""Switching between the servers and the emulator while programs have files open."""
 
 import os
 
@@ -10,7 +10,7 @@ from tidefs.fs.limits import KIB
 from tidefs.tests.client.disconnected.cut_link import ME, ROOT, Order, State, on_a_link
 
 PROMPT_S = 8
-"""A program waits for no longer than this when the link has gone."""
+"""The longest time for which a program blocks after the link fails."""
 
 
 async def refused(awaitable):
@@ -24,8 +24,8 @@ def names(cluster, directory=ROOT):
 
 
 @pytest.mark.parametrize("how", [{"silent": True}, {"deaf": True}])
-async def test_a_request_in_flight_is_answered_here(autojump_clock, cluster, how):
-    """Whether the servers have carried it out is not known, and must not matter."""
+async def test_a_request_in_flight_is_answered_locally(autojump_clock, cluster, how):
+    """The request is in doubt; whether the servers applied it must not matter."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"old")
         await mount.mkdir(ROOT, b"gone", 0o755, ME)
@@ -47,10 +47,8 @@ async def test_a_request_in_flight_is_answered_here(autojump_clock, cluster, how
 
 
 @pytest.mark.parametrize("is_done", [True, False])
-async def test_a_change_during_which_the_machine_slept_is_made_once(
-    autojump_clock, cluster, is_done
-):
-    """Its session has ended before the answer came: nobody says what has become of the change."""
+async def test_a_change_interrupted_by_suspend_is_applied_once(autojump_clock, cluster, is_done):
+    """The session expires before the reply arrives, so the outcome of the change is unknown."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"old")
         await mount.mkdir(ROOT, b"gone", 0o755, ME)
@@ -82,8 +80,8 @@ async def test_a_change_during_which_the_machine_slept_is_made_once(
 
 
 @pytest.mark.parametrize("how", [{"silent": True}, {"deaf": True}])
-async def test_a_sync_in_flight_ends_here(autojump_clock, cluster, how):
-    """The bytes are on this machine's disk, too."""
+async def test_a_sync_in_flight_completes_locally(autojump_clock, cluster, how):
+    """The data is also on the local disk."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"12345" * 100 * KIB)
         opened = await mount.open(inode, os.O_RDWR)
@@ -94,7 +92,7 @@ async def test_a_sync_in_flight_ends_here(autojump_clock, cluster, how):
         await mount.release(opened.handle)
 
 
-async def test_what_is_not_cached_is_refused_at_once(autojump_clock, cluster):
+async def test_uncached_objects_fail_immediately(autojump_clock, cluster):
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await other.write_file(ROOT, b"file", b"12345" * 10 * KIB)
         made = (await other.mkdir(ROOT, b"directory", 0o755, ME)).attributes.inode
@@ -111,8 +109,8 @@ async def test_what_is_not_cached_is_refused_at_once(autojump_clock, cluster):
 
 
 @pytest.mark.parametrize("away_first", [False, True])
-async def test_open_files_go_on(autojump_clock, cluster, away_first):
-    """One with a name, one that loses it before the change, and one that loses it after."""
+async def test_open_files_remain_usable(autojump_clock, cluster, away_first):
+    """One file keeps its name, one is unlinked before the transition, and one after it."""
     async with on_a_link(cluster) as mount:
         inodes = [
             await mount.write_file(ROOT, name, name * 3) for name in (b"named", b"before", b"after")
@@ -146,7 +144,7 @@ async def test_open_files_go_on(autojump_clock, cluster, away_first):
         assert cluster.content(inodes[0]) == b"named" * 3 + b"more"
 
 
-async def test_a_listing_goes_on(autojump_clock, cluster, monkeypatch):
+async def test_a_listing_continues_across_transitions(autojump_clock, cluster, monkeypatch):
     monkeypatch.setattr("tidefs.client.vfs.directories.READDIR_ENTRIES_MAX", 5)
     async with on_a_link(cluster) as mount:
         expected = [b"file%02d" % number for number in range(23)]
@@ -166,7 +164,7 @@ async def test_a_listing_goes_on(autojump_clock, cluster, monkeypatch):
         assert found == expected
 
 
-async def test_a_short_silence_is_no_reason_to_disconnect(autojump_clock, cluster):
+async def test_a_short_outage_does_not_disconnect(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         for _ in range(5):
             mount.wire.go(silent=True)
@@ -179,7 +177,7 @@ async def test_a_short_silence_is_no_reason_to_disconnect(autojump_clock, cluste
 SMALL, LARGE = b"small", b"0123456789abcdef" * 4 * KIB
 
 
-async def test_an_open_file_that_was_removed_without_servers_can_be_synced(autojump_clock, cluster):
+async def test_an_open_file_that_was_removed_offline_can_be_synced(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", LARGE)
         await mount.leave()
@@ -192,7 +190,7 @@ async def test_an_open_file_that_was_removed_without_servers_can_be_synced(autoj
 
 
 async def test_without_chunkservers(autojump_clock, cluster):
-    """What is cached can be used and changed. The rest is refused soon, until they are back."""
+    """Cached files can be read and changed. Others fail promptly until the chunkservers return."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         cached = await mount.write_file(ROOT, b"cached", LARGE)
         missing = await other.write_file(ROOT, b"missing", LARGE)
@@ -213,7 +211,7 @@ async def test_without_chunkservers(autojump_clock, cluster):
         assert await mount.read_file(missing) == LARGE
 
 
-async def test_a_transfer_ends_when_the_link_goes(autojump_clock, cluster):
+async def test_a_transfer_ends_when_the_link_fails(autojump_clock, cluster):
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         inode = await other.write_file(ROOT, b"file", LARGE)
         await mount.lookup(ROOT, b"file")
@@ -236,7 +234,7 @@ async def test_a_transfer_ends_when_the_link_goes(autojump_clock, cluster):
 
 
 async def test_weakly_connected(autojump_clock, cluster):
-    """What is cached costs no round trip, and what is not is fetched."""
+    """Cached objects need no round trip; uncached objects are fetched."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         cached = await mount.write_file(ROOT, b"cached", LARGE)
         inodes = {}
@@ -268,7 +266,9 @@ async def test_weakly_connected(autojump_clock, cluster):
         assert cluster.state.attributes(inodes[b"small"]).mode == 0o600
 
 
-async def test_a_directory_from_the_way_is_like_others_at_home(autojump_clock, cluster):
+async def test_a_directory_created_offline_works_normally_after_reconnection(
+    autojump_clock, cluster
+):
     async with on_a_link(cluster) as mount:
         await mount.leave()
         directory = (await mount.mkdir(ROOT, b"directory", 0o755, ME)).attributes.inode

@@ -1,4 +1,4 @@
-"""The emulator gets changes that were made while there were servers, and knows less than these."""
+"""The emulator takes over changes made online, with a cache that is older than those changes."""
 
 import pytest
 from tidefs.client.modlog.log import Record, SentBatch, attributes_in
@@ -16,13 +16,13 @@ def create(name, parent=ROOT):
 
 
 def made(cluster, request, before=None):
-    """A change with the result that the servers would have."""
+    """Apply the request and return a record with the servers' result."""
     reply = cluster.apply(request)
     return Record(request, b"", START_NS, before, attributes_in(reply))
 
 
-def test_names_are_as_the_changes_say(cluster):
-    """Others had removed, replaced and added some, and this machine has not listed them since."""
+def test_the_cached_names_follow_the_changes_taken_over(cluster):
+    """Other clients removed, replaced and added entries after this client's last listing."""
     directory = cluster.apply(meta.MakeDirectory(ROOT, b"folder", 0o755, 0, 0, 0)).attributes
     for request in (create(b"gone"), create(b"other"), create(b"in it", directory.inode)):
         cluster.apply(request)
@@ -52,8 +52,8 @@ def test_names_are_as_the_changes_say(cluster):
     assert (moved.target, moved.displaced) == (before[b"new"].inode, before[b"other"].inode)
 
 
-def test_a_batch_that_was_sent_stays_as_it_is(cluster):
-    """The servers answer for each of its changes, by its place in the batch."""
+def test_a_batch_that_was_sent_is_not_modified(cluster):
+    """The servers report the result of each change by its position in the batch."""
     offline = Offline(cluster.state)
     first = made(cluster, create(b"first"))
     inode = first.created_inode

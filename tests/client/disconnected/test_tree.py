@@ -1,4 +1,4 @@
-"""The known part of the tree is learned from replies, and compared with the servers' state."""
+"""The cached tree is built from replies and compared with the servers' state."""
 
 import random
 
@@ -50,7 +50,7 @@ class Servers:
 
 
 class Client:
-    """Learns from the replies to its own requests. ``late``: how many others may overtake one."""
+    """Caches the replies to its own requests. Up to ``late`` replies are delayed and reordered."""
 
     def __init__(self, servers, late=0, seed=0):
         self.servers = servers
@@ -84,7 +84,7 @@ class Client:
             cookie = reply.entries[-1].cookie
 
     def get_wanted(self):
-        """Ask for everything that is wanted, until there is nothing."""
+        """Fetch everything that the tree wants refreshed, until nothing remains."""
         self.catch_up()
         for _ in range(100):
             wanted = self.tree.wanted(1000)
@@ -108,7 +108,7 @@ class Client:
 
 
 def any_request(chance, state):
-    """A request about something that exists, mostly."""
+    """Return a random request, usually on an existing object."""
     inodes = [inode.number for inode in state.tables.inodes.all()]
     directories = [one.number for one in state.tables.inodes.all() if one.kind is Kind.DIRECTORY]
     inode, parent, new_parent = (
@@ -139,7 +139,7 @@ def any_request(chance, state):
 
 
 def differences(tree, state):
-    """Where the known part says that it is up to date, and is not."""
+    """Return the cached items that claim to be current but differ from the servers' state."""
     found = []
     for known in tree.tables.inodes.all():
         there, number = state.tables.inodes.get(known.number), known.number
@@ -158,7 +158,7 @@ def differences(tree, state):
 
 
 def check_index(tree):
-    """What is stored twice agrees."""
+    """Assert that the redundant indexes agree."""
     for directory, name, dentry in tree.tables.names.all():
         listed = dict(tree.names(directory))
         assert listed[name] == dentry.inode
@@ -168,7 +168,7 @@ def check_index(tree):
 
 @pytest.mark.parametrize("late", [0, 3])
 @pytest.mark.parametrize("seed", range(deep(20)))
-def test_what_counts_as_current_is_what_the_servers_have(seed, late):
+def test_entries_considered_current_match_the_servers(seed, late):
     chance, servers = random.Random(seed), Servers()
     client = Client(servers, late, seed)
     client.ask(meta.GetAttributes(ROOT))
@@ -197,7 +197,7 @@ def test_what_counts_as_current_is_what_the_servers_have(seed, late):
 
 
 def test_an_outdated_reply_removes_no_name():
-    """A directory may be settled with what the servers said before a name was made in it."""
+    """A directory may adopt attributes that the servers sent before an entry was created in it."""
     servers = Servers()
     client = Client(servers)
     before = client.ask(meta.GetAttributes(ROOT)).attributes
@@ -211,7 +211,7 @@ def test_an_outdated_reply_removes_no_name():
 
 
 def check_reachable(tree):
-    """Nothing is left of what has no name."""
+    """Assert that no record of an inode without a name remains."""
     named = {ROOT} | {dentry.inode for _, _, dentry in tree.tables.names.all()}
     left = {inode.number for inode in tree.tables.inodes.all()} - named
     assert left == set()

@@ -77,7 +77,7 @@ async def test_a_later_volume_is_learned_and_survives_a_remount(autojump_clock, 
 
 
 async def test_a_cache_without_roots_gets_them_from_the_first_server(autojump_clock, cluster):
-    """Release 0.2 stores none."""
+    """Release 0.2 does not store volume roots."""
     disk, a = new_disk(), volume(cluster, "a")
     async with hoarding(cluster, disk=disk) as (mount, _):
         await mount.write_file(ROOT, b"file", b"file")

@@ -1,4 +1,4 @@
-"""On a weak link, files that are not on this machine are read from the servers."""
+"""On a weak link, uncached files are read from the servers."""
 
 import os
 
@@ -21,7 +21,7 @@ async def weaken(mount):
 
 @pytest.mark.parametrize("content", [b"small", LARGE])
 @pytest.mark.parametrize("is_changed", [False, True])
-async def test_what_is_not_here_is_fetched(autojump_clock, cluster, content, is_changed):
+async def test_an_uncached_file_is_fetched(autojump_clock, cluster, content, is_changed):
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", content)
         mount.containers.clear()
@@ -36,7 +36,7 @@ async def test_what_is_not_here_is_fetched(autojump_clock, cluster, content, is_
 
 
 async def test_new_bytes_are_not_sent_before_the_log(autojump_clock, cluster):
-    """The connection may become weak while they wait to be sent."""
+    """The connection may become weak while the data waits to be sent."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"old")
         await weaken(mount)
@@ -46,8 +46,8 @@ async def test_new_bytes_are_not_sent_before_the_log(autojump_clock, cluster):
         assert cluster.content(inode) == b"old"
 
 
-async def test_a_file_that_others_have_made(autojump_clock, cluster):
-    """It can be read and changed at once, though this machine has never heard of it."""
+async def test_a_file_created_by_another_client(autojump_clock, cluster):
+    """The file can be read and changed immediately, although this client has never seen it."""
     async with on_a_link(cluster) as mount:
         await weaken(mount)
         other = FakeMeta(cluster)
@@ -64,8 +64,8 @@ async def test_a_file_that_others_have_made(autojump_clock, cluster):
         assert await mount.read_file(inode) == b"fade"
 
 
-async def test_others_have_changed_what_is_fetched(autojump_clock, cluster):
-    """It is not taken for the version that this machine knew, and later writes are no conflict."""
+async def test_a_fetch_returns_a_version_changed_by_another_client(autojump_clock, cluster):
+    """The fetched data is not mistaken for the cached version, and later writes do not conflict."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"before")
         mount.containers.clear()
@@ -82,7 +82,7 @@ async def test_others_have_changed_what_is_fetched(autojump_clock, cluster):
         assert not list(mount.local.conflicts.all())
 
 
-async def test_what_was_in_flight_when_the_link_became_weak_is_here(autojump_clock, cluster):
+async def test_a_change_in_flight_when_the_link_becomes_weak_is_cached(autojump_clock, cluster):
     async with on_a_link(cluster) as mount:
         await mount.write_file(ROOT, b"old", b"")
         mount.wire.go(silent=True)

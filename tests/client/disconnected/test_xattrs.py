@@ -1,4 +1,4 @@
-"""Extended attributes while the link goes."""
+"""Extended attributes during disconnection."""
 
 import pytest
 import trio
@@ -7,8 +7,10 @@ from tidefs.tests.client.disconnected.cut_link import ROOT, on_a_link
 
 
 @pytest.mark.parametrize("pause_ms", range(0, 1_500, 100))
-async def test_what_was_set_last_is_there(autojump_clock, cluster, pause_ms):
-    """This machine may be about to ask for all of them when it has to answer itself."""
+async def test_the_most_recently_set_attribute_is_readable_offline(
+    autojump_clock, cluster, pause_ms
+):
+    """The client may be about to fetch all extended attributes when it goes offline."""
     async with on_a_link(cluster) as mount:
         inode = await mount.write_file(ROOT, b"file", b"content")
         await mount.setxattr(inode, b"user.a", b"1", 0)
