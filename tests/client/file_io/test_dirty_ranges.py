@@ -1,4 +1,4 @@
-"""The way of changed bytes: none is lost, none is counted wrong, whatever fails."""
+"""Tracking of dirty ranges: no byte is lost or miscounted, whatever fails."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ steps = st.one_of(
 
 
 class Model:
-    """For each byte: the newest value, and which values are where."""
+    """Tracks each byte's newest value and its value at each stage of write-back."""
 
     def __init__(self):
         self.account = Account()
@@ -55,7 +55,7 @@ class Model:
                 del self.pushing[at]
 
     def redo(self, start, end):
-        """Whatever of this was stored and not committed is gone."""
+        """Lose the data in this range that was stored but not committed."""
         self.changes.redo(start, end)
         for at in range(start, end):
             self.stored.pop(at, None)
@@ -105,7 +105,7 @@ def test_no_byte_is_lost(script):
         model.check()
 
 
-def test_what_is_done_again_is_counted():
+def test_rewritten_ranges_are_counted():
     changes = Changes(Account())
     changes.write(0, 10)
     changes.take(0, 10)

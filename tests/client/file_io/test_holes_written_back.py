@@ -1,4 +1,4 @@
-"""Files with holes: what is written to chunks that they have is told later, as elsewhere."""
+"""Sparse files: commits of writes to existing chunks are deferred, as for other files."""
 
 import random
 
@@ -11,7 +11,7 @@ SIZE = 1_024 * KIB  # four chunks under small limits
 
 
 @pytest.mark.parametrize("seed", range(5))
-async def test_each_chunk_costs_a_question_and_no_write_does(
+async def test_requests_are_needed_per_chunk_not_per_write(
     autojump_clock, new_cluster, mount_on, small, seed
 ):
     chance, cluster = random.Random(seed), new_cluster(seed)

@@ -1,4 +1,4 @@
-"""What goes out in one request: all of it, once, and no more than a request can take."""
+"""Write batching: every dirty byte is sent exactly once, within the limits of a request."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -19,7 +19,7 @@ lengths = st.one_of(st.integers(1, 5000), st.integers(1, 3 * FRAME_PAYLOAD_MAX_B
 
 
 @given(st.lists(st.tuples(places, lengths), max_size=80))
-def test_all_goes_out_once_in_requests_that_can_be_sent(written):
+def test_every_byte_is_sent_once_within_the_request_limits(written):
     dirty = IntervalSet((start, start + length) for start, length in written)
     groups = list(write_batches(dirty))
     assert IntervalSet(piece for group in groups for piece in group) == dirty
@@ -32,6 +32,6 @@ def test_all_goes_out_once_in_requests_that_can_be_sent(written):
         assert len({at // CHUNK_BYTES for start, end in group for at in (start, end - 1)}) == 1
 
 
-def test_small_ones_go_write_batches():
+def test_small_writes_are_batched():
     dirty = IntervalSet((number * 100_000, number * 100_000 + 10) for number in range(50))
     assert [len(group) for group in write_batches(dirty)] == [32, 18]

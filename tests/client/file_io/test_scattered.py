@@ -1,4 +1,4 @@
-"""Many small writes all over a file, as of a database: none costs more than the one before."""
+"""Many small scattered writes, as from a database: the cost per write does not grow."""
 
 import os
 import sys
@@ -14,7 +14,7 @@ PAGE = 4096
 
 
 class Steps:
-    """Counts the functions of Python that are called meanwhile."""
+    """Counts the Python function calls inside a ``with`` block."""
 
     def __enter__(self):
         self.count = 0
@@ -29,7 +29,7 @@ class Steps:
 
 
 def steps_to_write_again(pages):
-    """All pages were written and not synced, and a replica failed."""
+    """Count the calls needed to rewrite ``pages`` unsynced pages after a replica fails."""
     times = 1000 * 10**9, 1000 * 10**9, 1000 * 10**9
     files = FileTable()
     file = files.get(Attributes(2, Kind.FILE, 0o644, 1, 0, 0, 0, CHUNK_BYTES, 0, *times, 1, 1))
@@ -47,12 +47,12 @@ def steps_to_write_again(pages):
     return steps.count
 
 
-def test_pages_are_written_again_in_proportion_to_their_number():
+def test_the_cost_of_rewriting_pages_is_linear():
     assert steps_to_write_again(1_200) < 5 * steps_to_write_again(300)
 
 
 @pytest.mark.parametrize("mode", ["uncached", "strict"])
-async def test_a_write_costs_what_it_did_before(autojump_clock, cluster, on, mode):
+async def test_the_cost_of_a_write_does_not_grow(autojump_clock, cluster, on, mode):
     async with on(mode) as mount:
         inode = (await mount.mknod(ROOT, b"file", Kind.FILE, 0o644, 0, ME)).attributes.inode
         handle = (await mount.open(inode, os.O_RDWR)).handle

@@ -9,7 +9,7 @@ OURS, THEIRS = b"a" * 100_000, b"b" * 90_000
 
 
 @pytest.mark.parametrize("mode", ["strict", "uncached", "nfs"])
-async def test_they_do_not_come_back(autojump_clock, cluster, on, mode):
+async def test_replaced_data_does_not_reappear(autojump_clock, cluster, on, mode):
     async with on(mode, "strict") as (here, there):
         inode, mine = await new_file(here, OURS)
         await here.flush(mine)

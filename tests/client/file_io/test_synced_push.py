@@ -1,4 +1,4 @@
-"""An fsync of a few bytes needs no task, and whatever goes wrong is left to a flush."""
+"""A small fsync needs no task, and falls back to a flush on any failure."""
 
 import pytest
 from tidefs.client.servers.future import Future
@@ -10,7 +10,7 @@ __all__ = ["on_alone"]
 
 
 def begin_sync(mount, handle, offset, data, *, data_only=True):
-    """A write, and its fsync as far as it gets without a task."""
+    """Write, and start an fsync that runs without a task."""
     mount.known_to_answer("write", handle, offset, data)
     mount.cluster.weather.random.seed(0)  # the chunkserver is connected
     syncing = mount.vfs.fsync(handle, data_only)
@@ -72,7 +72,7 @@ async def test_a_commit_that_fails_is_reported(autojump_clock, cluster, on_alone
         assert cluster.content(inode) == LARGE + b"more"
 
 
-async def test_it_goes_on_when_its_caller_gives_up_and_later_writes_come_after_it(
+async def test_a_cancelled_sync_continues_and_later_writes_are_ordered_after_it(
     autojump_clock, cluster, on_alone
 ):
     async with on_alone() as mount:

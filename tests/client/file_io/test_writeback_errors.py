@@ -1,4 +1,4 @@
-"""What was answered and then lost: everybody who has it open is told, once."""
+"""Write-back errors: the loss of an acknowledged change is reported once to each open file."""
 
 import os
 from contextlib import suppress
@@ -24,7 +24,8 @@ async def refused(call, *arguments, **named):
 
 
 class TestErrors:
-    """The table alone. ``one`` and ``two`` are open when something is lost, ``later`` is not."""
+    """Unit tests of the table. ``one`` and ``two`` are open at the time of the error; ``later`` is
+    not."""
 
     def make(self):
         return WritebackErrors(lambda inodes: ["one", "two"] if FILE in inodes else [])
@@ -36,7 +37,7 @@ class TestErrors:
             return True
         return False
 
-    def test_each_open_file_is_told_once(self):
+    def test_an_error_is_reported_once_to_each_open_file(self):
         errors = self.make()
         assert not self.is_told(errors, "one")
         errors.add([FILE], FULL)
@@ -44,7 +45,7 @@ class TestErrors:
         errors.add([FILE], FULL)
         assert self.is_told(errors, "one"), "that is another one"
 
-    def test_who_opens_it_later_is_told_what_nobody_was(self):
+    def test_a_later_open_receives_an_unreported_error(self):
         errors = self.make()
         errors.add([FILE], FULL)
         assert not self.is_told(errors, "later", closes=True)
@@ -52,14 +53,14 @@ class TestErrors:
         assert not self.is_told(errors, "later still")
         assert self.is_told(errors, "one", closes=True)
 
-    def test_who_was_told_in_another_way_is_not_told_again(self):
+    def test_an_error_reported_in_another_way_is_not_repeated(self):
         errors = self.make()
         errors.add([FILE], FULL)
         errors.reported(FILE, "one", TideError(Code.INVALID, "of something else"))
         errors.reported(FILE, "two", FULL)
         assert [self.is_told(errors, who) for who in ("two", "one")] == [0, 1]
 
-    def test_what_nobody_heard_is_left_to_the_unmount(self):
+    def test_unreported_errors_are_left_to_the_unmount(self):
         errors = self.make()
         errors.add([FILE, FILE + 1], FULL)
         assert self.is_told(errors, "one")
@@ -70,7 +71,7 @@ class TestErrors:
         assert errors.take_unreported() == [FULL]
         assert errors.take_unreported() == []
 
-    def test_nothing_is_left_of_what_all_know(self):
+    def test_an_error_is_dropped_once_reported_and_all_files_are_closed(self):
         errors = self.make()
         errors.add([FILE], FULL)
         assert self.is_told(errors, "one")
@@ -81,8 +82,8 @@ class TestErrors:
 
 
 @pytest.mark.parametrize("locked", [False, True])
-async def test_a_close_says_that_mail_is_lost(autojump_clock, cluster, on, locked):
-    """What was appended is committed when the turn ends, and there is no room."""
+async def test_close_reports_a_lost_append(autojump_clock, cluster, on, locked):
+    """The append is committed when the append lock is released, and the commit finds no space."""
     async with on("nfs") as mount:
         flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
         _, opened = await mount.create(ROOT, b"mbox", 0o644, flags, ME)
@@ -98,7 +99,7 @@ async def test_a_close_says_that_mail_is_lost(autojump_clock, cluster, on, locke
 
 
 async def rename_too_late(mount, cluster):
-    """The mount renames a file, and is cut off; another one takes the file away meanwhile."""
+    """Rename a file locally, expire the session, and let another client rename the same file."""
     await has_alone(mount)
     with suppress(TideError):
         await mount.lookup(ROOT, b"letter")
@@ -111,9 +112,7 @@ async def rename_too_late(mount, cluster):
     cluster.apply(meta.Rename(ROOT, b"draft", ROOT, b"theirs", 0))
 
 
-async def test_fsync_of_a_directory_says_that_a_rename_was_refused(
-    autojump_clock, cluster, on, caplog
-):
+async def test_fsync_of_a_directory_reports_a_refused_rename(autojump_clock, cluster, on, caplog):
     async with on("strict", write_back=True) as mount:
         await mount.lookup(ROOT, b".")
         before = (await mount.opendir(ROOT)).handle
@@ -129,7 +128,7 @@ async def test_fsync_of_a_directory_says_that_a_rename_was_refused(
     caplog.clear()
 
 
-async def test_who_syncs_a_directory_later_hears_what_nobody_did(
+async def test_a_later_directory_fsync_receives_an_unreported_error(
     autojump_clock, cluster, on, caplog
 ):
     async with on("strict", write_back=True) as mount:
@@ -141,7 +140,7 @@ async def test_who_syncs_a_directory_later_hears_what_nobody_did(
     caplog.clear()
 
 
-async def test_the_unmount_says_what_nobody_else_heard(autojump_clock, cluster, on, caplog):
+async def test_the_unmount_reports_unreported_errors(autojump_clock, cluster, on, caplog):
     async with on("strict", write_back=True) as mount:
         await rename_too_late(mount, cluster)
         await trio.sleep(2 * WRITE_BACK_MS / 1000)
@@ -149,7 +148,7 @@ async def test_the_unmount_says_what_nobody_else_heard(autojump_clock, cluster, 
     caplog.clear()
 
 
-async def test_all_who_have_a_file_open_are_told(autojump_clock, cluster, on, caplog):
+async def test_an_error_is_reported_to_every_open_handle(autojump_clock, cluster, on, caplog):
     async with on("strict", write_back=True) as mount:
         await has_alone(mount)
         inode, one = await make(mount)

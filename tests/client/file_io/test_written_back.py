@@ -1,4 +1,4 @@
-"""What a mount changes here first: the servers come to the same, and nobody sees it half."""
+"""Write-back: the servers reach the client's state, and no client sees a partial result."""
 
 import os
 from contextlib import asynccontextmanager, suppress
@@ -25,7 +25,7 @@ ROOT = 1
 
 @pytest.fixture
 def on_alone(on):
-    """Mounts in mode strict; the first one has the root for itself."""
+    """Mounts in mode ``strict`` by default; the first holds a write lease on the root."""
 
     @asynccontextmanager
     async def mount(*modes):
@@ -37,7 +37,7 @@ def on_alone(on):
 
 
 async def has_alone(mount):
-    """Who changes a directory again and again has it alone soon."""
+    """Acquire a write lease on the root by changing the directory repeatedly."""
     for _ in range(10):
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(ROOT, b"first")
@@ -65,13 +65,13 @@ async def make(mount, name=b"file", data=b"bytes", parent=ROOT):
 
 
 def compare(cluster, mount):
-    """All that is believed here for certain, field by field."""
+    """Assert that all attributes cached under a write lease match the servers' attributes."""
     for inode in cluster.state.tables.inodes.all():
         if mount.vfs.attributes.has_write_lease(inode.number):
             assert mount.vfs.attributes.peek(inode.number).attributes == inode.attributes()
 
 
-async def test_who_has_a_directory_alone_asks_nobody(autojump_clock, cluster, on_alone):
+async def test_changes_under_a_write_lease_send_no_requests(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         for name in (b"a", b"b", b"folder"):
             with suppress(TideError):
@@ -93,10 +93,10 @@ async def test_who_has_a_directory_alone_asks_nobody(autojump_clock, cluster, on
         compare(cluster, mount)
 
 
-async def test_space_is_asked_for_a_file_that_the_servers_do_not_know(
+async def test_space_requests_work_on_inodes_that_are_not_written_back_yet(
     autojump_clock, cluster, on_alone
 ):
-    """As a linker does, with what it is about to write; and df(1), of a new directory."""
+    """A linker preallocates its output file, and df(1) may query a new directory."""
     async with on_alone() as mount:
         _, handle = await make(mount, data=b"")
         await mount.fallocate(handle, 0, 0, 10_000)
@@ -105,7 +105,7 @@ async def test_space_is_asked_for_a_file_that_the_servers_do_not_know(
         assert cluster.state.lookup(ROOT, b"file").attributes.size == 10_000
 
 
-async def test_a_new_file_that_needs_a_chunk_asks_nobody(autojump_clock, cluster, on_alone):
+async def test_a_new_file_that_needs_a_chunk_sends_no_requests(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         data = bytes(range(256)) * 100
         inode, handle = await make(mount, data=data[:5_000])
@@ -129,13 +129,13 @@ async def test_a_new_file_that_needs_a_chunk_asks_nobody(autojump_clock, cluster
         assert bytes(await mount.read(opened.handle, 0, len(data))) == data
 
 
-async def test_what_is_in_a_directory_is_claimed_at_once(autojump_clock, cluster, on):
-    """As after a new mount: who removes one name after the other asks for each only at first."""
+async def test_write_leases_on_directory_entries_are_acquired_in_bulk(autojump_clock, cluster, on):
+    """As on a fresh mount: of many consecutive removals, only the first few send a request each."""
     async with on("strict", "strict", write_back=True) as (maker, mount):
         for number in range(40):
             await maker.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
         await maker.vfs.beforehand.flush()
-        cluster.leases.clear()  # as if it had gone
+        cluster.leases.clear()  # as if the creating client had unmounted
         for number in range(40):
             await mount.lookup(ROOT, b"%d" % number)
         found = calls(cluster)
@@ -161,7 +161,7 @@ async def remove_tree(mount, directories):
         await trio.sleep(0.01)
 
 
-async def test_a_tree_of_small_directories_is_removed_here_first(autojump_clock, cluster, on):
+async def test_a_tree_of_small_directories_is_removed_with_write_back(autojump_clock, cluster, on):
     directories = [b"%d" % number for number in range(20)]
     async with on("strict", "strict", write_back=True) as (one, other):
         for directory in directories:
@@ -169,7 +169,7 @@ async def test_a_tree_of_small_directories_is_removed_here_first(autojump_clock,
             for name in (b"a", b"b"):
                 await one.mknod(made, name, Kind.FILE, 0o644, 0, ME)
         await one.vfs.beforehand.flush()
-        cluster.leases.clear()  # as if it had gone
+        cluster.leases.clear()  # as if the creating client had unmounted
         calls(cluster)
         await remove_tree(other, directories[:10])
         assert calls(cluster).count("Unlink") < 5, "nobody else uses them"
@@ -177,9 +177,7 @@ async def test_a_tree_of_small_directories_is_removed_here_first(autojump_clock,
         assert cluster.state.attributes(ROOT).size == 10
 
 
-async def test_small_files_that_are_read_one_after_the_other_come_together(
-    autojump_clock, cluster, on
-):
+async def test_small_files_read_in_sequence_are_fetched_together(autojump_clock, cluster, on):
     async with on("strict", "strict", write_back=True) as (maker, mount):
         for number in range(100):
             await maker.mknod(ROOT, b"%d" % number, Kind.FILE, 0o644, 0, ME)
@@ -188,7 +186,7 @@ async def test_small_files_that_are_read_one_after_the_other_come_together(
             await maker.write(handle, 0, b"%d bytes" % number)
             await maker.release(handle)
         await maker.vfs.beforehand.flush()
-        cluster.leases.clear()  # as if it had gone
+        cluster.leases.clear()  # as if the creating client had unmounted
         calls(cluster)
         for number in range(100):
             inode = (await mount.lookup(ROOT, b"%d" % number)).attributes.inode
@@ -201,9 +199,7 @@ async def test_small_files_that_are_read_one_after_the_other_come_together(
         assert found.count("GetContent") + found.count("Open") == 0
 
 
-async def test_who_reads_whole_directories_gets_each_with_its_first_file(
-    autojump_clock, cluster, on
-):
+async def test_a_tree_scan_fetches_each_directory_with_its_first_file(autojump_clock, cluster, on):
     """As ``grep -r`` does. The kernel knows all names from the listings, and looks up none."""
     async with on("nfs", "strict") as (maker, mount):
         directories = []
@@ -230,10 +226,10 @@ async def test_who_reads_whole_directories_gets_each_with_its_first_file(
 
 
 async def make_large(mount, cluster, data):
-    """A file with chunks that the servers know, opened, and written to once."""
+    """Create and sync a file with chunks, write to it once, and return its inode and handle."""
     inode, handle = await make(mount, data=data)
     await mount.fsync(handle, False)
-    assert await mount.write(handle, 0, data[:10]) == 10  # now this mount has it alone
+    assert await mount.write(handle, 0, data[:10]) == 10  # acquires the write lease
     await mount.vfs.beforehand.flush()
     calls(cluster)
     return inode, handle
@@ -242,7 +238,7 @@ async def make_large(mount, cluster, data):
 LARGE = bytes(range(256)) * 100
 
 
-async def test_a_file_with_chunks_is_changed_here_first(autojump_clock, cluster, on_alone):
+async def test_a_file_with_chunks_is_changed_with_write_back(autojump_clock, cluster, on_alone):
     async with on_alone("strict", "strict") as (mount, other):
         inode, handle = await make_large(mount, cluster, LARGE)
         for start in (100, 20_000, len(LARGE)):
@@ -259,7 +255,7 @@ async def test_a_file_with_chunks_is_changed_here_first(autojump_clock, cluster,
 
 
 async def test_a_file_may_be_written_to_between_other_changes(autojump_clock, cluster, on_alone):
-    """Each of them has its place in the log, and the first takes all bytes along."""
+    """Each change has its own position in the log, and the first carries all the data."""
     for is_new in (True, False):
         async with on_alone() as mount:
             if is_new:
@@ -278,7 +274,7 @@ async def test_a_file_may_be_written_to_between_other_changes(autojump_clock, cl
             assert calls(cluster) == []
 
 
-async def test_a_file_goes_on_behind_a_chunk_and_is_written_before_it(
+async def test_a_file_is_extended_into_a_new_chunk_and_then_written_before_it(
     autojump_clock, cluster, on_alone, small, caplog
 ):
     with small():
@@ -297,7 +293,7 @@ async def test_a_file_goes_on_behind_a_chunk_and_is_written_before_it(
     assert "refused" not in caplog.text
 
 
-async def test_an_fsync_of_one_message_is_brought_along_by_it(autojump_clock, cluster, on_alone):
+async def test_a_sync_is_piggybacked_on_a_single_write_request(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         _, handle = await make_large(mount, cluster, LARGE)
         await mount.fsync(handle, False)
@@ -316,10 +312,10 @@ async def test_an_fsync_of_one_message_is_brought_along_by_it(autojump_clock, cl
         assert chunk.synced == chunk.data
 
 
-async def test_who_opens_a_file_after_its_lock_was_lost_reads_it(
+async def test_a_file_can_be_reopened_and_read_after_its_lock_was_lost(
     autojump_clock, cluster, on_alone, caplog
 ):
-    """What was written under the lock and kept is lost, and told to who held it, only."""
+    """Data buffered under the lock is lost, and only the lock holder receives the error."""
     async with on_alone("strict", "strict") as (mount, other):
         inode, handle = await make_large(mount, cluster, LARGE)
         lock = LockRange(True, 0, 1 << 62, 7)
@@ -341,10 +337,10 @@ async def test_who_opens_a_file_after_its_lock_was_lost_reads_it(
     caplog.clear()
 
 
-async def test_who_cannot_have_a_file_again_does_not_insist(
+async def test_a_contested_write_lease_is_not_retried_indefinitely(
     autojump_clock, cluster, on_alone, caplog
 ):
-    """Whoever changes it now may wait until this mount has let go."""
+    """The client that is changing the file may be waiting for this mount to release it."""
     async with on_alone() as mount:
         _, handle = await make_large(mount, cluster, LARGE)
         await mount.write(handle, 5, b"kept")
@@ -357,8 +353,8 @@ async def test_who_cannot_have_a_file_again_does_not_insist(
     caplog.clear()
 
 
-async def test_bytes_that_are_refused_are_not_waited_for(autojump_clock, cluster, on_alone, caplog):
-    """As those of a file that is gone."""
+async def test_refused_data_does_not_block_later_changes(autojump_clock, cluster, on_alone, caplog):
+    """An example is the data of a deleted file."""
     async with on_alone() as mount:
         _, handle = await make_large(mount, cluster, LARGE)
         mount.known_to_answer("write", handle, 0, b"for nobody")
@@ -374,7 +370,7 @@ async def test_bytes_that_are_refused_are_not_waited_for(autojump_clock, cluster
     caplog.clear()
 
 
-async def test_what_is_appended_to_a_log_is_told_later(autojump_clock, cluster, on_alone):
+async def test_commits_of_appends_are_deferred(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         inode, _ = await make_large(mount, cluster, LARGE)
         handle = (await mount.open(inode, os.O_WRONLY | os.O_APPEND)).handle
@@ -388,7 +384,7 @@ async def test_what_is_appended_to_a_log_is_told_later(autojump_clock, cluster, 
         assert cluster.content(inode) == LARGE + b"first" + b"line" * 20
 
 
-async def test_bytes_that_are_kept_outlive_the_session(autojump_clock, cluster, on_alone, caplog):
+async def test_buffered_data_outlives_the_session(autojump_clock, cluster, on_alone, caplog):
     async with on_alone() as mount:
         inode, handle = await make_large(mount, cluster, LARGE)
         await mount.write(handle, 5, b"kept")
@@ -398,7 +394,7 @@ async def test_bytes_that_are_kept_outlive_the_session(autojump_clock, cluster, 
     assert "refused" not in caplog.text
 
 
-async def test_bytes_that_are_kept_do_not_replace_later_ones(
+async def test_buffered_data_does_not_overwrite_later_writes(
     autojump_clock, cluster, on_alone, caplog
 ):
     async with on_alone("strict", "uncached") as (mount, other):
@@ -411,7 +407,7 @@ async def test_bytes_that_are_kept_do_not_replace_later_ones(
         with pytest.raises(TideError) as caught:
             await mount.fsync(handle, False)
         assert caught.value.code is Code.STALE_VERSION
-        await mount.fsync(handle, False)  # that was said
+        await mount.fsync(handle, False)  # the error has been reported
         assert cluster.content(inode) == b"their bytes" + LARGE[11:]
         assert bytes(await mount.read(handle, 0, 11)) == b"their bytes"
         assert await mount.write(handle, 0, b"mine") == 4
@@ -421,7 +417,7 @@ async def test_bytes_that_are_kept_do_not_replace_later_ones(
     caplog.clear()
 
 
-async def test_a_batch_whose_answer_was_lost_with_the_session_is_not_sent_twice(
+async def test_a_batch_whose_reply_was_lost_with_the_session_is_not_sent_twice(
     autojump_clock, cluster, on_alone, monkeypatch, caplog
 ):
     async with on_alone("strict", "uncached") as (mount, other):
@@ -448,8 +444,8 @@ async def test_a_batch_whose_answer_was_lost_with_the_session_is_not_sent_twice(
     assert "refused" not in caplog.text
 
 
-async def test_a_new_file_of_which_a_part_was_forgotten_may_grow(autojump_clock, cluster, on_alone):
-    """As if memory were needed for other things."""
+async def test_a_partly_evicted_new_file_can_grow(autojump_clock, cluster, on_alone):
+    """The eviction simulates memory pressure."""
     async with on_alone() as mount:
         inode, handle = await make(mount, data=LARGE[:5_000])
         mount.vfs.files.peek(inode).drop_clean()
@@ -459,7 +455,7 @@ async def test_a_new_file_of_which_a_part_was_forgotten_may_grow(autojump_clock,
         assert cluster.content(inode) == LARGE
 
 
-async def test_the_servers_know_soon(autojump_clock, cluster, on_alone):
+async def test_changes_are_written_back_soon(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         inode, _ = await make(mount)
         calls(cluster)
@@ -468,7 +464,7 @@ async def test_the_servers_know_soon(autojump_clock, cluster, on_alone):
         assert cluster.content(inode) == b"bytes"
 
 
-async def test_the_servers_know_soon_what_was_done_while_a_batch_was_sent(
+async def test_changes_made_while_a_batch_is_in_flight_are_written_back_soon(
     autojump_clock, cluster, on_alone
 ):
     async with on_alone() as mount:
@@ -483,8 +479,9 @@ async def test_the_servers_know_soon_what_was_done_while_a_batch_was_sent(
         assert cluster.state.tables.inodes.require(inode).mode == 0o600
 
 
-async def test_who_looks_sees_all_that_was_done_before(autojump_clock, cluster, on_alone):
-    """Never an effect before its cause: what is told is told from the beginning."""
+async def test_a_reader_sees_all_earlier_changes(autojump_clock, cluster, on_alone):
+    """An effect is never visible before its cause, because the log is always sent from its
+    start."""
     async with on_alone("strict", "strict") as (maker, other):
         with suppress(TideError):
             await maker.lookup(ROOT, b"folder")
@@ -496,8 +493,10 @@ async def test_who_looks_sees_all_that_was_done_before(autojump_clock, cluster, 
         assert (await other.getattr(inode, None)).attributes.size == 5
 
 
-async def test_who_looks_waits_until_the_servers_can_take_it(autojump_clock, cluster, on_alone):
-    """Their disk is full for a while."""
+async def test_a_reader_waits_until_the_servers_accept_the_write_back(
+    autojump_clock, cluster, on_alone
+):
+    """The metaservers' disk is temporarily full."""
     async with on_alone("strict", "strict") as (maker, other):
         await make(maker)
         full = TideError(Code.NO_SPACE, "the disk with the metadata is full")
@@ -505,7 +504,9 @@ async def test_who_looks_waits_until_the_servers_can_take_it(autojump_clock, clu
         assert (await other.lookup(ROOT, b"file")).attributes.size == 5
 
 
-async def test_a_directory_that_others_look_at_is_left_to_all(autojump_clock, cluster, on_alone):
+async def test_a_shared_directory_gets_no_write_lease_during_the_backoff(
+    autojump_clock, cluster, on_alone
+):
     async with on_alone("strict", "strict") as (maker, other):
         await other.getattr(ROOT, None)
         calls(cluster)
@@ -518,7 +519,7 @@ async def test_a_directory_that_others_look_at_is_left_to_all(autojump_clock, cl
         assert "Claim" in calls(cluster)
 
 
-async def test_a_session_that_is_lost_takes_nothing_along(autojump_clock, cluster, on_alone):
+async def test_a_lost_session_loses_no_changes(autojump_clock, cluster, on_alone):
     async with on_alone() as mount:
         inode, _ = await make(mount)
         mount.meta.lose_session()
@@ -526,10 +527,10 @@ async def test_a_session_that_is_lost_takes_nothing_along(autojump_clock, cluste
         assert cluster.content(inode) == b"bytes"
 
 
-async def test_a_leader_knows_of_each_session_that_has_something_to_tell(
+async def test_the_leader_knows_every_session_with_unsent_changes(
     autojump_clock, cluster, on_alone
 ):
-    """Else a new one would answer others before it has heard of it."""
+    """Otherwise a new leader would answer other clients before it received those changes."""
     async with on_alone() as mount:
         mount.meta.lose_session()
         await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
@@ -539,7 +540,7 @@ async def test_a_leader_knows_of_each_session_that_has_something_to_tell(
         assert mount.meta.session in cluster.state.sessions_with_logs()
 
 
-async def test_what_others_have_changed_meanwhile_stays(autojump_clock, cluster, on_alone, caplog):
+async def test_concurrent_remote_changes_are_preserved(autojump_clock, cluster, on_alone, caplog):
     async with on_alone("strict", "uncached") as (mount, _):
         inode, handle = await make(mount, data=b"old")
         await mount.fsync(handle, False)
@@ -558,7 +559,7 @@ async def test_what_others_have_changed_meanwhile_stays(autojump_clock, cluster,
 
 
 async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
-    """Also when something is in it before there are numbers for new inodes."""
+    """This also applies if the log has entries before inode numbers are reserved."""
     async with on_alone() as mount:
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await trio.sleep(3 * WRITE_BACK_MS / 1000)
@@ -575,7 +576,9 @@ async def test_a_log_begins_once(autojump_clock, cluster, on_alone, caplog):
     assert "refused" not in caplog.text
 
 
-async def test_numbers_are_renewed(autojump_clock, cluster, on_alone, monkeypatch):
+async def test_reserved_inode_numbers_are_replenished(
+    autojump_clock, cluster, on_alone, monkeypatch
+):
     async with on_alone() as mount:
         beforehand = mount.vfs.beforehand
         beforehand._sender.next_inode = beforehand._sender._end_inode - 2
@@ -590,7 +593,7 @@ async def test_numbers_are_renewed(autojump_clock, cluster, on_alone, monkeypatc
         assert [cluster.state.lookup(ROOT, b"%d" % n).attributes.inode for n in range(6)] == inodes
 
 
-# --- beside the state, with any operations -------------------------------------------------------
+# --- random operations, compared with the servers' state
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
 PLACES = st.integers(0, 3)
@@ -622,7 +625,7 @@ STEPS = st.one_of(
 
 
 class Tree:
-    """One mount that changes, and one that looks now and then."""
+    """One mount that makes changes, and one that reads occasionally."""
 
     def __init__(self, cluster, mount, other):
         self.cluster, self.mount, self.other = cluster, mount, other
@@ -710,7 +713,7 @@ class Tree:
             await self.mount.release(opened.handle)
 
     async def look(self, place):
-        """Another mount lists a directory, and finds it as the one that changes it does."""
+        """Assert that both mounts list the directory identically."""
         listings = []
         for mount in (self.other, self.mount):
             opened = await mount.opendir(self.directory(place))
@@ -725,7 +728,7 @@ class Tree:
         compare(self.cluster, self.mount)
 
     async def lose(self):
-        """Nobody else has changed anything: all of it must be as if nothing had happened."""
+        """Lose the session. No other client has changed anything, so there must be no effect."""
         self.mount.meta.lose_session()
 
     async def sleep(self, seconds):
@@ -738,7 +741,9 @@ class Tree:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(st.lists(STEPS, max_size=25), st.integers(0, 1000))
-def test_the_servers_come_to_the_same(new_cluster, mount_on, caplog, script, seed):
+def test_the_servers_converge_to_the_state_of_the_client(
+    new_cluster, mount_on, caplog, script, seed
+):
     async def main():
         cluster = new_cluster(seed)
         async with mount_on(cluster, "strict", "strict", write_back=True) as (mount, other):
