@@ -1,4 +1,4 @@
-"""How a mount is asked for: of the kernel, and of fusermount3."""
+"""Requesting a mount from the kernel and from fusermount3."""
 
 import os
 
@@ -30,7 +30,7 @@ def test_the_flags_of_mount(words, flags):
 
 
 @pytest.mark.parametrize("uid", [0, 1234])
-def test_the_words_for_fusermount(uid, monkeypatch):
+def test_the_options_for_fusermount(uid, monkeypatch):
     monkeypatch.setattr(module.os, "geteuid", lambda: uid)
     words = fuse_options("/a,b\\c", parse_options([""]))
     assert "fsname=tidefs:/a\\,b\\\\\\\\c" in words, "it takes one backslash of each pair away"
@@ -52,14 +52,14 @@ def test_labels_are_for_selinux(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("word", ["nosymfollow", "context=a:b:c", "defcontext=a:b:c"])
-def test_what_only_root_may_ask_for(word, monkeypatch):
+def test_options_that_require_root(word, monkeypatch):
     monkeypatch.setattr(module.os, "geteuid", lambda: 1234)
     with pytest.raises(TideError, match="only root") as failed:
         attach("/nowhere", "x", parse_options([word]))
     assert failed.value.code is Code.NOT_PERMITTED
 
 
-def test_what_is_missing_is_said(monkeypatch, tmp_path):
+def test_a_missing_device_or_fusermount_is_reported(monkeypatch, tmp_path):
     monkeypatch.setattr(module, "DEVICE", str(tmp_path / "fuse"))
     monkeypatch.setattr(module.os, "geteuid", lambda: 0)
     with pytest.raises(TideError) as failed:

@@ -4,7 +4,7 @@ from tidefs.client.fuse.loop import BUSY_POLL_S, POLLS_SKIPPED_MAX, BusyPoll
 
 
 class Device:
-    """Each look takes 1 us; a request comes so many looks after the last one."""
+    """Each poll takes 1 us; a request arrives after ``after`` empty polls."""
 
     def __init__(self, after):
         self.after = after
@@ -22,13 +22,13 @@ class Device:
         return 7
 
 
-def test_what_comes_soon_is_waited_for():
+def test_polling_catches_a_request_that_arrives_soon():
     device = Device(after=20)
     busy_poll = BusyPoll(lambda: device.now_s)
     assert [busy_poll.poll(device.look) for _ in range(100)] == [7] * 100
 
 
-def test_looking_in_vain_becomes_rare_and_comes_back():
+def test_unsuccessful_polling_backs_off_and_resumes():
     device = Device(after=1 << 60)
     busy_poll = BusyPoll(lambda: device.now_s)
     for _ in range(10_000):
@@ -40,8 +40,8 @@ def test_looking_in_vain_becomes_rare_and_comes_back():
     assert answers[-9:] == [7] * 9
 
 
-def test_a_cpu_that_others_want_is_left_to_them():
-    """Each look takes longer than polling may, though a request is there then."""
+def test_polling_backs_off_on_a_contended_cpu():
+    """Each poll finds a request, but takes longer than the polling time limit."""
     device = Device(after=0)
     now_s = 0.0
 

@@ -1,4 +1,4 @@
-"""What the kernel is told around the operations of a driver."""
+"""Kernel invalidations around the operations of a driver."""
 
 from collections import defaultdict
 from types import SimpleNamespace
@@ -14,7 +14,7 @@ DIRECTORY, FILE = 7, 8
 
 
 class Leases:
-    """Notes which names come into doubt."""
+    """Records the dentries that are expired."""
 
     changing_thread = 0
 
@@ -39,7 +39,7 @@ class Leases:
     ("code", "doubted"),
     [(Code.NOT_EMPTY, []), (Code.NO_ENTRY, []), (Code.TIMED_OUT, [(DIRECTORY, b"name")])],
 )
-async def test_a_name_is_in_doubt_only_when_it_may_be_gone(code, doubted):
+async def test_a_dentry_is_expired_only_if_it_may_have_been_removed(code, doubted):
     async def refuse():
         raise TideError(code, "asked for")
 

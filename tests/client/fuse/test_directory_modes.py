@@ -1,4 +1,4 @@
-"""Directories with a mode of their own: by which numbers the kernel calls what is in them."""
+"""Directories with their own consistency mode: the node IDs that the kernel uses inside them."""
 
 import errno
 import socket
@@ -30,7 +30,7 @@ TRUST_MS = 5_000
 
 
 class Kernel:
-    """The other end of the device, and the file systems of two modes over the same inodes."""
+    """The kernel's end of the device, with file systems in two modes that share their inodes."""
 
     modes: DirectoryModes
     coherence: KernelCoherence | None
@@ -58,7 +58,7 @@ class Kernel:
         return self.other
 
     async def ask(self, opcode: Opcode, node: int, arguments: bytes) -> tuple[int, bytes]:
-        """The errno, and what follows the header of the reply."""
+        """Send a request, and return the errno and the body of the reply."""
         self.tell(opcode, node, arguments)
         await trio.testing.wait_all_tasks_blocked(0.001)
         reply = self._end.recv(1 << 17)
@@ -71,7 +71,7 @@ class Kernel:
         self._end.send(header + arguments)
 
     async def lookup(self, directory: int, name: bytes) -> tuple[int, int, int]:
-        """By which number the kernel knows it, its inode number, and how long it is believed."""
+        """Return the entry's node ID, inode number and attribute timeout in seconds."""
         number, entry = await self.ask(Opcode.LOOKUP, directory, name + b"\0")
         assert not number
         node, _, _, attributes_s, _, _, inode = struct.unpack_from("=QQQQIIQ", entry)
@@ -80,7 +80,7 @@ class Kernel:
 
 @pytest.fixture
 def own_mode() -> str:
-    """The one with which the mount begins."""
+    """The mode with which the mount starts."""
     return "nfs"
 
 
@@ -103,7 +103,7 @@ async def kernel(own_mode: str) -> AsyncIterator[Kernel]:
             nursery.cancel_scope.cancel()
 
 
-async def test_what_is_in_a_directory_has_the_number_of_its_mode(kernel):
+async def test_entries_have_node_ids_of_the_mode_of_their_directory(kernel):
     assert await kernel.lookup(ROOT, b"plain") == (PLAIN, PLAIN, 5)
     for _ in range(2):
         assert await kernel.lookup(ROOT, b"inner") == (OTHER | INNER, INNER, 0)
@@ -116,7 +116,7 @@ async def test_what_is_in_a_directory_has_the_number_of_its_mode(kernel):
     assert await kernel.lookup(INNER, b"file") == (FILE, FILE, 5)
 
 
-async def test_a_listing_leaves_to_a_lookup_what_may_be_in_another_mode(kernel):
+async def test_a_listing_omits_the_node_id_of_an_entry_in_another_mode(kernel):
     number, opened = await kernel.ask(Opcode.OPENDIR, ROOT, bytes(8))
     (handle,) = struct.unpack_from("=Q", opened)
     asked = s.READ_IN.pack(handle, 0, 4096, 0, 0, 0)
@@ -132,7 +132,7 @@ async def test_a_listing_leaves_to_a_lookup_what_may_be_in_another_mode(kernel):
     assert found == {b".": (0, 1), b"..": (0, 1), b"inner": (0, INNER), b"plain": (PLAIN, PLAIN)}
 
 
-async def test_what_the_kernel_forgets_is_told_to_who_told_it(kernel):
+async def test_a_forget_is_routed_to_the_mode_that_answered_the_lookup(kernel):
     await kernel.lookup(ROOT, b"inner")
     await kernel.lookup(OTHER | INNER, b"file")
     assert kernel.own.forgotten == {INNER: 1}, "it was not told of it in this mode"
@@ -145,7 +145,7 @@ async def test_what_the_kernel_forgets_is_told_to_who_told_it(kernel):
     assert kernel.other.forgotten == {INNER: 1, FILE: 7}
 
 
-async def test_a_mode_with_promises_knows_what_the_kernel_has_of_it(kernel):
+async def test_a_mode_with_leases_tracks_what_the_kernel_caches(kernel):
     kernel.own.nodes[INNER].caching = "strict"
     await kernel.lookup(ROOT, b"inner")
     (strict,) = kernel.modes.others()
@@ -157,8 +157,8 @@ async def test_a_mode_with_promises_knows_what_the_kernel_has_of_it(kernel):
 
 
 @pytest.mark.parametrize("own_mode", ["strict"])
-async def test_a_name_is_promised_by_who_has_its_directory(kernel):
-    """Who looks at it again does not hold the directory, and must not be told to believe it."""
+async def test_a_dentry_is_covered_by_the_lease_of_the_parent_directory(kernel):
+    """A revalidating thread does not hold the directory, so the reply must not be cacheable."""
 
     async def name_trust_s():
         _, entry = await kernel.ask(Opcode.LOOKUP, ROOT, b"inner\0")
@@ -173,7 +173,7 @@ async def test_a_name_is_promised_by_who_has_its_directory(kernel):
         kernel.tell(Opcode.FORGET, OTHER | INNER, s.FORGET_IN.pack(3))
 
 
-async def test_nothing_leads_from_one_mode_to_another(kernel):
+async def test_rename_and_link_across_modes_fail_with_exdev(kernel):
     await kernel.lookup(ROOT, b"inner")
     names = b"plain\0new\0"
     for here, there in ((ROOT, OTHER | INNER), (OTHER | INNER, ROOT)):
@@ -185,7 +185,7 @@ async def test_nothing_leads_from_one_mode_to_another(kernel):
     assert (await kernel.lookup(OTHER | INNER, b"new"))[0] == OTHER | FILE
 
 
-async def test_a_mode_that_cannot_be_opened_is_said_and_tried_again(kernel, caplog):
+async def test_a_mode_that_cannot_be_opened_is_logged_and_retried(kernel, caplog):
     kernel.refusal = TideError(Code.IN_USE, "the folder is used by another mount")
     number, _ = await kernel.ask(Opcode.LOOKUP, ROOT, b"inner\0")
     assert number == errno.EOPNOTSUPP

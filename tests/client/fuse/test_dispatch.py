@@ -1,4 +1,4 @@
-"""Requests of the kernel that wait for an answer: told, interrupted, at the end, with a bug."""
+"""Pending kernel requests: completion, interruption, shutdown and internal errors."""
 
 import errno
 import logging
@@ -29,7 +29,7 @@ TIMEOUT_S = dispatch.INTERRUPT_TIMEOUT_MS / 1000
 
 
 class Asked(MemoryFileSystem):
-    """Lookups are answered when the test says so; ``now`` is known at once."""
+    """Lookups complete when the test resolves them; the name ``now`` is answered immediately."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -58,7 +58,8 @@ class Asked(MemoryFileSystem):
 
 
 class Kernel:
-    """The other end of the device: a socket that keeps messages apart, as /dev/fuse does."""
+    """The kernel's end of the device: a socket that preserves message boundaries, like
+    /dev/fuse."""
 
     def __init__(self, end: socket.socket, file_system: Asked, loop: Loop) -> None:
         self._end = end
@@ -84,7 +85,7 @@ class Kernel:
         self.send(Opcode.INTERRUPT, struct.pack("=Q", unique))
 
     def replies(self) -> list[tuple[int, int]]:
-        """All that came by now: number of the request and errno."""
+        """Return the request ID and errno of every reply received so far."""
         found = []
         while True:
             try:
@@ -113,7 +114,7 @@ async def served() -> AsyncIterator[Kernel]:
 
 
 async def asked(kernel: Kernel, *names: bytes) -> list[int]:
-    """The numbers of lookups that wait."""
+    """Send lookups that stay pending, and return their request IDs."""
     uniques = [kernel.lookup(name) for name in names]
     await until_quiet()
     assert set(names) <= kernel.file_system.asked.keys()
@@ -122,7 +123,7 @@ async def asked(kernel: Kernel, *names: bytes) -> list[int]:
 
 
 async def until_quiet() -> None:
-    """What was sent is read, and what can be done without an answer is done."""
+    """Wait until all requests are read and all tasks are blocked."""
     for _ in range(3):
         await trio.testing.wait_all_tasks_blocked(0.001)
 
@@ -132,7 +133,7 @@ async def sleeps_and_says(value):
     return value
 
 
-async def test_it_is_told_in_the_call_that_tells():
+async def test_the_reply_is_sent_in_the_call_that_resolves_the_future():
     async with served() as kernel:
         one, two = await asked(kernel, b"one", b"two")
         kernel.file_system.asked[b"two"].resolve(KNOWN)
@@ -142,7 +143,7 @@ async def test_it_is_told_in_the_call_that_tells():
         assert not kernel.dispatcher.waiting
 
 
-async def test_what_is_told_already_is_answered_at_once():
+async def test_a_resolved_future_is_answered_immediately():
     async with served() as kernel:
         unique = kernel.lookup(b"told")
         await until_quiet()
@@ -150,7 +151,7 @@ async def test_what_is_told_already_is_answered_at_once():
         assert not kernel.dispatcher.waiting
 
 
-async def test_others_are_served_behind_a_request_that_waits():
+async def test_a_pending_request_does_not_block_later_ones():
     async with served() as kernel:
         kernel.lookup(b"one")
         other = kernel.lookup(b"now")
@@ -158,7 +159,7 @@ async def test_others_are_served_behind_a_request_that_waits():
         assert kernel.replies() == [(other, 0)]
 
 
-async def test_an_answer_that_takes_longer_goes_on_as_a_task(autojump_clock):
+async def test_a_slow_answer_continues_as_a_task(autojump_clock):
     async with served() as kernel:
         (one,) = await asked(kernel, b"one")
         kernel.file_system.asked[b"one"].resolve(sleeps_and_says(KNOWN))
@@ -171,13 +172,13 @@ async def test_an_answer_that_takes_longer_goes_on_as_a_task(autojump_clock):
 
 @pytest.fixture
 def dying(monkeypatch):
-    """Who dies of a signal: nobody, until the test says so."""
+    """The threads that have a fatal signal pending; empty until the test adds one."""
     threads = set()
     monkeypatch.setattr(dispatch, "is_dying", lambda thread: thread in threads)
     return threads
 
 
-async def test_a_signal_ends_the_request_of_who_dies_of_it(autojump_clock, dying):
+async def test_a_fatal_signal_interrupts_the_request(autojump_clock, dying):
     async with served() as kernel:
         one, two = await asked(kernel, b"one", b"two")
         kernel.interrupt(one)
@@ -193,9 +194,7 @@ async def test_a_signal_ends_the_request_of_who_dies_of_it(autojump_clock, dying
 
 
 @pytest.mark.parametrize("opcode", [Opcode.SETLK, Opcode.SETLKW])
-async def test_any_signal_ends_the_waiting_for_a_lock_and_nothing_else(
-    autojump_clock, dying, opcode
-):
+async def test_a_non_fatal_signal_interrupts_only_a_lock_wait(autojump_clock, dying, opcode):
     """fcntl(2): F_UNLCK, and F_SETLK, are not interrupted; flock(2) unlocks by SETLKW."""
     async with served() as kernel:
         wanted = kernel.lock(opcode, F_WRLCK)
@@ -212,7 +211,7 @@ async def test_any_signal_ends_the_waiting_for_a_lock_and_nothing_else(
         assert kernel.replies() == [(unlocking, 0)]
 
 
-async def test_who_dies_is_given_time_for_the_answer(autojump_clock, dying):
+async def test_a_dying_thread_waits_for_the_reply_until_a_timeout(autojump_clock, dying):
     dying.add(4711)
     async with served() as kernel:
         one, two = await asked(kernel, b"one", b"two")
@@ -245,7 +244,7 @@ async def test_a_signal_is_not_forgotten_when_the_answer_takes_longer(autojump_c
         assert not kernel.dispatcher.waiting
 
 
-async def test_at_the_end_nobody_waits(autojump_clock):
+async def test_shutdown_fails_all_pending_requests(autojump_clock):
     async with served() as kernel:
         one, two, _ = await asked(kernel, b"one", b"two", b"three")
         kernel.file_system.asked[b"three"].resolve(sleeps_and_says(KNOWN))
@@ -258,7 +257,7 @@ async def test_at_the_end_nobody_waits(autojump_clock):
     assert not kernel.dispatcher.waiting
 
 
-async def test_a_bug_is_an_error_of_the_device(caplog):
+async def test_a_bug_is_reported_as_eio(caplog):
     def fail(_):
         raise ValueError("a bug")
 
@@ -268,7 +267,7 @@ async def test_a_bug_is_an_error_of_the_device(caplog):
     async with served() as kernel:
         uniques = await asked(kernel, b"one", b"two", b"three", b"four")
         one, two, three, four = (kernel.file_system.asked[n] for n in kernel.file_system.asked)
-        with caplog.at_level(logging.CRITICAL):  # its trace is of no use here
+        with caplog.at_level(logging.CRITICAL):  # suppress the traceback
             then(one, fail)
             one.resolve(KNOWN)
             then(two, fail_later)

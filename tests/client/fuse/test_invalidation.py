@@ -1,4 +1,4 @@
-"""How the kernel is made to forget names: what happens while it cannot be, a thread has to wait."""
+"""Invalidation of the kernel's dentries, and the barrier at which threads wait meanwhile."""
 
 import threading
 from types import SimpleNamespace
@@ -17,11 +17,11 @@ from tidefs.fs.limits import KERNEL_BARRIER_TIMEOUT_MS, KERNEL_UNCACHED_LOOKUPS_
 
 ROOT, DIRECTORY, FILE = 1, 7, 8
 ONE, OTHER = 101, 102
-"""Threads."""
+"""Thread IDs."""
 
 
 class Kernel:
-    """Notes what it is told; a notice about a name waits until the directory is free."""
+    """Records notifications. A dentry notification blocks until the directory is free."""
 
     can_expire = True
     notifies_unordered = False
@@ -63,7 +63,7 @@ async def leases(kernel, nursery):
     return leases
 
 
-async def test_who_enters_waits_until_names_are_in_doubt(kernel, leases, autojump_clock):
+async def test_the_barrier_blocks_until_dentries_are_expired(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     assert leases.forget([DIRECTORY, FILE]) is None
     assert kernel.told == [
@@ -84,8 +84,10 @@ async def test_who_enters_waits_until_names_are_in_doubt(kernel, leases, autojum
     assert leases.may_cache_names(DIRECTORY)
 
 
-async def test_a_name_is_doubted_when_all_have_heard_who_looked_again(kernel, leases, monkeypatch):
-    """Else the kernel might believe it after that."""
+async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
+    kernel, leases, monkeypatch
+):
+    """Otherwise a late reply could make the dentry valid again."""
     hears = trio.Event()
     monkeypatch.setattr(
         "tidefs.client.fuse.late_replies.wait_processed", lambda thread: hears.wait()
@@ -102,7 +104,7 @@ async def test_a_name_is_doubted_when_all_have_heard_who_looked_again(kernel, le
     assert notify.expire_name(ROOT, b"moved") in kernel.told
 
 
-async def test_where_notices_wait_for_nobody_all_have_heard_before_a_name_is_doubted(
+async def test_unordered_notifications_wait_until_all_replies_are_processed(
     kernel, leases, monkeypatch
 ):
     hears = trio.Event()
@@ -137,12 +139,12 @@ def test_the_version_of_a_kernel():
     assert {release: linux_version(release) for release in versions} == versions
 
 
-async def test_who_may_wait_for_bytes_is_told_to_believe_no_name(leases):
+async def test_a_thread_that_may_wait_for_pages_gets_no_dentry_timeout(leases):
     leases.note_pages(FILE, 2)
     assert leases.looked_up(ONE, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
 
 
-async def test_who_may_hold_the_directory_is_sent_back_once(kernel, leases, autojump_clock):
+async def test_a_possible_holder_of_the_directory_gets_estale_once(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
     with pytest.raises(TideError) as caught:
@@ -157,7 +159,7 @@ async def test_who_may_hold_the_directory_is_sent_back_once(kernel, leases, auto
     assert waited.cancelled_caught, "somebody else holds it, and will be answered"
 
 
-async def test_who_was_sent_back_may_be_again_in_his_next_call(kernel, leases, autojump_clock):
+async def test_a_thread_can_get_estale_again_in_its_next_call(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
     for _ in range(5):
@@ -168,7 +170,9 @@ async def test_who_was_sent_back_may_be_again_in_his_next_call(kernel, leases, a
         leases.lookups_done(ONE)
 
 
-async def test_whose_call_is_not_begun_again_is_let_in(kernel, leases, autojump_clock, monkeypatch):
+async def test_a_call_that_would_not_be_restarted_passes_the_barrier(
+    kernel, leases, autojump_clock, monkeypatch
+):
     monkeypatch.setattr(
         "tidefs.client.fuse.invalidation.restarts_after_estale", lambda thread: False
     )
@@ -177,10 +181,10 @@ async def test_whose_call_is_not_begun_again_is_let_in(kernel, leases, autojump_
     assert not await leases.enter(DIRECTORY, ONE)
 
 
-async def test_who_is_seen_to_hold_the_directory_keeps_nobody_waiting(
+async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
     kernel, leases, autojump_clock, monkeypatch
 ):
-    """And is not sent back; who is seen to come waits for him, however long that takes."""
+    """The holder gets no ESTALE. A thread known not to be the holder waits without a time limit."""
     monkeypatch.setattr(leases, "_holders", SimpleNamespace(may_hold=lambda one: one == ONE))
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
@@ -200,10 +204,10 @@ async def test_who_is_seen_to_hold_the_directory_keeps_nobody_waiting(
     assert notify.expire_name(DIRECTORY, b"file") in kernel.told
 
 
-async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
+async def test_the_barrier_blocks_while_notifications_make_progress(
     kernel, leases, autojump_clock, monkeypatch
 ):
-    """A directory may have many; nobody is suspected of holding it while that goes on."""
+    """A directory may have many entries. No thread is suspected of holding it during progress."""
 
     async def slowly(wanted):
         for notice in wanted:
@@ -218,7 +222,7 @@ async def test_who_enters_waits_as_long_as_the_kernel_is_told_names(
     assert len(kernel.told) == 102
 
 
-async def test_a_name_that_goes_is_not_believed_before_who_took_it_has_heard(kernel, leases):
+async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel, leases):
     thread = threading.get_native_id()
     answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
@@ -240,7 +244,7 @@ async def test_a_name_that_goes_is_not_believed_before_who_took_it_has_heard(ker
     assert not leases.is_closed(DIRECTORY, OTHER)
 
 
-async def test_who_changes_a_name_forgets_the_times_of_the_directory_by_himself(kernel, leases):
+async def test_the_thread_that_changes_an_entry_invalidates_the_directory_itself(kernel, leases):
     leases.cached.add_attributes(DIRECTORY)
     leases.changing_thread = ONE
     leases.names_changed(DIRECTORY)
@@ -255,7 +259,7 @@ async def test_who_changes_a_name_forgets_the_times_of_the_directory_by_himself(
     assert len(kernel.told) == 2, "an answer came from elsewhere: nobody is known who does it"
 
 
-async def test_what_moves_is_believed_where_it_goes(kernel, leases, autojump_clock):
+async def test_a_renamed_dentry_is_tracked_at_its_destination(kernel, leases, autojump_clock):
     leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
     await leases.enter(DIRECTORY, ONE)
     await leases.enter(ROOT, ONE)
@@ -265,7 +269,7 @@ async def test_what_moves_is_believed_where_it_goes(kernel, leases, autojump_clo
     assert doubted <= set(kernel.told)
 
 
-async def test_a_reply_that_is_on_its_way_is_waited_for(kernel, leases, autojump_clock):
+async def test_invalidation_waits_for_a_reply_in_flight(kernel, leases, autojump_clock):
     kernel.has_inode = False
     forgetting = leases.forget([FILE])
     assert forgetting is not None
@@ -281,10 +285,12 @@ async def test_a_reply_that_is_on_its_way_is_waited_for(kernel, leases, autojump
     leases.cached.add_attributes(FILE)
     forgetting = leases.forget([FILE])
     leases.forgotten([(FILE, 1)])
-    await forgetting  # it has come, and was forgotten
+    await forgetting  # the reply arrived, and the kernel has forgotten the inode
 
 
-async def test_attributes_wait_for_old_bytes(kernel, leases, autojump_clock):
+async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
+    kernel, leases, autojump_clock
+):
     leases.note_pages(FILE, 5)
     assert leases.may_cache_attributes(FILE, 5)
     assert not leases.may_cache_attributes(FILE, 6)

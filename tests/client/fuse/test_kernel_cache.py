@@ -1,4 +1,4 @@
-"""What the kernel may have cached."""
+"""Tracking of what the kernel may have cached."""
 
 from tidefs.client.fuse.kernel_cache import KernelCache
 from tidefs.client.vfs.interface import Known
@@ -12,7 +12,7 @@ def known(inode: int) -> Known:
     return Known(attributes, 5_000, 9_000)
 
 
-def test_an_inode_is_there_until_all_looks_at_it_are_forgotten() -> None:
+def test_an_inode_is_tracked_until_all_its_lookups_are_forgotten() -> None:
     cached = KernelCache()
     assert cached.looked_up(ROOT, b"file", known(7)) == known(7)
     assert cached.has_name(ROOT, b"file")
@@ -25,7 +25,7 @@ def test_an_inode_is_there_until_all_looks_at_it_are_forgotten() -> None:
     assert not cached.has_attributes(7)
 
 
-def test_attributes_of_what_was_just_made_are_not_believed() -> None:
+def test_attributes_of_a_new_inode_are_not_cached() -> None:
     cached = KernelCache()
     assert cached.created(ROOT, b"new", known(7)) == known(7)._replace(attributes_ttl_ms=0)
     assert cached.has_name(ROOT, b"new")
@@ -36,7 +36,7 @@ def test_attributes_of_what_was_just_made_are_not_believed() -> None:
     assert not cached.drop_attributes(7)
 
 
-def test_a_listing_is_one_look_at_each_inode() -> None:
+def test_a_listing_counts_as_one_lookup_of_each_inode() -> None:
     cached = KernelCache()
     cached.listed(ROOT, [7, 8], [b"a"])
     cached.listed(2, [7], [])
@@ -48,7 +48,7 @@ def test_a_listing_is_one_look_at_each_inode() -> None:
     assert cached.with_attributes() == []
 
 
-def test_what_is_in_a_forgotten_directory_is_not_believed() -> None:
+def test_entries_of_a_forgotten_directory_are_dropped() -> None:
     cached = KernelCache()
     cached.looked_up(ROOT, b"folder", known(7))
     cached.looked_up(7, b"file", known(8))

@@ -1,4 +1,4 @@
-"""Which threads are waited for before the kernel is told to forget something."""
+"""The threads that must process their replies before a kernel cache is invalidated."""
 
 import threading
 
@@ -14,7 +14,7 @@ from tidefs.client.fuse.late_replies import (
 FILE, OTHER, DIRECTORY = 7, 8, 9
 
 
-async def test_who_has_heard_is_not_waited_for(autojump_clock):
+async def test_a_thread_that_has_processed_its_reply_is_not_waited_for(autojump_clock):
     made = CreatedFiles()
     done, told = threading.Event(), threading.Event()
     numbers = []
@@ -60,14 +60,14 @@ def test_one_file_for_each_thread():
     assert (made.creator_of(FILE), made.creator_of(OTHER)) == (0, 5)
 
 
-def test_of_a_thread_that_cannot_be_looked_at_nothing_is_believed():
+def test_nothing_is_cached_for_a_thread_that_cannot_be_inspected():
     made = CreatedFiles()
     made.note(FILE, 5)
     assert made.note(OTHER, 0) == 0
     assert (made.creator_of(FILE), made.creator_of(OTHER)) == (5, 0)
 
 
-def test_who_has_heard_makes_space(monkeypatch):
+def test_a_thread_that_has_processed_its_reply_frees_its_slot(monkeypatch):
     looking, deaf = RepeatedLookups(), set(range(1, LOOKUPS_MAX + 1))
     monkeypatch.setattr(late_replies, "has_processed", lambda thread: thread not in deaf)
     assert not looking.note(DIRECTORY, 0), "nothing can be known of it"

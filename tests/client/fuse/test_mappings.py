@@ -1,4 +1,4 @@
-"""Writes past the kernel's pages, in scenes that a race on a mount plays only now and then."""
+"""Writes that bypass the page cache, in interleavings that are rare on a real mount."""
 
 import os
 from types import SimpleNamespace
@@ -24,8 +24,8 @@ ROOT = Caller(0, 0, 0, 0)
 
 
 class Kernel(MemoryFileSystem):
-    """Both sides of the table: a kernel with pages, and a file system whose writes are carried out
-    when ``may_write`` is set."""
+    """Both sides of the operation table: a kernel with a page cache, and a file system whose writes
+    are applied once ``may_write`` is set."""
 
     def __init__(self, flags=os.O_RDWR):
         super().__init__()
@@ -74,7 +74,7 @@ class Kernel(MemoryFileSystem):
         return super().write(handle, offset, data)
 
 
-async def test_a_page_that_is_read_in_has_what_is_on_its_way_there(nursery):
+async def test_a_page_read_includes_writes_in_flight(nursery):
     kernel = Kernel()
     nursery.start_soon(settled, kernel.write_past(PAGESIZE - 2, b"word"))
     assert bytes(kernel.read_page(0)) == b"." * (PAGESIZE - 2) + b"wo"
@@ -86,7 +86,7 @@ async def test_a_page_that_is_read_in_has_what_is_on_its_way_there(nursery):
     kernel.may_write.set()
 
 
-async def test_older_pages_are_forgotten_before_the_write():
+async def test_older_pages_are_invalidated_before_the_write():
     kernel = Kernel()
     kernel.may_write.set()
     kernel.read_page(1)
@@ -103,7 +103,7 @@ async def test_older_pages_are_forgotten_before_the_write():
     assert len(kernel.told) == 1
 
 
-async def test_what_is_stored_where_a_page_showed_the_write_is_newer():
+async def test_a_store_to_a_page_that_showed_the_write_takes_precedence():
     kernel = Kernel()
     kernel.may_write.set()
     kernel.read_page(0)
@@ -119,8 +119,8 @@ async def test_what_is_stored_where_a_page_showed_the_write_is_newer():
     assert kernel.file.data[8:20] == b"..quesANSW.."
 
 
-async def test_a_page_that_is_on_its_way_back_comes_first(nursery):
-    """Before Linux 6.16 a notice does not wait for that."""
+async def test_a_page_under_write_back_is_written_first(nursery):
+    """Before Linux 6.16, a notification does not wait for the write-back."""
     kernel = Kernel()
     kernel.read_page(0)
     old = kernel.write_past(0, b"." * 50 + b"mapping" + b"." * (PAGESIZE - 57), WRITE_CACHE)
@@ -153,7 +153,7 @@ async def test_writes_to_one_page_wait_together(nursery):
         nursery.start_soon(settled, write)
 
 
-async def test_no_page_keeps_what_could_not_be_written(nursery):
+async def test_no_page_retains_the_data_of_a_failed_write(nursery):
     kernel = Kernel()
     kernel.refusal = TideError(Code.NO_SPACE, "full")
     write = kernel.write_past(0, b"word")
@@ -165,7 +165,7 @@ async def test_no_page_keeps_what_could_not_be_written(nursery):
     assert kernel.read_page(0)[:4] == b"...."
 
 
-async def test_who_cannot_map_a_file_to_write_to_it_pays_nothing():
+async def test_a_file_that_cannot_be_mapped_writable_needs_no_invalidation():
     kernel = Kernel(os.O_WRONLY)
     kernel.may_write.set()
     kernel.read_page(0)
@@ -177,7 +177,7 @@ async def test_who_cannot_map_a_file_to_write_to_it_pays_nothing():
     assert not kernel.told
 
 
-async def test_where_no_direct_file_can_be_mapped_the_kernel_keeps_what_it_is_told(nursery):
+async def test_the_page_cache_is_used_if_direct_io_files_cannot_be_mapped(nursery):
     kernel = Kernel()
     kernel.direct_io = kernel.mappings.through_pages = True
     assert not kernel.ask(Opcode.OPEN, os.O_RDWR, 0).direct_io
@@ -192,7 +192,7 @@ async def test_where_no_direct_file_can_be_mapped_the_kernel_keeps_what_it_is_to
     assert not kernel.told, "nobody waits for pages that the write itself holds"
 
 
-async def test_of_pages_here_and_there_not_each_is_known():
+async def test_scattered_pages_are_tracked_approximately():
     kernel = Kernel()
     kernel.may_write.set()
     for number in range(RANGES_MAX + 1):

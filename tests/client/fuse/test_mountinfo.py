@@ -59,5 +59,5 @@ def test_a_link_to_a_mount_point_is_followed(tmp_path):
 
 
 def test_a_process_may_see_no_mount():
-    """So it is after chroot(2) into a plain directory."""
+    """This is the case after chroot(2) into a plain directory."""
     assert list(mountinfo._parse(b"")) == []

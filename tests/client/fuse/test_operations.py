@@ -1,4 +1,4 @@
-"""What operations make of requests and answers that are seldom seen."""
+"""FUSE operations with unusual requests and replies."""
 
 import os
 
@@ -15,7 +15,7 @@ ROOT = 1
 OWNER, OTHER = Caller(1000, 0, 0, 0), 2000
 
 
-def test_a_directory_that_was_opened_for_nobody_is_closed() -> None:
+def test_a_directory_opened_for_an_abandoned_request_is_closed() -> None:
     file_system = MemoryFileSystem()
     operations = Operations(file_system)
     opened = file_system.opendir(1)
@@ -26,13 +26,13 @@ def test_a_directory_that_was_opened_for_nobody_is_closed() -> None:
 
 
 def create(file_system, name, uid, mode):
-    """By who may not keep set-user-id, with O_TRUNC."""
+    """Send CREATE with O_TRUNC, as a caller that may not preserve set-user-ID."""
     header = (0, Opcode.CREATE, 0, ROOT, uid, 0, 0, 0, 0)
     arguments = (os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode, 0, OPEN_KILL_SUIDGID, name)
     return Operations(file_system).by_opcode[Opcode.CREATE].call(header, arguments)
 
 
-async def test_who_empties_a_file_that_he_was_to_make_takes_its_privileges() -> None:
+async def test_create_clears_setuid_when_it_truncates_an_existing_file() -> None:
     file_system = MemoryFileSystem()
     file_system.put(ROOT, b"there", file_system.new(Kind.FILE, 0o4755, OWNER))
     known, _ = await settled(create(file_system, b"there", OTHER, 0o100644))
@@ -41,7 +41,7 @@ async def test_who_empties_a_file_that_he_was_to_make_takes_its_privileges() -> 
     assert known.attributes.mode == 0o4755, "he has just given it these"
 
 
-async def test_a_file_whose_privileges_stay_is_not_open() -> None:
+async def test_the_file_is_closed_if_setuid_cannot_be_cleared() -> None:
     file_system = MemoryFileSystem()
     file_system.put(ROOT, b"there", file_system.new(Kind.FILE, 0o4755, OWNER))
 

@@ -1,4 +1,4 @@
-"""Where the kernel reads no files by itself, all is served as ever."""
+"""If the kernel does not support passthrough, files are served normally."""
 
 import os
 
@@ -24,7 +24,7 @@ class Local:
 
 @pytest.fixture
 def passthrough(tmp_path):
-    """On what is no /dev/fuse."""
+    """A ``Passthrough`` on a descriptor that is not /dev/fuse."""
     device = os.open(tmp_path, os.O_RDONLY)
     passthrough = Passthrough(Device(device), Nodes())
     passthrough.enabled = True
@@ -32,7 +32,7 @@ def passthrough(tmp_path):
     os.close(device)
 
 
-def test_a_kernel_that_refuses_is_asked_once(passthrough):
+def test_passthrough_is_disabled_after_the_first_refusal(passthrough):
     for handle in (1, 2):
         opened = Opened(handle, keep_cache=False, direct_io=True, local=Local())
         assert passthrough.opened(HEADER, opened) == opened
@@ -43,7 +43,7 @@ def test_a_kernel_that_refuses_is_asked_once(passthrough):
         passthrough.released(handle)
 
 
-def test_a_node_says_which_inode_it_is():
+def test_a_node_id_identifies_its_inode():
     nodes = Nodes()
     assert nodes.of(5) == 5
     nodes.next_variant(5)
@@ -63,6 +63,6 @@ def test_nodes_without_open_files_are_reused():
         nodes.next_variant(5, in_use)
         assert nodes.of(5) not in (5, before)
     in_use.update(nodes.others_of(5))
-    assert len(in_use) == 128  # notices reach all of them
+    assert len(in_use) == 128  # notifications reach all of these nodes
     with pytest.raises(TideError, match="too many versions"):
         nodes.next_variant(5, in_use)

@@ -42,7 +42,7 @@ def test_sizes_are_those_of_the_header(name):
     assert getattr(s, name).size == SIZES[name]
 
 
-def test_an_entry_says_what_is_known():
+def test_an_entry_reply_encodes_attributes_and_timeouts():
     found = struct.unpack("=IiQ QQQQII QQQqqqIIIIIIIIII", replies.entry(9, Known(FILE, 1500, 2750)))
     assert found[:3] == (144, 0, 9)
     assert found[3:9] == (7, 0, 2, 1, 750_000_000, 500_000_000)
@@ -64,7 +64,7 @@ def test_errors_and_flags():
     ("keep", "cache", "flags"),
     [(False, False, 0), (True, False, 2), (False, True, 8), (True, True, 10)],
 )
-def test_what_the_kernel_may_do_with_a_listing(keep: bool, cache: bool, flags: int) -> None:
+def test_the_cache_flags_of_an_opened_directory(keep: bool, cache: bool, flags: int) -> None:
     reply = replies.directory_opened(5, OpenedDirectory(3, keep, cache))
     assert struct.unpack_from("=QI", reply, 16) == (3, flags)
 
@@ -114,12 +114,12 @@ def _names(payload, plus):
 
 
 @pytest.mark.parametrize(("page_bytes", "pages"), [(4 << 10, 256), (64 << 10, 16)])
-def test_a_request_carries_a_mebibyte_whatever_a_page_is(page_bytes, pages):
+def test_a_request_carries_a_mebibyte_at_any_page_size(page_bytes, pages):
     reply = init_reply(1, negotiate(7, 45, 131072, 0xFFFFFFFF, 0xFFFF), page_bytes)
     assert struct.unpack_from("=IIIIHHIIHHI", reply, 16)[6:9] == (1 << 20, 1, pages)
 
 
-def test_an_agreement_takes_what_is_offered():
+def test_negotiation_uses_the_offered_features():
     negotiated = negotiate(7, 45, 131072, 0xFFFFFFFF, 0xFFFF)
     assert negotiated.flags & InitFlag.DIRECT_IO_ALLOW_MMAP
     assert not negotiated.flags & InitFlag.WRITEBACK_CACHE
@@ -140,20 +140,20 @@ def test_an_agreement_takes_what_is_offered():
         (7, 45, int(NEEDED & ~InitFlag.SETXATTR_EXT), "SETXATTR_EXT"),
     ],
 )
-def test_a_kernel_that_is_too_old_is_told_apart_in_words(major, minor, flags, said):
+def test_an_unsupported_kernel_gets_an_explanatory_error(major, minor, flags, said):
     with pytest.raises(NegotiationError, match=said) as caught:
         negotiate(major, minor, 131072, flags, 0)
     assert "driver=pyfuse3" in str(caught.value)
 
 
 def test_a_kernel_whose_root_is_another_inode():
-    """It is told of 1."""
+    """Notifications refer to the root as node 1."""
     assert notify.for_root(notify.invalidate_pages(7), 7) == notify.invalidate_pages(1)
     assert notify.for_root(notify.invalidate_pages(8), 7) == notify.invalidate_pages(8)
     assert notify.for_root(notify.expire_name(7, b"a"), 7) == notify.expire_name(1, b"a")
 
 
-def test_notices():
+def test_the_encoding_of_notifications():
     assert struct.unpack("=IiQQqq", notify.invalidate_attributes(7)) == (40, 2, 0, 7, -1, 0)
     assert struct.unpack("=IiQQqq", notify.invalidate_pages(7)) == (40, 2, 0, 7, 0, 0)
     told = notify.invalidate_name(1, b"name")
