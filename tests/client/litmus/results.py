@@ -1,4 +1,4 @@
-"""Results for tests of what is shown, made by hand."""
+"""Fixed results for the tests of the litmus reports."""
 
 from hypothesis import strategies as st
 from tidefs.deploy.semantics.catalogue import CATALOGUE
@@ -48,7 +48,7 @@ ALL = [
 
 @st.composite
 def runs(draw, mounts=4):
-    """Any run: each mount does one thing after the other, and all of them at the same time."""
+    """Generate a run in which each mount acts sequentially and all mounts act concurrently."""
     events = []
     for who in [*range(mounts), None]:
         times = sorted(draw(st.lists(st.integers(0, 40), max_size=8)))

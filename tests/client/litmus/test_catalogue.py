@@ -1,4 +1,4 @@
-"""The litmus tests as data: each can fail, each outcome is told apart, each promise is quoted."""
+"""The litmus catalogue: tests can fail, outcomes are distinct, and guarantees are documented."""
 
 import re
 
@@ -52,7 +52,7 @@ def test_what_a_mode_does_not_allow_is_detected(test, mode):
 
 
 @pytest.mark.parametrize("test", TESTS, ids=named)
-def test_a_failed_call_and_the_unforeseen_are_never_allowed(test):
+def test_failed_calls_and_unforeseen_outcomes_are_never_allowed(test):
     fine = dict(test.outcomes[0].example)
     for name in fine:
         failed = outcome_of(test, fine | {name: f"{ERROR_PREFIX}Input/output error"})
@@ -64,7 +64,7 @@ def test_a_failed_call_and_the_unforeseen_are_never_allowed(test):
 
 
 @pytest.mark.parametrize("test", TESTS, ids=named)
-def test_each_test_is_whole(test):
+def test_each_test_is_well_formed(test):
     names = [outcome.name for outcome in test.outcomes]
     assert len(set(names)) == len(names)
     cuts = any(
@@ -86,7 +86,7 @@ def test_each_test_is_whole(test):
 
 
 @pytest.mark.parametrize("test", TESTS, ids=named)
-def test_what_is_judged_is_what_the_steps_see(test):
+def test_outcomes_use_only_values_that_steps_observe(test):
     seen = {part.seen for part in steps_of(test) if isinstance(part, Step)}
     for outcome in test.outcomes:
         assert set(outcome.example) <= seen
@@ -94,12 +94,12 @@ def test_what_is_judged_is_what_the_steps_see(test):
 
 @pytest.mark.parametrize("test", TESTS, ids=named)
 def test_only_the_last_step_measures(test):
-    """What comes behind it would be done in some rounds long after the rest, in others not."""
+    """A step after the measurement would be delayed in some rounds and not in others."""
     assert not any(isinstance(part, Until) for part in test.program[:-1])
 
 
-def test_who_is_cut_off_is_back_in_the_end():
-    """Otherwise the next test would find a mount without servers."""
+def test_every_disconnected_mount_is_reconnected():
+    """Otherwise the next test would start with an offline mount."""
     for test in TESTS:
         actions = [(type(part.action), part.who) for part in test.program if isinstance(part, Step)]
         away = [who for kind, who in actions if kind is Disconnect]
@@ -128,7 +128,7 @@ def test_every_mode_has_its_row():
 
 
 @pytest.mark.parametrize("mode", MODES)
-def test_promises_stand_in_the_documentation(mode):
+def test_guarantees_appear_in_the_documentation(mode):
     names = ("guarantees", "modes", "offline", "locks", "posix")
     pages = [(ROOT / f"docs/reference/{name}.md").read_text() for name in names]
     text = re.sub(r"\s+", " ", " ".join(pages).replace("**", ""))

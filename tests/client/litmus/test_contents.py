@@ -1,4 +1,4 @@
-"""What is read is described so that no mixture passes for something whole."""
+"""Descriptions of file contents never mistake a mixture of writes for one complete write."""
 
 import pytest
 from hypothesis import given
@@ -22,7 +22,8 @@ def test_words_of_blocks(words):
 
 @given(st.integers(1, SIZE - 1))
 def test_a_block_of_two_words(cut):
-    """Whole words by turns are a mixture of writes; half a word is what nobody wrote."""
+    """A cut between words is a mixture of writes; a cut inside a word is data that was never
+    written."""
     said = described(NEW[:cut] + OLD[cut:], SIZE)
     if cut == SIZE - 1:
         assert said == "new", "both end in the same byte"
@@ -32,12 +33,12 @@ def test_a_block_of_two_words(cut):
         assert not words_of(said) <= {"old", "new"}
 
 
-def test_three_words_in_a_block_are_none():
+def test_a_block_of_three_words_is_torn():
     third = block("zzz", SIZE)
     assert described(NEW[:16] + OLD[:16] + third[:32], SIZE) == "torn"
 
 
-def test_what_is_short_or_empty():
+def test_short_empty_and_zeroed_contents():
     assert described(b"", SIZE) == "nothing"
     assert described(NEW[:-1], SIZE) == described(NEW[: SIZE // 2], SIZE) == "torn"
     assert described(NEW[: SIZE // 2] + bytes(SIZE // 2), SIZE) == "torn"
@@ -46,7 +47,7 @@ def test_what_is_short_or_empty():
     assert described(NEW + bytes(SIZE), SIZE) == "new zeros"
 
 
-def test_a_mixture_within_a_block_is_one():
+def test_a_mixture_within_a_block_counts_as_split():
     for said in ("new x7 old/new", "new/old", "new old/new x2"):
         assert outcome_of(REWRITE_IN_PLACE, {"r": said}) == "split"
 
@@ -78,5 +79,5 @@ def test_a_torn_record_is_seen(cut):
         (IRIW, {"r1": "new"}),
     ],
 )
-def test_what_makes_no_sense_has_no_name(test, seen):
+def test_an_inconsistent_observation_is_unforeseen(test, seen):
     assert outcome_of(test, seen) == UNFORESEEN

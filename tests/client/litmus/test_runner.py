@@ -1,4 +1,4 @@
-"""The steps, done for real: on a local disk every outcome is one of sequential consistency."""
+"""The litmus runner on a local disk, where every outcome is sequentially consistent."""
 
 import os
 import threading
@@ -14,11 +14,11 @@ from tidefs.deploy.semantics.steps import A, B, KillLeader, Lookup, Open, Race, 
 from tidefs.fs.ports.clock import RealClock
 
 LOCAL_DISKS_MAY = {"rewrite-in-place": {"split"}, "rewrite-read-whole": {"split"}}
-"""POSIX has a write(2) be atomic for who reads at the same time; many local disks do not."""
+"""POSIX makes write(2) atomic for concurrent readers, but many local file systems do not."""
 
 
 class Deaths:
-    """A leader that does not exist."""
+    """A fake fault injector that counts leader kills."""
 
     def __init__(self, *, often=False):
         self.often = often
@@ -33,7 +33,7 @@ class Deaths:
 
 
 class NoLink:
-    """A local disk has no link to servers; ``log``: what was to be done to it."""
+    """A fake link for a local disk. ``log`` records the requested operations."""
 
     def __init__(self):
         self.log = []
@@ -47,7 +47,7 @@ class NoLink:
 
 @pytest.fixture
 def on_local_disk(tmp_path):
-    """Four mounts that are one directory."""
+    """A factory of runners whose four mounts are the same directory."""
     (tmp_path / "here").mkdir()
     runners = []
 
@@ -76,7 +76,7 @@ def test_a_local_disk_is_sequential(name, on_local_disk):
         assert result.stalest.fresh
 
 
-def test_steps_are_noted_in_their_order(on_local_disk):
+def test_steps_are_recorded_in_order(on_local_disk):
     run = on_local_disk().run(CATALOGUE["read-after-close"], 0, measure=False)
     assert [event.description for event in run.events] == [
         "opens, reads x",
@@ -93,7 +93,7 @@ def test_steps_are_noted_in_their_order(on_local_disk):
     assert run.trips is None, "a local disk has no servers, and counts no round trips"
 
 
-def test_a_mount_is_cut_off_and_connected_again(on_local_disk):
+def test_a_mount_is_disconnected_and_reconnected(on_local_disk):
     link = NoLink()
     run = on_local_disk(link=link).run(CATALOGUE["slow-link"], 0, measure=False)
     assert link.log == ["weak", "join"]
@@ -102,7 +102,7 @@ def test_a_mount_is_cut_off_and_connected_again(on_local_disk):
     assert words[-2] == "reconnects, sends its changes"
 
 
-def test_what_is_not_measured_takes_no_time(on_local_disk):
+def test_an_unmeasured_run_does_not_poll(on_local_disk):
     run = on_local_disk().run(CATALOGUE["create-seen"], 0, measure=False)
     assert run.stale_us is None
     assert not any(event.attempts for event in run.events)
@@ -115,8 +115,8 @@ def test_a_failed_call_is_an_outcome(on_local_disk):
     assert "No such file" in run.events[0].seen
 
 
-def test_how_long_something_old_is_shown(on_local_disk, tmp_path, monkeypatch):
-    """A name that appears late: somebody else makes it, when it has been looked for three times."""
+def test_the_duration_of_staleness_is_measured(on_local_disk, tmp_path, monkeypatch):
+    """The name appears late: the test creates it after three failed lookups."""
     attempts = []
 
     def stat(path, *arguments, **options):
@@ -142,8 +142,8 @@ def test_how_long_something_old_is_shown(on_local_disk, tmp_path, monkeypatch):
     assert until.ended_us > run.events[0].ended_us + run.stale_us > until.began_us
 
 
-def test_a_race_is_one(on_local_disk):
-    """Both wait for each other in the middle of their steps: done in turn that would not end."""
+def test_racing_steps_run_concurrently(on_local_disk):
+    """The two steps wait for each other, so they would deadlock if run sequentially."""
     meeting = threading.Barrier(2, timeout=100)
     lanes = [Lane(name) for name in "AB"]
     places = at_once([(lane, meeting.wait) for lane in lanes])
@@ -154,7 +154,7 @@ def test_a_race_is_one(on_local_disk):
     assert sum(event.raced for event in run.events) == 4
 
 
-def test_nobody_begins_before_all_are_ready(monkeypatch):
+def test_no_lane_starts_before_all_are_ready(monkeypatch):
     log = []
 
     class Barrier(threading.Barrier):
@@ -170,12 +170,12 @@ def test_nobody_begins_before_all_are_ready(monkeypatch):
         lane.close()
 
 
-def test_each_mount_is_late_in_its_turn():
+def test_the_mounts_take_turns_starting_late():
     starts = [[head_start_ms(who, 2, number) for who in (A, B)] for number in range(6)]
     assert starts == [[0, 0], [0, 0], [1, 0], [0, 1], [2, 0], [0, 2]]
 
 
-def test_who_is_killed_is_noted(on_local_disk):
+def test_leader_kills_are_recorded(on_local_disk):
     faults = Deaths(often=True)
     test = CATALOGUE["create-seen"]
     run = on_local_disk(faults).run(test, 0, measure=False)

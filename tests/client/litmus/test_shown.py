@@ -1,4 +1,4 @@
-"""Tables, page and JSON say what was found."""
+"""The litmus reports: tables, HTML page and JSON."""
 
 import json
 import re
@@ -20,7 +20,7 @@ VOID = {"meta", "br"}
 
 
 class Reader(HTMLParser):
-    """Reads a page: every element is closed in its turn; ``text`` is what a person sees."""
+    """Parses a page and asserts that elements nest properly. ``text`` is the visible text."""
 
     def __init__(self, text):
         super().__init__()
@@ -73,7 +73,7 @@ def test_the_table_fits_a_terminal():
         assert max(map(len, tables.steps(result))) <= tables.WIDTH
 
 
-def test_the_table_says_what_is_wrong():
+def test_the_table_reports_violations():
     lines = list(tables.summary(ALL))
     cells = [re.split(r" {2,}", line) for line in lines]
     assert cells[0] == ["TEST", "MODE", "ALLOWED", "OBSERVED", "STALE", "TRIPS"]
@@ -85,7 +85,7 @@ def test_the_table_says_what_is_wrong():
     assert list(tables.summary(ALL[2:]))[-1] == "every outcome that was seen is allowed"
 
 
-def test_steps_in_words():
+def test_steps_are_formatted_as_text():
     first, *lines = tables.steps(ALL[1])
     assert first == "already-open, nfs: old"
     assert " ".join(lines[0].split()) == "0.0 ms B opens x (0.9 ms, 2 round trips)"
@@ -93,7 +93,7 @@ def test_steps_in_words():
     assert "B reads x repeatedly: new (3,000 ms, 1 round trip)" in lines[-1]
 
 
-def test_what_is_not_known_is_a_dash():
+def test_an_unknown_value_is_shown_as_a_dash():
     unknown = Result(OPEN, "nfs", "nfs", [UNMEASURED])
     assert (staleness(unknown), number_of(unknown.trips)) == ("-", "-")
     endless = Result(OPEN, "nfs", "nfs", [STALE._replace(fresh=False)])
@@ -107,13 +107,13 @@ def test_what_is_not_known_is_a_dash():
     ]
 
 
-def test_what_is_measured_afterwards_is_no_part_of_the_cost():
+def test_the_staleness_measurement_is_excluded_from_the_cost():
     result = ALL[1]
     assert result.trips == 4
     assert result.took_us == 10_100
 
 
-def test_the_picture_is_of_the_run_that_tells_the_most():
+def test_the_diagram_shows_the_most_informative_run():
     assert ALL[1].representative is STALE, "what is forbidden, and measured"
     assert ALL[3].representative.outcome == "none sees", "the farthest from a local disk"
     assert Result(BUFFERING, "uncached", "uncached", [RACE]).representative is RACE
@@ -128,7 +128,7 @@ def test_the_page_needs_no_other_file(read):
     assert {tag for tag, _ in read.tags} & {"script", "img", "link", "iframe"} == set()
 
 
-def test_the_page_says_what_was_seen(read):
+def test_the_page_reports_the_observations(read):
     assert "In 1 of 4 experiments a guarantee was violated." in read.text
     assert "3 experiments, and every outcome" not in read.text
     assert "/a & b, 2026-01-02 03:04 UTC, 3 rounds" in read.text
@@ -145,8 +145,8 @@ def test_the_page_says_what_was_seen(read):
     assert "every outcome is one that the mode allows" in fine.text
 
 
-def test_colour_is_never_alone(read):
-    """Each verdict has a sign, and a name for who hears the page."""
+def test_verdicts_do_not_rely_on_colour_alone(read):
+    """Each verdict has a symbol, and a label for screen readers."""
     signs = [found for tag, found in read.tags if found.get("class") == "sign"]
     assert {found["aria-label"] for found in signs} == {"allowed", "forbidden"}
     kinds = [
@@ -161,7 +161,7 @@ def test_a_picture_for_each_run(read):
     assert (len(figures), len(pictures)) == (6, 4)
 
 
-def test_every_colour_has_its_name():
+def test_every_colour_variable_is_defined_in_both_themes():
     assert SHEET.count("{") == SHEET.count("}")
     used = set(re.findall(r"var\(--(\w+)\)", SHEET)) - {"least"}
     light, dark = [re.findall(r"--(\w+):", part) for part in SHEET.split("@media screen")]

@@ -1,4 +1,4 @@
-"""The picture tells the truth: order, overlap, and nothing over something else."""
+"""The timeline diagram shows order and concurrency correctly, and its elements do not collide."""
 
 from itertools import combinations, pairwise
 from xml.etree import ElementTree
@@ -20,15 +20,15 @@ from tidefs.tests.client.litmus.results import FRESH, RACE, STALE, runs
 
 
 def placed(run, mounts=4):
-    """The picture, and each step of a mount with its bar."""
+    """Return the timeline, and each step of a mount paired with its bar."""
     timeline = lay_out(run, mounts)
     steps = [event for event in run.events if event.who is not None]
     return timeline, list(zip(steps, timeline.bars, strict=True))
 
 
 @given(runs())
-def test_what_was_over_before_is_above(run):
-    """The order of beginnings and ends is that of time, so bars overlap when steps did."""
+def test_earlier_steps_are_drawn_higher(run):
+    """Starts and ends are in chronological order, so bars overlap when their steps did."""
     _, steps = placed(run)
     for (one, bar), (other, beside) in combinations(steps, 2):
         if one.ended_us < other.began_us:
@@ -41,7 +41,7 @@ def test_what_was_over_before_is_above(run):
 
 
 @given(runs())
-def test_nothing_lies_over_something_else(run):
+def test_elements_do_not_collide(run):
     timeline, steps = placed(run)
     for event, bar in steps:
         assert bar.x == timeline.lines[event.who].x
@@ -57,7 +57,7 @@ def test_nothing_lies_over_something_else(run):
 
 
 @given(runs())
-def test_everything_is_inside(run):
+def test_all_elements_are_within_the_bounds(run):
     timeline, _ = placed(run)
     assert timeline.width == width_of(4)
     for bar in timeline.bars:
@@ -73,7 +73,7 @@ def test_everything_is_inside(run):
     assert all(other - one >= LINE for one, other in pairwise(ys))
 
 
-def test_who_asks_the_servers():
+def test_round_trips_are_drawn_at_their_steps():
     timeline, steps = placed(STALE, 2)
     asked = {(exchange.x, exchange.top): exchange.trips for exchange in timeline.round_trips}
     for event, bar in steps:
@@ -83,13 +83,13 @@ def test_who_asks_the_servers():
     assert timeline.bars[-1].texts[-1].description == "560 times in 3,000 ms"
 
 
-def test_what_is_read_is_a_value_of_its_own():
+def test_the_value_read_is_a_separate_text_element():
     timeline = lay_out(STALE, 2)
     assert [text.value for text in timeline.bars[1].texts] == ["old", ""]
     assert [text.description for text in timeline.bars[1].texts] == ["reads x: ", "0.1 ms"]
 
 
-def test_a_race_has_a_ground_and_its_questions_are_of_all_steps():
+def test_a_race_has_a_band_and_its_round_trips_span_all_steps():
     timeline, steps = placed(RACE, 2)
     ((top, bottom),) = timeline.bands
     for _, bar in steps:
@@ -101,7 +101,7 @@ def test_a_race_has_a_ground_and_its_questions_are_of_all_steps():
     assert not lay_out(STALE, 2).bands
 
 
-def test_who_is_cut_off_has_another_line_until_it_is_back():
+def test_a_disconnected_mount_has_a_different_line_until_it_reconnects():
     words = [
         "opens x",
         Disconnect().description,
