@@ -1,4 +1,4 @@
-"""Locks that are given back here and not told: nobody is kept waiting by them, on any mount."""
+"""Cached locks: a lock released only locally never blocks a process on any mount."""
 
 import pytest
 import trio
@@ -26,17 +26,17 @@ from tidefs.tests.depth import deep
 
 @pytest.fixture
 def pair(on):
-    """Two mounts that live by promises."""
+    """Two mounts that use leases."""
     return on("strict", "strict")
 
 
 async def have_it_alone(mount, handle):
-    """What is written is promised to nobody else."""
+    """Acquire the write lease by writing to the file."""
     await mount.write(handle, 0, b"bytes")
 
 
 @pytest.mark.parametrize("lock", [fcntl, flock])
-async def test_who_locks_again_and_again_asks_nobody(autojump_clock, cluster, pair, lock):
+async def test_repeated_locking_sends_no_requests(autojump_clock, cluster, pair, lock):
     async with pair as (first, second):
         inode, one, two = await open_both(first, second)
         await have_it_alone(first, one)
@@ -51,7 +51,7 @@ async def test_who_locks_again_and_again_asks_nobody(autojump_clock, cluster, pa
         assert not held(cluster, inode)
 
 
-async def test_others_see_no_lock_that_is_given_back(autojump_clock, cluster, pair):
+async def test_other_clients_do_not_see_a_released_lock(autojump_clock, cluster, pair):
     async with pair as (first, second):
         _, one, two = await open_both(first, second)
         await have_it_alone(first, one)
@@ -63,7 +63,7 @@ async def test_others_see_no_lock_that_is_given_back(autojump_clock, cluster, pa
         assert await second.getlk(two, B, LockRange(True, 0, 20, 1)) == LockRange(False, 0, 10, 0)
 
 
-async def test_another_process_here_gets_it_at_once(autojump_clock, cluster, pair):
+async def test_another_local_process_gets_the_lock_immediately(autojump_clock, cluster, pair):
     async with pair as (first, second):
         _, one, _ = await open_both(first, second)
         await have_it_alone(first, one)
@@ -80,7 +80,9 @@ async def test_another_process_here_gets_it_at_once(autojump_clock, cluster, pai
         await fcntl(first, one, A)
 
 
-async def test_who_waited_before_it_was_ours_alone_gets_it_at_once(autojump_clock, cluster, pair):
+async def test_a_waiter_from_before_the_write_lease_gets_the_lock_immediately(
+    autojump_clock, cluster, pair
+):
     async with pair as (first, second):
         _, one, two = await open_both(first, second)
         await fcntl(first, one, A, "w", 0, 10)
@@ -94,7 +96,7 @@ async def test_who_waited_before_it_was_ours_alone_gets_it_at_once(autojump_cloc
         assert trio.current_time() - began < 0.1
 
 
-async def test_the_servers_hear_of_it_soon(autojump_clock, cluster, pair):
+async def test_the_release_reaches_the_servers_soon(autojump_clock, cluster, pair):
     async with pair as (first, second):
         inode, one, _ = await open_both(first, second)
         await have_it_alone(first, one)
@@ -105,8 +107,8 @@ async def test_the_servers_hear_of_it_soon(autojump_clock, cluster, pair):
         assert not held(cluster, inode)
 
 
-async def test_what_cannot_be_told_is_told_later(autojump_clock, cluster, pair):
-    """Until then the file stays ours alone, or others would find a lock that nobody has."""
+async def test_a_failed_release_is_retried(autojump_clock, cluster, pair):
+    """The write lease is retained until then; otherwise other clients would see a stale lock."""
     async with pair as (first, second):
         inode, one, _ = await open_both(first, second)
         await have_it_alone(first, one)
@@ -120,7 +122,7 @@ async def test_what_cannot_be_told_is_told_later(autojump_clock, cluster, pair):
         assert not held(cluster, inode)
 
 
-async def test_a_close_gives_back_what_is_left(autojump_clock, cluster, pair):
+async def test_a_close_releases_cached_locks(autojump_clock, cluster, pair):
     async with pair as (first, second):
         inode, one, _ = await open_both(first, second)
         await have_it_alone(first, one)
@@ -141,7 +143,7 @@ async def test_a_new_connection_changes_nothing(autojump_clock, cluster, pair):
         await fcntl(second, two, B)
 
 
-async def test_nothing_is_left_of_a_session_that_is_over(autojump_clock, cluster, pair):
+async def test_no_cached_lock_outlives_its_session(autojump_clock, cluster, pair):
     async with pair as (first, second):
         inode, one, two = await open_both(first, second)
         await have_it_alone(first, one)
@@ -164,7 +166,7 @@ STEPS = st.tuples(
 
 
 class Table:
-    """Who has each byte, and whether exclusively."""
+    """A model of the holders of each byte and their lock types."""
 
     def __init__(self):
         self.bytes = [{} for _ in range(SIZE)]
@@ -184,7 +186,8 @@ class Table:
 
 
 async def follow(steps):
-    """Two mounts with two processes each do as told; each answer is that of the table."""
+    """Run the steps on two mounts with two processes each, and compare every result with the
+    model."""
     table = Table()
     async with mounted(FakeCluster(), "strict", "strict", write_back=True) as mounts:
         _, *handles = await open_both(*mounts)

@@ -1,5 +1,4 @@
-"""Locks through the vfs of two mounts: who gets them, who waits, what closing gives back, and what
-is seen under a lock."""
+"""Locks through the vfs of two mounts: granting, waiting, release on close, and data visibility."""
 
 import os
 from functools import partial
@@ -58,7 +57,7 @@ def held(cluster, inode):
     )
 
 
-# --- who gets what
+# --- granting
 
 
 @pytest.mark.parametrize("lock", [fcntl, flock])
@@ -79,7 +78,7 @@ async def test_locks_exclude_between_mounts(autojump_clock, cluster, on, lock):
         assert not held(cluster, inode)
 
 
-RANGES = [  # what one mount holds, what the other one wants, whether it must wait
+RANGES = [  # the held lock, the other mount's request, whether they conflict
     (("w", 0, 10), ("w", 10, 20), False),
     (("w", 0, 10), ("w", 9, 20), True),
     (("w", 5, 6), ("w", 0, LOCK_END), True),
@@ -110,7 +109,7 @@ async def test_ranges_conflict_where_they_overlap(
         assert await first.getlk(one, A, LockRange(True, 0, LOCK_END, 1)) is None or not conflict
 
 
-async def test_a_conversion_of_flock_begins_with_giving_up(autojump_clock, cluster, on):
+async def test_a_flock_conversion_first_releases_the_lock(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await flock(first, one, A, "r")
@@ -121,7 +120,7 @@ async def test_a_conversion_of_flock_begins_with_giving_up(autojump_clock, clust
         await flock(second, two, A, "w")
 
 
-async def test_too_many_locks_are_refused_and_the_table_stays_true(
+async def test_too_many_locks_are_refused_and_the_table_stays_consistent(
     autojump_clock, cluster, on, monkeypatch
 ):
     async with on("nfs", "nfs") as (first, second):
@@ -136,7 +135,7 @@ async def test_too_many_locks_are_refused_and_the_table_stays_true(
 
 
 @pytest.mark.parametrize(("host", "pid"), [("host", 4711), ("elsewhere", 0)])
-async def test_getlk_tells_pids_of_this_machine_only(autojump_clock, cluster, on, host, pid):
+async def test_getlk_reports_only_local_pids(autojump_clock, cluster, on, host, pid):
     async with on("nfs", "nfs", host=host) as (first, second):
         _, one, two = await open_both(first, second)
         await fcntl(first, one, A)
@@ -150,7 +149,7 @@ async def test_flock_and_fcntl_do_not_see_each_other(autojump_clock, cluster, on
         await flock(second, two, A)
 
 
-async def test_part_of_a_range_is_given_back(autojump_clock, cluster, on):
+async def test_part_of_a_range_is_released(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second)
         await fcntl(first, one, A, "w", 0, 100)
@@ -160,7 +159,7 @@ async def test_part_of_a_range_is_given_back(autojump_clock, cluster, on):
         assert await refused(fcntl, second, two, A, "w", 60, 61) is Code.WOULD_BLOCK
 
 
-async def test_what_is_not_held_costs_no_question(autojump_clock, cluster, on):
+async def test_releasing_without_a_lock_sends_no_request(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, _ = await open_both(first, second)
         before = len(cluster.calls)
@@ -173,7 +172,7 @@ async def test_what_is_not_held_costs_no_question(autojump_clock, cluster, on):
 # --- waiting
 
 
-async def test_who_waits_gets_it_in_order(autojump_clock, cluster, on):
+async def test_waiters_get_the_lock_in_order(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second)
         await flock(first, one, A)
@@ -196,7 +195,7 @@ async def test_who_waits_gets_it_in_order(autojump_clock, cluster, on):
         assert trio.current_time() - began < LOCK_POLL_MS / 1000, "they were told"
 
 
-async def test_a_notice_that_is_lost_is_made_up_for(autojump_clock, cluster, on):
+async def test_a_waiter_recovers_from_a_lost_notification(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second)
         second.meta.deaf = True
@@ -208,7 +207,7 @@ async def test_a_notice_that_is_lost_is_made_up_for(autojump_clock, cluster, on)
         assert await refused(flock, first, one, A) is Code.WOULD_BLOCK
 
 
-async def test_after_a_new_connection_it_is_asked_at_once(autojump_clock, cluster, on):
+async def test_a_waiter_polls_immediately_after_a_reconnection(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second)
         second.meta.deaf = True
@@ -222,7 +221,7 @@ async def test_after_a_new_connection_it_is_asked_at_once(autojump_clock, cluste
         assert trio.current_time() - began < 0.2
 
 
-async def test_a_deadlock_across_mounts_is_told_to_one(autojump_clock, cluster, on):
+async def test_a_deadlock_across_mounts_is_reported_to_one_process(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second)
         await fcntl(first, one, A, "w", 0, 1)
@@ -235,8 +234,8 @@ async def test_a_deadlock_across_mounts_is_told_to_one(autojump_clock, cluster, 
 
 
 @pytest.mark.parametrize("timeout_s", [0.001 * n for n in range(1, 60, 4)])
-async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, timeout_s):
-    """Whatever was under way by then."""
+async def test_an_interrupted_waiter_does_not_hold_the_lock(autojump_clock, cluster, on, timeout_s):
+    """This applies whichever request was in flight at the time."""
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await flock(first, one, A)
@@ -258,7 +257,9 @@ async def test_who_is_interrupted_does_not_hold_it(autojump_clock, cluster, on, 
 
 
 @pytest.mark.parametrize("timeout_s", [0.001 * n for n in range(1, 40, 3)])
-async def test_who_is_interrupted_keeps_what_it_had(autojump_clock, cluster, on, timeout_s):
+async def test_an_interrupted_waiter_keeps_its_existing_locks(
+    autojump_clock, cluster, on, timeout_s
+):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await fcntl(second, two, A, "r", 0, 10)
@@ -283,7 +284,7 @@ async def test_who_is_interrupted_keeps_what_it_had(autojump_clock, cluster, on,
             assert mine == [set(), {*range(30)}]
 
 
-async def test_the_interrupt_does_not_wait_for_servers_that_are_away(autojump_clock, cluster, on):
+async def test_an_interrupt_does_not_wait_for_unresponsive_servers(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, _, two = await open_both(first, second)
         cluster.weather.slowest_s = 100
@@ -299,14 +300,14 @@ async def test_the_interrupt_does_not_wait_for_servers_that_are_away(autojump_cl
 # --- closing
 
 
-async def test_a_close_gives_back_the_fcntl_locks_of_who_closes(autojump_clock, cluster, on):
+async def test_a_close_releases_the_fcntl_locks_of_the_closing_process(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await fcntl(first, one, A, "w", 0, 10)
-        await fcntl(first, one, B, "w", 10, 20)  # a child of the same open file
+        await fcntl(first, one, B, "w", 10, 20)  # a child that shares the open file
         await flock(first, one, C)
         again = (await first.open(inode, RW)).handle
-        await first.flush(again, A)  # of another open file: all of the process' locks go
+        await first.flush(again, A)  # closing another open file releases all the process's locks
         assert [lock.owner for lock in held(cluster, inode)] == [B, C]
         await fcntl(second, two, A, "w", 0, 10)
         await first.flush(one, B)
@@ -316,7 +317,7 @@ async def test_a_close_gives_back_the_fcntl_locks_of_who_closes(autojump_clock, 
 
 
 async def test_open_file_description_locks_end_with_the_open_file(autojump_clock, cluster, on):
-    """The kernel gives them an owner that no close(2) names."""
+    """The kernel gives these locks an owner that never appears in a close(2)."""
     async with on("nfs", "nfs") as (first, second):
         inode, one, _ = await open_both(first, second)
         await fcntl(first, one, B, "w", 0, 10)
@@ -326,7 +327,7 @@ async def test_open_file_description_locks_end_with_the_open_file(autojump_clock
         assert not held(cluster, inode)
 
 
-# --- what is seen under a lock
+# --- data visibility under a lock
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
@@ -361,7 +362,7 @@ async def test_a_downgrade_writes_first(autojump_clock, cluster, on):
         assert bytes(await second.read(two, 0, 10)) == b"new"
 
 
-async def test_what_cannot_be_written_does_not_come_late(autojump_clock, cluster, on):
+async def test_data_that_fails_to_flush_at_unlock_is_not_written_later(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await flock(first, one, A)
