@@ -1,4 +1,4 @@
-"""Files that are written in place and synced again and again, as databases do."""
+"""Files that are overwritten in place and synced repeatedly, as databases do."""
 
 import trio
 from tidefs.client.modlog.in_place_sync import InPlaceSyncs
@@ -8,8 +8,8 @@ from tidefs.fs.limits import OVERWRITTEN_MAX, WRITE_BACK_MS
 from ..file_io.test_written_back import LARGE, calls, compare, has_alone, make_large
 
 
-async def test_who_syncs_again_and_again_is_not_told_of_each_time(autojump_clock, cluster, on):
-    """As databases do: the bytes are safe at once, and the time of change soon after."""
+async def test_repeated_syncs_do_not_each_contact_the_metaserver(autojump_clock, cluster, on):
+    """The data is durable immediately, and the modification time soon afterwards."""
     async with on("strict", write_back=True) as mount:
         await has_alone(mount)
         inode, handle = await make_large(mount, cluster, LARGE)
@@ -32,7 +32,7 @@ async def test_who_syncs_again_and_again_is_not_told_of_each_time(autojump_clock
         compare(cluster, mount)
 
 
-async def test_what_is_not_only_overwritten_is_told(autojump_clock, cluster, on):
+async def test_changes_other_than_overwrites_are_sent_at_the_sync(autojump_clock, cluster, on):
     async with on("strict", write_back=True) as mount:
         await has_alone(mount)
         inode, handle = await make_large(mount, cluster, LARGE)
@@ -57,7 +57,7 @@ async def test_what_is_not_only_overwritten_is_told(autojump_clock, cluster, on)
         assert cluster.content(inode).startswith(b"later")
 
 
-def test_only_what_the_servers_know_is_told_later():
+def test_only_files_registered_with_the_servers_are_deferred():
     files = InPlaceSyncs()
     assert not files.synced(1)
     assert files.next_batch(more=False) == [1]
@@ -70,7 +70,7 @@ def test_only_what_the_servers_know_is_told_later():
     assert not files.synced(1)
 
 
-def test_they_are_few():
+def test_the_number_of_registered_files_is_limited():
     files = InPlaceSyncs()
     for inode in range(2 * OVERWRITTEN_MAX):
         files.synced(inode)

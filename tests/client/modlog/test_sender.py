@@ -41,7 +41,7 @@ async def test_a_probed_batch_cannot_arrive_late(autojump_clock, cluster, meta):
     assert names(cluster) == [b"next"]
 
 
-async def test_a_used_up_range_begins_another_log(autojump_clock, cluster, meta):
+async def test_an_exhausted_inode_range_starts_a_new_log(autojump_clock, cluster, meta):
     sender = BatchSender(meta)
     await sender.reserve(0)
     log = sender.log

@@ -1,4 +1,4 @@
-"""The modification log of a mount: when metaservers forget it, and which files it keeps."""
+"""The write-back log: recovery when the metaservers discard it, and the files that it retains."""
 
 import os
 from contextlib import suppress
@@ -27,7 +27,7 @@ __all__ = ["on_alone"]
 
 
 def forget_logs(cluster):
-    """As metaservers do with those that were not used for a day."""
+    """Drop all logs, as the metaservers do with logs that were unused for a day."""
     logs = cluster.state.tables.write_back_logs
     for log in list(logs.all()):
         logs.drop(log.number)
@@ -57,10 +57,10 @@ async def test_a_log_that_was_not_used_for_a_day_is_renewed(
     assert not caplog.records
 
 
-async def test_what_is_in_a_log_that_the_servers_forgot_is_told_in_another_one(
+async def test_changes_in_a_discarded_log_are_sent_in_a_new_log(
     autojump_clock, cluster, on_alone, caplog
 ):
-    """As when the machine slept for days, a moment after files were written."""
+    """This happens if the machine is suspended for days just after files were written."""
     async with on_alone() as mount:
         old, of_old = await make_large(mount, cluster, LARGE)
         await mount.write(of_old, 5, b"kept")
@@ -79,7 +79,7 @@ async def test_what_is_in_a_log_that_the_servers_forgot_is_told_in_another_one(
         assert cluster.content(moved) == b"small"
         assert cluster.content(large) == LARGE
         assert moved != small
-        for handle in (of_small, of_large):  # who has them open goes on
+        for handle in (of_small, of_large):  # open handles remain usable
             await mount.write(handle, 0, b"later")
             await mount.fsync(handle, False)
             assert bytes(await mount.read(handle, 0, 5)) == b"later"
@@ -95,7 +95,7 @@ async def test_what_is_in_a_log_that_the_servers_forgot_is_told_in_another_one(
     caplog.clear()
 
 
-async def test_whole_files_in_a_forgotten_log_are_told_too(
+async def test_whole_files_in_a_discarded_log_are_sent_too(
     autojump_clock, cluster, on_alone, caplog
 ):
     async with on_alone("afs") as mount:
@@ -115,7 +115,8 @@ async def test_whole_files_in_a_forgotten_log_are_told_too(
         )
         assert cluster.content(small) == b"small"
         assert cluster.content(large) == LARGE
-        for handle, inode in zip(handles, (small, large), strict=True):  # who has them open goes on
+        # open handles remain usable
+        for handle, inode in zip(handles, (small, large), strict=True):
             await mount.write(handle, 0, b"later")
             await mount.flush(handle)
             await mount.release(handle)
@@ -127,8 +128,10 @@ async def test_whole_files_in_a_forgotten_log_are_told_too(
     caplog.clear()
 
 
-async def test_a_log_is_forgotten_after_its_session(autojump_clock, cluster, on_alone, caplog):
-    """Others may have been there meanwhile: what they have changed stays."""
+async def test_a_log_is_discarded_after_its_session_has_expired(
+    autojump_clock, cluster, on_alone, caplog
+):
+    """Changes that other clients made in the meantime are preserved."""
     async with on_alone("strict", "uncached") as (mount, _):
         kept, of_kept = await make_large(mount, cluster, LARGE)
         theirs, of_theirs = await make(mount, b"theirs", b"old")
@@ -151,7 +154,7 @@ async def test_a_log_is_forgotten_after_its_session(autojump_clock, cluster, on_
     caplog.clear()
 
 
-async def test_what_the_servers_never_take_is_named(autojump_clock, cluster, on_alone, caplog):
+async def test_permanently_refused_changes_are_logged(autojump_clock, cluster, on_alone, caplog):
     async with on_alone() as mount:
         _, handle = await make(mount, b"precious")
         refused = TideError(Code.INVALID, "there is no such log")
@@ -163,10 +166,10 @@ async def test_what_the_servers_never_take_is_named(autojump_clock, cluster, on_
     caplog.clear()
 
 
-async def test_a_file_in_the_log_is_kept_though_its_changes_are_lost(
+async def test_a_file_in_the_log_is_retained_though_its_changes_are_lost(
     autojump_clock, cluster, on_alone, caplog
 ):
-    """As with its lock; and whoever had it open has closed it since."""
+    """The changes are lost as with a lost lock, and the file is then closed."""
     async with on_alone() as mount:
         inode, handle = await make_large(mount, cluster, LARGE)
         await mount.write(handle, len(LARGE), b"kept")
@@ -182,9 +185,9 @@ async def test_a_file_in_the_log_is_kept_though_its_changes_are_lost(
     caplog.clear()
 
 
-async def test_a_file_is_kept_until_all_of_the_log_is_told(autojump_clock, cluster, on_alone):
-    """A batch takes along what was written after it was made up: then the next has nothing to tell
-    of the file, which is closed and has no name by then."""
+async def test_a_file_is_retained_until_the_whole_log_is_sent(autojump_clock, cluster, on_alone):
+    """A batch includes data written after the batch was assembled. The next batch then has no data
+    for the file, which by then is closed and unlinked."""
     async with on_alone() as mount:
         inode, handle = await make_large(mount, cluster, LARGE)
         mount.known_to_answer("write", handle, 5, b"first")
