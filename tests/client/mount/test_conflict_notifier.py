@@ -1,4 +1,4 @@
-"""The command for conflicts: what it gets, how often it runs, and what a failure does."""
+"""The ``on_conflict`` command: its arguments, how often it runs, and failure handling."""
 
 import json
 import sys

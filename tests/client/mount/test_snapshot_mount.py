@@ -18,7 +18,7 @@ from tidefs.metaserver.state.read_requests import READS
 
 @pytest.fixture
 async def client(cluster, on):
-    """A mount whose reads are answered as by a metaserver, also in snapshots."""
+    """A mount whose read requests use the metaserver's handlers, including in snapshots."""
     async with on("strict") as mount:
         usual = mount.meta.answer
 
@@ -36,7 +36,7 @@ def directory(cluster, name, parent=ROOT):
 
 
 def snapshot(cluster, inode, name):
-    """The root of a new snapshot."""
+    """Create a snapshot and return its root."""
     return inode_in(cluster.apply(CreateSnapshot(inode, name)).number, inode)
 
 
@@ -72,7 +72,7 @@ async def test_a_real_entry_named_like_the_snapshot_directory_hides_nothing(clus
     ],
     ids=range(7),
 )
-async def test_what_is_missing_is_named(cluster, client, text, said):
+async def test_the_error_names_the_missing_component(cluster, client, text, said):
     work = directory(cluster, b"work")
     cluster.apply(meta.Create(work, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
     snapshot(cluster, work, b"s")

@@ -1,4 +1,4 @@
-"""Who serves a mount, how far it is, and what an unmount says about it."""
+"""The status file of a mount: its process, its progress, and what an unmount reports."""
 
 import json
 import os
@@ -40,7 +40,7 @@ def runtime(tmp_path, monkeypatch):
 
 
 class Server:
-    """A process that serves MOUNT, as far as its note is concerned."""
+    """A process that maintains the status file of ``MOUNT``."""
 
     def __init__(self, directory):
         self.process = subprocess.Popen(
@@ -65,7 +65,7 @@ def server(runtime):
         server.process.kill()
 
 
-def test_a_living_server_is_known_until_its_note_goes(runtime):
+def test_a_running_server_is_found_until_its_status_file_is_removed(runtime):
     assert status_file.status_of(MOUNT) is None
     note = status_file.StatusFile(MOUNT, "kernel")
     assert status_file.status_of(MOUNT).pid == os.getpid()
@@ -83,7 +83,7 @@ def test_a_living_server_is_known_until_its_note_goes(runtime):
     assert not file.exists()
 
 
-def test_a_note_about_the_next_mount_with_that_number_stays(runtime):
+def test_the_status_file_of_the_next_mount_with_that_number_is_preserved(runtime):
     first = status_file.StatusFile(MOUNT, "kernel")
     second = status_file.StatusFile(MOUNT._replace(point="/other"), "kernel")
     first.close("")
@@ -93,8 +93,8 @@ def test_a_note_about_the_next_mount_with_that_number_stays(runtime):
 
 
 def test_commands_find_the_new_mount_while_the_last_one_with_that_number_ends(runtime):
-    """Each process has a socket of its own: the old one neither answers for the new one, nor
-    removes its socket."""
+    """Each process has its own socket: the old process neither answers for the new one nor removes
+    the new socket."""
     old = status_file.StatusFile(MOUNT._replace(point="/other"), "kernel")
     old.socket.touch()
     server = Server(runtime)
@@ -118,7 +118,7 @@ def test_a_mount_of_an_older_release_has_its_socket_beside_the_status(runtime):
     note.close("")
 
 
-def test_the_last_word_can_be_read_when_the_note_is_gone(server):
+def test_the_outcome_is_readable_after_the_status_file_is_removed(server):
     watch = status_file.watch(MOUNT)
     server.do("note.update(5, 'servers')")
     assert watch.read().waits_for == "servers"
@@ -129,7 +129,7 @@ def test_the_last_word_can_be_read_when_the_note_is_gone(server):
 
 
 class Unmounting:
-    """An unmount in a thread: what it tells, and how it ends."""
+    """An unmount in a thread, with its progress reports and its outcome."""
 
     def __init__(self, monkeypatch):
         self.said = []
@@ -160,7 +160,7 @@ class Unmounting:
         assert not self.thread.is_alive()
 
 
-def test_an_unmount_tells_what_it_waits_for(server, monkeypatch):
+def test_an_unmount_reports_what_it_waits_for(server, monkeypatch):
     monkeypatch.setattr(unmount, "detach", lambda point, *, lazy: None)
     server.do(f"note.update({3 << 20}, 'chunkserver 1f is not there')")
     one = Unmounting(monkeypatch)
@@ -176,7 +176,7 @@ def test_an_unmount_tells_what_it_waits_for(server, monkeypatch):
     assert one.failure is None
 
 
-def test_an_unmount_tells_while_the_kernel_waits(server, monkeypatch):
+def test_an_unmount_reports_progress_while_the_kernel_blocks(server, monkeypatch):
     go_on = threading.Event()
 
     def detach(point, *, lazy):
@@ -194,7 +194,7 @@ def test_an_unmount_tells_while_the_kernel_waits(server, monkeypatch):
 
 
 @pytest.mark.parametrize("how", ["lost", "killed"])
-def test_what_was_lost_at_the_end_fails_the_unmount(how, server, monkeypatch):
+def test_data_loss_at_shutdown_fails_the_unmount(how, server, monkeypatch):
     def detach(point, *, lazy):
         if how == "lost":
             server.do("note.close('5 bytes are lost')")
@@ -209,7 +209,7 @@ def test_what_was_lost_at_the_end_fails_the_unmount(how, server, monkeypatch):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="gives a folder to another user")
-def test_the_runtime_directory_must_be_our_own(tmp_path, monkeypatch):
+def test_the_runtime_directory_must_be_owned_by_the_user(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(tmp_path))
     monkeypatch.setattr(status_file.os, "geteuid", lambda: 1234)
     with pytest.raises(TideError) as failed:
@@ -223,7 +223,7 @@ def test_the_runtime_directory_must_be_our_own(tmp_path, monkeypatch):
         status_file.runtime_directory()
 
 
-def test_what_is_not_ours_is_not_unmounted(tmp_path):
+def test_only_tidefs_mounts_are_unmounted(tmp_path):
     for path, said in ((str(tmp_path), "not mounted"), ("/proc", "proc")):
         with pytest.raises(TideError) as failed:
             unmount.unmount(path)
