@@ -1,7 +1,7 @@
-"""Laptops: whole clients in mode ``coda``, without FUSE, on one cluster in this process.
+"""Laptops: complete ``coda`` clients, without FUSE, on one in-process cluster.
 
-A test cuts them off and brings them back by hand. All the rest is the product: the journal and the
-containers on a disk, the answers while there is no server, and the reintegration.
+Tests disconnect and reconnect the clients explicitly. Everything else is product code: the journal
+and containers on a disk, the offline emulation, and the reintegration.
 """
 
 from contextlib import asynccontextmanager, suppress
@@ -30,7 +30,7 @@ TIMEOUT_S = 300
 
 
 class Link(FakeMeta):
-    """The metaservers of one mount, which it can be cut off from."""
+    """One mount's link to the metaservers, which can be disconnected."""
 
     def __init__(self, cluster, *, leased):
         super().__init__(cluster, leased=leased)
@@ -45,7 +45,7 @@ class Link(FakeMeta):
             self.forget_leases()
 
     def forget_leases(self):
-        """As when the lease has ended."""
+        """Drop the client's leases, as when its session lease expires."""
         for holders in self.cluster.leases.values():
             holders.pop(self, None)
 
@@ -56,7 +56,7 @@ class Link(FakeMeta):
 
 
 class Laptop:
-    """One machine with a mount. ``user``: its only application."""
+    """One machine with a mount. ``user`` is its only application."""
 
     def __init__(self, cluster, name, nursery):
         self.cluster = cluster
@@ -66,7 +66,7 @@ class Laptop:
         self._life = None
 
     async def start(self):
-        """Mount, on the disk of the life before."""
+        """Mount, reusing the disk of any previous run."""
         self._tasks = nursery = await self._nursery.start(_hold_tasks)
         self._life = nursery.cancel_scope
         self.remote = Link(self.cluster, leased=True)
@@ -120,14 +120,14 @@ class Laptop:
     # --- the connection
 
     async def leave(self):
-        """There is no server from now on. Everything was looked at before."""
+        """Cache the whole tree, then disconnect."""
         await self.tree()
         self.servers.connectivity.order = Order.DISCONNECT
         self.servers.decide()
         assert self.servers.state is State.DISCONNECTED
 
     async def come_back(self):
-        """Return when the servers have all changes."""
+        """Reconnect, and wait until all changes are reintegrated."""
         self.servers.connectivity.order = Order.NONE
         with trio.fail_after(TIMEOUT_S):
             while self.servers.state is not State.CONNECTED:
@@ -149,7 +149,7 @@ class Laptop:
     # --- what the application does
 
     async def put(self, path, data, at=0):
-        """Write a file in place, or make it."""
+        """Write to a file in place, creating it if necessary."""
         names = _names(path)
         try:
             file = await self.user.open(names)
@@ -196,11 +196,12 @@ class Laptop:
         return await self.user.look(_names(path))
 
     async def get(self, path):
-        """The bytes of a file."""
+        """Return the contents of a file."""
         return (await self.user.read_all(_names(path)))[1]
 
     async def tree(self, path="/"):
-        """All below a directory, by path: bytes of files, targets of links, None of directories."""
+        """Return a subtree by path: contents for files, targets for symlinks, None for
+        directories."""
         found = {}
         for entry in await self.user.entries(_names(path)):
             below = f"{path.rstrip('/')}/{entry.name.decode()}"
@@ -215,7 +216,7 @@ class Laptop:
         return found
 
     def conflicts(self):
-        """The list."""
+        """Return the conflict list."""
         return [conflict for _, conflict in self.local.conflicts.all()]
 
 
@@ -232,7 +233,7 @@ async def _hold_tasks(task_status):
 
 @asynccontextmanager
 async def laptops(*names, cluster=None):
-    """Mounted laptops on one cluster, and its state checked at the end."""
+    """Yield mounted laptops on one cluster, and check the cluster's state at the end."""
     cluster = cluster or FakeCluster()
     async with trio.open_nursery() as nursery:
         found = [Laptop(cluster, name, nursery) for name in names]
@@ -247,6 +248,6 @@ async def laptops(*names, cluster=None):
 
 @pytest.fixture
 def two(autojump_clock):
-    """``async with two() as (anna, bert)``. Only with the clock among its own arguments does a test
-    run in virtual time (pytest-trio)."""
+    """``async with two() as (anna, bert)``. Under pytest-trio, a test runs in virtual time only if
+    the clock is among its own arguments."""
     return lambda: laptops("anna", "bert")

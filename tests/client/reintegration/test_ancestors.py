@@ -73,7 +73,7 @@ async def save_all(laptop, data=OURS):
 
 
 async def bases(laptop):
-    """The bytes that each conflict names; None: it names none."""
+    """Return the contents of each conflict's ancestor by path, or None if it has no ancestor."""
     found = {}
     for conflict in laptop.conflicts():
         found[conflict.path] = None
@@ -88,7 +88,7 @@ def kept(laptop):
     return laptop.disk.names("base")
 
 
-async def test_a_conflict_names_what_both_were_made_from(two):
+async def test_a_conflict_names_the_common_ancestor(two):
     async with two() as (anna, bert):
         await make_all(anna)
         await save_all(anna)
@@ -110,7 +110,7 @@ async def test_others_may_have_replaced_the_file(two):
         assert found == dict.fromkeys(WAYS, BASE)
 
 
-async def test_it_survives_kills(two):
+async def test_the_ancestor_survives_kills(two):
     async with two() as (anna, bert):
         await make_all(anna)
         await save_all(anna)
@@ -126,7 +126,7 @@ async def test_it_survives_kills(two):
         assert await bases(anna) == dict.fromkeys(WAYS, BASE)
 
 
-async def test_it_is_deleted_when_the_change_was_sent(two):
+async def test_the_ancestor_is_deleted_when_the_change_is_sent(two):
     async with two() as (anna, _):
         await make_all(anna)
         await save_all(anna)
@@ -136,7 +136,7 @@ async def test_it_is_deleted_when_the_change_was_sent(two):
         assert (anna.conflicts(), kept(anna)) == ([], [])
 
 
-async def test_only_files_that_were_changed_have_one(two):
+async def test_only_changed_files_have_an_ancestor(two):
     async with two() as (anna, _):
         for path in ("/read", "/removed", "/locked"):
             await anna.put(path, BASE)
@@ -150,7 +150,7 @@ async def test_only_files_that_were_changed_have_one(two):
         assert kept(anna) == []
 
 
-async def test_large_and_damaged_files_have_none_and_empty_ones_do(two):
+async def test_empty_files_have_an_ancestor_but_large_and_damaged_ones_do_not(two):
     async with two() as (anna, bert):
         before = {"/large": bytes(SIZE_MAX_BYTES + 1), "/damaged": BASE, "/empty": b""}
         for path, data in before.items():
@@ -176,7 +176,7 @@ async def test_a_file_may_have_to_be_read_from_the_device(two):
         assert len(kept(anna)) == len(IN_PLACE)
 
 
-async def test_all_are_deleted_before_the_disk_is_full(two):
+async def test_ancestors_are_deleted_before_the_disk_is_full(two):
     async with two() as (anna, _):
         await make_all(anna)
         for way in IN_PLACE:

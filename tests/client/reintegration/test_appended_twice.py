@@ -1,4 +1,4 @@
-"""What was appended here is there once, though an answer was lost and others appended, too."""
+"""A local append is applied exactly once, despite lost replies and appends by other clients."""
 
 import pytest
 import trio
@@ -16,7 +16,7 @@ F = "/f.txt"
 
 @pytest.fixture
 def lost(monkeypatch):
-    """What happens right after the next new bytes, of which the answer is lost."""
+    """Actions to run right after the next ``Publish``, whose reply is then lost."""
     actions, exchange = [], FakeMeta.exchange
 
     async def exchanged(self, request, payload=(), *, session=None):
@@ -31,7 +31,7 @@ def lost(monkeypatch):
 
 
 async def save(laptop, way, data):
-    """As editors do: the old file, or a new one in place of it."""
+    """Save as editors do: in place, or by renaming a new file over the old one."""
     await laptop.put(F if way == "in place" else "/new", data)
     if way != "in place":
         await laptop.move("/new", F)
@@ -41,7 +41,7 @@ async def save(laptop, way, data):
     ("others_way", "way"),
     [("in place", "in place"), ("in place", "replaced"), ("replaced", "replaced")],
 )
-async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way, others_way):
+async def test_the_reply_was_lost_when_the_link_broke(autojump_clock, two, way, others_way):
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
         await anna.leave()
@@ -60,7 +60,7 @@ async def test_the_answer_was_lost_when_the_link_broke(autojump_clock, two, way,
 
 
 @pytest.mark.parametrize("theirs", [b"", b"0\n"], ids=["alone", "merged"])
-async def test_the_answer_was_lost_when_changes_were_sent(
+async def test_the_reply_was_lost_during_reintegration(
     autojump_clock, two, lost, monkeypatch, theirs
 ):
     async def nothing(self, is_due):
@@ -112,7 +112,7 @@ async def test_the_servers_have_forgotten_the_batch(autojump_clock, two, monkeyp
 async def test_a_new_file_is_changed_and_removed_before_the_outcome_is_known(
     autojump_clock, two, monkeypatch
 ):
-    """Others have changed it, so it stays."""
+    """Another client has changed the file, so the file is preserved."""
     exchange = FakeMeta.exchange
 
     async def exchanged(self, request, payload=(), *, session=None):
@@ -135,10 +135,10 @@ async def test_a_new_file_is_changed_and_removed_before_the_outcome_is_known(
         assert [conflict.kind for conflict in anna.conflicts()] == ["remove/update"]
 
 
-async def test_others_append_between_two_changes_that_bring_the_same_bytes(
+async def test_others_append_between_two_changes_that_carry_the_same_data(
     autojump_clock, two, monkeypatch
 ):
-    """The first one sends the newest bytes, because this machine has no others."""
+    """The first change sends the newest data, because the client has no older version."""
 
     async def nothing(self, is_due):
         return 0
@@ -169,11 +169,11 @@ async def test_others_append_between_two_changes_that_bring_the_same_bytes(
         assert not anna.conflicts()
 
 
-async def test_the_mount_was_killed_when_it_had_sent_them(autojump_clock, two):
-    """And once more when it had found them on its disk."""
+async def test_the_mount_was_killed_after_sending_the_data(autojump_clock, two):
+    """The mount is killed again after it has recovered the data from its disk."""
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
-        await trio.sleep(1)  # it is noted what the servers have
+        await trio.sleep(1)  # lets the client record the servers' version
         file = await anna.user.open((b"f.txt",))
         await file.write(2, b"2\n")
         await file.fsync()
@@ -190,7 +190,9 @@ async def test_the_mount_was_killed_when_it_had_sent_them(autojump_clock, two):
         assert not anna.conflicts()
 
 
-async def test_what_was_merged_is_read_whole_before_all_is_sent(autojump_clock, two, monkeypatch):
+async def test_merged_contents_are_readable_before_reintegration_ends(
+    autojump_clock, two, monkeypatch
+):
     async def nothing(self, is_due):
         return 0
 
@@ -213,9 +215,9 @@ async def test_what_was_merged_is_read_whole_before_all_is_sent(autojump_clock, 
         assert found == [b"1\n2\n", b"1\n3\n2\n"]
 
 
-async def test_two_answers_are_lost_one_after_the_other(autojump_clock, two, lost, monkeypatch):
-    """The first one when the link broke, and the servers had not got the bytes; the second one when
-    they were merged with those of others."""
+async def test_two_consecutive_replies_are_lost(autojump_clock, two, lost, monkeypatch):
+    """The first reply is lost when the link breaks, before the servers received the data. The
+    second is lost after the data was merged with another client's."""
 
     async def nothing(self, is_due):
         return 0
@@ -242,7 +244,7 @@ async def test_two_answers_are_lost_one_after_the_other(autojump_clock, two, los
         assert not anna.conflicts()
 
 
-async def test_more_is_appended_here_while_the_merged_text_is_sent(
+async def test_more_is_appended_locally_while_the_merged_text_is_sent(
     autojump_clock, two, monkeypatch
 ):
     exchange, written = FakeMeta.exchange, []
@@ -270,7 +272,7 @@ async def test_more_is_appended_here_while_the_merged_text_is_sent(
 
 
 async def test_the_mount_is_killed_while_the_merged_text_is_sent(autojump_clock, two, monkeypatch):
-    """The next one has what was written here, and no part of what the others have."""
+    """The restarted mount has the local version, without any remote data."""
     exchange, sending = FakeMeta.exchange, trio.Event()
 
     async def nothing(self, is_due):
@@ -303,7 +305,7 @@ async def test_a_file_is_saved_again_right_after_it_was_merged(autojump_clock, t
     exchange, found = FakeMeta.exchange, []
 
     async def exchanged(self, request, payload=(), *, session=None):
-        if isinstance(request, Unlink) and not found:  # of the name that the editor has used
+        if isinstance(request, Unlink) and not found:  # unlink of the editor's temporary name
             found.append(await anna.get(F))
             await anna.put("/newer", found[0] + b"4\n")
             await anna.move("/newer", F)
@@ -322,7 +324,7 @@ async def test_a_file_is_saved_again_right_after_it_was_merged(autojump_clock, t
         assert not anna.conflicts()
 
 
-async def test_the_merged_text_is_here_though_its_answer_was_lost(autojump_clock, two, lost):
+async def test_the_merged_text_is_cached_though_its_reply_was_lost(autojump_clock, two, lost):
     async with two() as (anna, bert):
         await anna.put(F, b"1\n")
         await anna.leave()

@@ -17,7 +17,7 @@ WHOLE = LockRange(True, 0, 1 << 30, 1)
 
 
 def edits(who, has_wal):
-    """Each change of a set, with the set afterwards by suffix."""
+    """Return each edit of a file set, with the resulting contents by suffix."""
     old = {"": b"base", **({"-wal": b"wal0"} if has_wal else {})}
     return {
         "log": ([("put", WAL, who)], {**old, "-wal": who}),
@@ -53,7 +53,7 @@ async def test_two_sets(autojump_clock, two, has_wal, ours, theirs):
         ]
 
 
-async def test_a_running_program_goes_on_with_its_own_set(autojump_clock, two):
+async def test_a_running_program_continues_with_its_own_set(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(DB, b"base")
         await anna.leave()
@@ -96,7 +96,7 @@ async def test_an_open_set_without_writes_is_forked_before_its_next_write(autoju
 
 
 @pytest.mark.parametrize("is_locked", [True, False])
-async def test_a_name_made_under_a_lock_is_a_companion(autojump_clock, two, is_locked):
+async def test_a_name_created_under_a_lock_is_a_companion(autojump_clock, two, is_locked):
     async with two() as (anna, bert):
         await anna.put(DB, b"base")
         await anna.leave()
@@ -122,7 +122,7 @@ async def test_removals_give_way_to_a_change_of_any_member(autojump_clock, two):
         assert [one.kind for one in anna.conflicts()] == ["remove/update"]
 
 
-async def test_a_set_that_others_removed_comes_back_whole(autojump_clock, two):
+async def test_a_set_that_others_removed_is_restored_completely(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(DB, b"base")
         await anna.leave()

@@ -1,4 +1,4 @@
-"""A file that stays after a conflict has its extended attributes, and so its access list."""
+"""A file preserved after a conflict retains its extended attributes, and thus its ACL."""
 
 import pytest
 from tidefs.fs.messages.meta import GetXattr
@@ -6,7 +6,7 @@ from tidefs.tests.sim.user import settled
 
 
 @pytest.mark.parametrize("is_removed", [True, False], ids=["removed", "changed"])
-async def test_our_version_has_them(autojump_clock, two, is_removed):
+async def test_the_local_version_retains_its_extended_attributes(autojump_clock, two, is_removed):
     async with two() as (anna, bert):
         await anna.put("/f", b"old")
         await settled(anna.vfs.setxattr((await anna.look("/f")).inode, b"user.tag", b"blue", 0))

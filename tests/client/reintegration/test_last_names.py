@@ -1,5 +1,5 @@
-"""Names are given, removed and replaced on several machines: no file loses its last name unless
-somebody wanted that."""
+"""Names are added, removed and replaced on several machines: no file loses its last name
+unintentionally."""
 
 import pytest
 import trio
@@ -60,7 +60,7 @@ async def test_a_file_stays_if_one_name_is_removed_and_the_other_one_replaced(
         assert await bert.tree() == found
 
 
-async def test_a_file_goes_if_all_its_names_are_removed_on_different_machines(
+async def test_a_file_is_deleted_if_all_its_names_are_removed_on_different_machines(
     autojump_clock, two, sending
 ):
     async with two() as (anna, bert):
@@ -78,8 +78,8 @@ async def test_a_file_goes_if_all_its_names_are_removed_on_different_machines(
 
 
 @pytest.mark.parametrize("way", ["removed", "replaced"])
-async def test_an_open_file_whose_last_name_is_gone_comes_to_nothing(autojump_clock, two, way):
-    """The answer of the servers was lost, and the file is closed without them later."""
+async def test_writes_to_an_open_file_without_a_name_are_discarded(autojump_clock, two, way):
+    """The reply to the removal was lost, and the file is later closed offline."""
     async with two() as (anna, bert):
         await anna.put("/f", b"old")
         await anna.put("/g", b"new")
@@ -100,14 +100,14 @@ async def test_an_open_file_whose_last_name_is_gone_comes_to_nothing(autojump_cl
         assert await bert.tree() == ({"/g": b"new"} if way == "removed" else {"/f": b"new"})
 
 
-async def test_what_stays_though_it_was_removed_here_is_not_replaced_later(autojump_clock, two):
-    """Nobody has changed its directory, so nothing else tells that the name is not free."""
+async def test_a_file_preserved_despite_a_local_removal_is_not_replaced_later(autojump_clock, two):
+    """The directory is unchanged on the servers, so nothing else shows that the name is taken."""
     async with two() as (anna, bert):
         await anna.put("/f", b"old")
         await anna.leave()
         await anna.remove("/f")
         await anna.put("/f", b"first")
-        await anna.link("/f", "/g")  # so the log keeps it
+        await anna.link("/f", "/g")  # keeps the file in the log
         await anna.put("/new", b"second")
         await anna.move("/new", "/f")
         await bert.put("/f", b"bert")
@@ -118,13 +118,13 @@ async def test_what_stays_though_it_was_removed_here_is_not_replaced_later(autoj
         assert await anna.tree() == tree
 
 
-async def test_what_others_have_made_since_is_not_replaced_by_a_later_batch(autojump_clock, two):
+async def test_a_new_remote_file_is_not_replaced_by_a_later_batch(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put("/f", b"old")
         await anna.put("/w", b"w")
         await anna.leave()
         await anna.put("/first", b"first")
-        await anna.put("/w", b"anna's w")  # goes alone, so there are two batches
+        await anna.put("/w", b"anna's w")  # sent separately, so there are two batches
         await anna.link("/f", "/g")
         await anna.put("/new", b"anna")
         await anna.move("/new", "/g")
@@ -179,8 +179,8 @@ MINE = {
 
 
 async def meet(mine, moment):
-    """Bert gives a name to a file of his, right after so many requests of Anna's reintegration.
-    Whether there were so many."""
+    """Bert renames his file after ``moment`` requests of Anna's reintegration. Return whether the
+    reintegration sent that many."""
     cluster = FakeCluster(moment)
     cluster.calls = Calls()
     async with laptops("anna", "bert", cluster=cluster) as (anna, bert):
@@ -195,7 +195,7 @@ async def meet(mine, moment):
             try:
                 await bert.remote.call(Rename(1, b"bert", 1, b"g", RenameFlags.NOREPLACE))
             except TideError:
-                return  # it was taken before
+                return  # the name was already taken
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(move)

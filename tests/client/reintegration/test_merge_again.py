@@ -1,4 +1,4 @@
-"""A change whose reply was lost is carried out again, and does no harm."""
+"""A change whose reply was lost is applied again without harm."""
 
 import pytest
 import trio
@@ -10,7 +10,7 @@ from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
 
 @pytest.fixture(autouse=True)
 def one_by_one(monkeypatch):
-    """Batches have their own way to know."""
+    """Disable batches, which have their own duplicate detection."""
 
     async def nothing(self, is_due):
         return 0
@@ -19,8 +19,8 @@ def one_by_one(monkeypatch):
 
 
 class Interruption:
-    """The changes of one reintegration up to a certain one are carried out. That one is not in the
-    journal."""
+    """Stalls a reintegration after it applies a given change, before the journal records that
+    change."""
 
     def __init__(self, monkeypatch):
         self.left = 0
@@ -67,7 +67,7 @@ async def test_killed_after_each_change(autojump_clock, two, case, monkeypatch):
             assert await second.tree() == expected, step
             assert await first.tree() == expected, step
             kinds = [one.kind for one in second.conflicts()]
-            if case.name == "anew, anew":  # the old file is gone: nobody knows that there was one
+            if case.name == "anew, anew":  # the old file is deleted without a trace
                 kinds = [kind.replace("name/name", "update/update") for kind in kinds]
             assert tuple(kinds) == case.kinds[1], step
         step += 1

@@ -1,4 +1,4 @@
-"""Attributes that two machines have changed merge one by one."""
+"""Attributes that two machines have changed are merged individually."""
 
 import pytest
 from tidefs.client.coda.disconnected.logged import request_of
@@ -10,8 +10,8 @@ YEAR_NS = 365 * 86_400 * 10**9
 
 
 async def both(two, anna_does, bert_does):
-    """Anna is cut off and changes a file, and Bert changes it, too. The attributes that he sees
-    afterwards, and her list."""
+    """Anna changes a file offline, and Bert changes it too. Return the attributes and extended
+    attributes that Bert then sees, and the details of Anna's conflicts."""
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.user.set_xattr((b"f.txt",), b"user.a", b"old", 0)
@@ -38,7 +38,7 @@ async def test_different_attributes_merge(autojump_clock, two):
     assert (found.mode, found.gid, said) == (0o600, 7, [])
 
 
-async def test_the_same_attribute_stays_as_others_have_set_it(autojump_clock, two):
+async def test_the_remote_value_wins_for_the_same_attribute(autojump_clock, two):
     found, _, said = await both(two, setting(mode=0o600), setting(mode=0o640))
     assert found.mode == 0o640
     assert said == [
@@ -47,7 +47,7 @@ async def test_the_same_attribute_stays_as_others_have_set_it(autojump_clock, tw
     ]
 
 
-async def test_a_file_has_the_time_when_it_was_written_here(autojump_clock, two):
+async def test_a_file_has_the_time_of_its_local_write(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
@@ -58,15 +58,17 @@ async def test_a_file_has_the_time_when_it_was_written_here(autojump_clock, two)
         assert [(await bert.look(path)).mtime_ns for path in (F, "/empty")] == times
 
 
-async def test_a_time_that_was_set_here_stays(autojump_clock, two):
+async def test_a_locally_set_time_is_preserved(autojump_clock, two):
     found, _, said = await both(two, setting(mtime_ns=YEAR_NS), setting(mode=0o600))
     assert (found.mtime_ns, found.mode, said) == (YEAR_NS, 0o600, [])
 
 
 @pytest.mark.parametrize("way", ["mkdir", "symlink", "link", "put", "remove", "move"])
-async def test_the_time_of_a_directory_stays_though_an_answer_was_lost(autojump_clock, two, way):
-    """The servers have changed a name in it before the link broke. That is not the work of
-    others."""
+async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
+    autojump_clock, two, way
+):
+    """The servers applied this client's change to the directory before the link broke. That change
+    must not be attributed to another client."""
     arguments = {"symlink": ("/d/new", b"x"), "put": ("/d/new", b""), "remove": ("/d/old",)}
     arguments |= {"link": ("/d/old", "/d/new"), "move": ("/d/old", "/d/new")}
     async with two() as (anna, bert):
@@ -87,7 +89,7 @@ async def test_the_time_of_a_directory_stays_though_an_answer_was_lost(autojump_
 
 
 async def test_the_time_that_was_set_last_is_sent(autojump_clock, two, monkeypatch):
-    """Though the file was opened between its last write and that."""
+    """This applies even if the file was opened between its last write and the time change."""
 
     async def nothing(self, is_due):
         return 0
@@ -104,8 +106,8 @@ async def test_the_time_that_was_set_last_is_sent(autojump_clock, two, monkeypat
 
 
 async def test_attributes_that_were_set_before_do_not_hide_what_others_wrote(autojump_clock, two):
-    """The reply to the first change shows the newest version, of which this machine has no
-    bytes."""
+    """The reply to the first change shows the newest version, whose data this client does not
+    have."""
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
@@ -125,7 +127,7 @@ async def test_extended_attributes_merge(autojump_clock, two):
     assert (found, said) == ({b"user.a": b"anna", b"user.b": b"bert"}, [])
 
 
-async def test_an_extended_attribute_stays_as_others_have_set_it(autojump_clock, two):
+async def test_the_remote_value_wins_for_the_same_extended_attribute(autojump_clock, two):
     _, found, said = await both(two, xattr(b"user.a", b"anna"), xattr(b"user.a", b"bert"))
     assert found == {b"user.a": b"bert"}
     assert said == ["another client changed the attribute user.a as well: the remote value is kept"]

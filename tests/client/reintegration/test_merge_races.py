@@ -1,4 +1,4 @@
-"""Others write while changes are carried out: what they wrote is not lost, whenever that is."""
+"""Writes by other clients at any moment of a reintegration are not lost."""
 
 import pytest
 import trio
@@ -20,7 +20,7 @@ MINE = {
 
 
 class Calls(list):
-    """Says when so many requests more were sent."""
+    """A request list that sets ``there`` after ``left`` more requests."""
 
     def __init__(self):
         super().__init__()
@@ -45,8 +45,8 @@ def sending(request, monkeypatch):
 
 
 async def meet(mine, moment):
-    """Bert writes a file with one request, right after so many requests of Anna's reintegration.
-    Whether there were so many."""
+    """Bert writes a file with one request, after ``moment`` requests of Anna's reintegration.
+    Return whether the reintegration sent that many."""
     cluster = FakeCluster(moment)
     cluster.calls = Calls()
     async with laptops("anna", "bert", cluster=cluster) as (anna, bert):
@@ -62,7 +62,7 @@ async def meet(mine, moment):
             try:
                 reply = await bert.remote.call(Publish(inode, 0, 4, None, 0), [b"bert"])
             except TideError:
-                return  # it was removed before
+                return  # the file was already removed
             is_written = reply.attributes.links > 0
 
         async with trio.open_nursery() as nursery:
@@ -71,24 +71,24 @@ async def meet(mine, moment):
             await anna.come_back()
             is_met = cluster.calls.there.is_set()
             cluster.calls.there.set()
-        bert.vfs.core.metadata.forget([inode])  # it was written behind the back of its mount
+        bert.vfs.core.metadata.forget([inode])  # the write bypassed Bert's mount
         found = await anna.tree()
         assert not is_written or b"bert" in found.values(), (moment, found)
-        if len(mine) > 1:  # else she has only removed it, or he may have written over it
+        if len(mine) > 1:  # otherwise Anna only removed the file, or Bert may have overwritten it
             assert b"anna" in found.values(), (moment, found)
         return is_met
 
 
 @pytest.mark.parametrize("mine", MINE)
-async def test_what_others_write_at_any_moment_stays(autojump_clock, sending, mine):
+async def test_remote_writes_at_any_moment_are_preserved(autojump_clock, sending, mine):
     moment = 1
     while await meet(MINE[mine], moment):
         moment += 1
     assert moment > 2
 
 
-async def test_two_machines_come_back_at_once(autojump_clock):
-    """Each one has claimed what the other one's batch changes as well."""
+async def test_two_machines_reintegrate_concurrently(autojump_clock):
+    """Each client holds write leases on inodes that the other client's batch also changes."""
     for seed in range(deep(10)):
         async with laptops("anna", "bert", cluster=FakeCluster(seed)) as (anna, bert):
             await anna.put(F, b"old")
@@ -107,8 +107,8 @@ async def test_two_machines_come_back_at_once(autojump_clock):
 
 
 async def meet_removal(moment, seed):
-    """Bert has the file open, and removes it right after so many requests. Whether there were so
-    many."""
+    """Bert has the file open, and removes it after ``moment`` requests. Return whether the
+    reintegration sent that many."""
     cluster = FakeCluster(seed)
     cluster.calls = Calls()
     async with laptops("anna", "bert", cluster=cluster) as (anna, bert):
@@ -135,7 +135,7 @@ async def meet_removal(moment, seed):
         return removed is not None
 
 
-async def test_what_is_written_here_stays_whenever_others_remove_the_file(autojump_clock, sending):
+async def test_local_writes_survive_a_remote_removal_at_any_moment(autojump_clock, sending):
     for seed in range(deep(6)):
         moment = 1
         while await meet_removal(moment, seed):

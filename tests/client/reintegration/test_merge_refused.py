@@ -1,4 +1,4 @@
-"""What the servers do not take is in the list, in words, and its bytes are kept here."""
+"""A change that the servers refuse is listed with its reason, and its data is quarantined."""
 
 import pytest
 import trio
@@ -13,7 +13,7 @@ LARGE = bytes(range(1, 251)) * 100
 
 
 def kept(laptop, conflict):
-    """The bytes in the cache directory."""
+    """Return the conflict's quarantined data from the cache directory."""
     assert not conflict.ours.startswith("/")
     file = laptop.disk.open(conflict.ours)
     try:
@@ -42,8 +42,8 @@ async def test_a_quota_that_is_full(autojump_clock, two):
             assert kept(anna, conflict) == LARGE
 
 
-async def test_a_volume_that_is_gone(autojump_clock, two):
-    """Its directory is made again for what was written there."""
+async def test_a_volume_that_was_removed(autojump_clock, two):
+    """The volume's directory is recreated to hold the files written offline."""
     async with two() as (anna, bert):
         root = anna.cluster.apply(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
         await anna.put("/v/a", b"old")
@@ -61,7 +61,7 @@ async def test_a_volume_that_is_gone(autojump_clock, two):
 
 @pytest.mark.parametrize("path", [F, f"{D}/a"])
 async def test_permissions_that_were_revoked(autojump_clock, two, path):
-    """Of a file: both versions stay. Of a directory: nothing new comes into it."""
+    """For a file, both versions are preserved. In a directory, no new entry is created."""
     async with two() as (anna, bert):
         await anna.mkdir(D)
         await anna.put(path, b"old")
@@ -84,7 +84,7 @@ async def test_permissions_that_were_revoked(autojump_clock, two, path):
 
 
 async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch):
-    """Deleted files give theirs back late, so changes wait for it."""
+    """The space of deleted files is freed with a delay, so the changes wait for it."""
     exchange, refused = FakeMeta.exchange, []
 
     async def exchanged(self, request, payload=(), *, session=None):

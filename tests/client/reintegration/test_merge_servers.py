@@ -1,4 +1,4 @@
-"""The same with real metaservers, which make and recall the promises that merging claims."""
+"""Merging against real metaservers, which grant and recall the leases that a merge needs."""
 
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
@@ -13,7 +13,7 @@ async def put(user, path, data):
     await file.close()
 
 
-def test_what_others_use_is_removed_unless_they_have_changed_it():
+def test_files_in_use_by_others_are_removed_unless_they_were_changed():
     async def scene(stage):
         anna, bert = await stage.mount("c0", "coda"), await stage.mount("c1")
         for path in (KEPT, WRITTEN, REPLACED):
@@ -27,7 +27,7 @@ def test_what_others_use_is_removed_unless_they_have_changed_it():
         await put(anna, NEW, b"anna")
         await anna.rename(NEW, REPLACED, 0)
         files = [await bert.open(path) for path in (KEPT, WRITTEN, REPLACED)]
-        for file in files:  # now he is promised what they are
+        for file in files:  # Bert acquires leases on the files
             assert await file.read(0, 10) == b"old"
         await files[1].write(0, b"bert")
         servers.connectivity.order = Order.NONE

@@ -1,7 +1,6 @@
 """Every row of the table of conflicts in docs/reference/offline.md, in both orders.
 
-Two machines have the same files, are cut off, and change them. Then one comes back, and after it
-the other.
+Two machines with the same files disconnect, change the files, and reconnect one after the other.
 """
 
 from pathlib import Path
@@ -13,8 +12,11 @@ FIRST, SECOND, BOTH = "first", "second", "both"
 
 
 class Row(NamedTuple):
-    """``one`` and ``other``: what the machines have done; ``result``: what is there afterwards; in
-    the words of the documentation. ``cases``: what they mean."""
+    """One row of the table, in the words of the documentation.
+
+    ``one`` and ``other`` are the machines' actions, ``result`` is the outcome, and ``cases`` are
+    the tests of the row.
+    """
 
     one: str
     other: str
@@ -24,10 +26,12 @@ class Row(NamedTuple):
 
 
 class Case(NamedTuple):
-    """``before``, ``one`` and ``other``: methods of a laptop with their arguments. ``after``: all
-    files, for the order in which ``one`` comes back first, and for the opposite one. BESIDE in a
-    path: the name has what tells whose version it is. ``kinds``: what the second one has in its
-    list, by order."""
+    """One test of a row.
+
+    ``before``, ``one`` and ``other`` list ``Laptop`` methods with their arguments. ``after`` has
+    the resulting tree if ``one`` reconnects first, and for the opposite order; ``BESIDE`` in a path
+    marks a conflict copy. ``kinds`` has the second machine's conflict kinds for each order.
+    """
 
     name: str
     before: list
@@ -38,7 +42,7 @@ class Case(NamedTuple):
 
 
 def same(tree):
-    """In both orders."""
+    """Expect the same tree in both orders."""
     return tree, tree
 
 
@@ -52,22 +56,22 @@ NAMES = (("name/name",), ("name/name",))
 
 
 def replace(data):
-    """How many programs save a file."""
+    """Save by renaming a new file over the old one, as many programs do."""
     return [("put", "/f.new", data), ("move", "/f.new", F)]
 
 
 def back_up(data):
-    """How editors such as vim do."""
+    """Save with a temporary backup, as editors such as vim do."""
     return [("move", F, "/f.txt~"), ("put", F, data), ("remove", "/f.txt~")]
 
 
 def anew(data):
-    """And others."""
+    """Save by removing and recreating the file, as other editors do."""
     return [("remove", F), ("put", F, data)]
 
 
 def savings():
-    """Each way to save a file against each other."""
+    """Return a case for each pair of ways to save a file."""
     ways = {
         "in place": lambda data: [("put", F, data)],
         "replaced": replace,
@@ -89,7 +93,7 @@ def savings():
 
 
 def against_removal():
-    """Each way to save a file, when the other machine has removed it."""
+    """Return a case for each way to save a file that the other machine has removed."""
     saved = {"in place": [("put", F, b"one")], "replaced": replace(b"one")}
     saved |= {"backed up": back_up(b"one"), "anew": anew(b"one")}
     removed = [("remove", F)]
@@ -110,7 +114,7 @@ MOVED = (("moved/moved",), ("moved/moved",))
 
 
 def made(kind, data):
-    """What makes something of this kind under the name N, and what is there then, below N."""
+    """Return the actions that create an object of this kind at ``N``, and the resulting subtree."""
     return {
         "file": ([("put", N, data)], {"": data}),
         "directory": (
@@ -123,7 +127,7 @@ def made(kind, data):
 
 
 def names():
-    """Each kind of thing against each other, under one name."""
+    """Return a case for each pair of object kinds created under the same name."""
     found = []
     linked = {"/one": b"one", "/other": b"other"}
     for kind in ("file", "directory", "symlink", "hard link"):

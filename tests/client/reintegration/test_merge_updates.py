@@ -14,7 +14,7 @@ async def test_both_versions_can_be_read_on_each_machine(autojump_clock, two):
         assert await anna.tree() == {"/f.txt": b"bert", conflict.ours: b"anna"}
 
 
-async def test_a_file_that_was_made_offline_can_be_in_a_conflict_later(autojump_clock, two):
+async def test_a_file_created_offline_can_be_in_a_conflict_later(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/f.txt", b"old")
@@ -28,7 +28,7 @@ async def test_a_file_that_was_made_offline_can_be_in_a_conflict_later(autojump_
         assert await anna.tree() == {"/f.txt": b"bert", conflict.ours: b"anna"}
 
 
-async def test_later_changes_follow_a_file_to_its_telling_name(autojump_clock, two):
+async def test_later_changes_follow_a_file_to_its_conflict_copy(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put("/old", b"old")
         await anna.leave()

@@ -1,16 +1,16 @@
-"""A file is moved here to a name that others have given meanwhile to one that looks the same."""
+"""A file is renamed offline to a name that another client has given to a similar file."""
 
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.tests.client.reintegration.conftest import laptops
 
 
 async def cut_off(laptop):
-    """There is no server from now on, and nothing was looked at before."""
+    """Disconnect without caching the tree first."""
     laptop.servers.connectivity.order = Order.DISCONNECT
     laptop.servers.decide()
 
 
-async def test_bytes_that_are_not_on_this_machine_are_not_taken_for_none(autojump_clock):
+async def test_uncached_contents_are_not_mistaken_for_an_empty_file(autojump_clock):
     async with laptops("anna", "bert") as (anna, bert):
         await anna.put("/f", b"anna's")
         assert [entry.name for entry in await bert.user.entries(())] == [b"f"]
@@ -23,7 +23,7 @@ async def test_bytes_that_are_not_on_this_machine_are_not_taken_for_none(autojum
         assert await bert.tree() == found
 
 
-async def test_bytes_that_others_have_written_since_stay(autojump_clock):
+async def test_later_remote_writes_are_preserved(autojump_clock):
     async with laptops("anna", "bert") as (anna, bert):
         await anna.put("/f", b"old")
         await bert.leave()

@@ -1,14 +1,14 @@
-"""Names that others have made, and that this machine did not know when it lost the servers."""
+"""Names that other clients created and that this client had not cached when it disconnected."""
 
 from tidefs.client.cache.listings import SMALL_DIRECTORY_ENTRIES
 from tidefs.client.coda.disconnected.connectivity import Order
 
 
 async def test_a_name_that_was_not_known_is_not_replaced(two):
-    """This machine knew the newest version of the directory, but not all names in it."""
+    """This client had the newest version of the directory, but not all its entries."""
     async with two() as (anna, bert):
         await anna.mkdir("/d")
-        for number in range(SMALL_DIRECTORY_ENTRIES):  # else she lists it when she looks one up
+        for number in range(SMALL_DIRECTORY_ENTRIES):  # otherwise a lookup would list the directory
             await anna.mkdir(f"/d/{number}")
         await anna.tree()
         await bert.put("/d/report", b"by bert")
@@ -25,8 +25,8 @@ async def test_a_name_that_was_not_known_is_not_replaced(two):
         assert found == await anna.tree()
 
 
-async def test_a_new_file_of_others_stays_in_sight_when_it_was_written_here(two):
-    """The link is weak: this machine answers, and asks the servers for what it does not know."""
+async def test_a_new_remote_file_stays_visible_after_a_local_write(two):
+    """The link is weak: the client answers from its cache, and queries the servers on a miss."""
     async with two() as (anna, bert):
         await anna.mkdir("/d")
         await anna.tree()
@@ -35,7 +35,7 @@ async def test_a_new_file_of_others_stays_in_sight_when_it_was_written_here(two)
         await anna.put("/d/other", b"by anna")
         await bert.put("/d/report", b"by bert")
         directory = (await anna.look("/d")).inode
-        anna.vfs.core.metadata.forget([directory])  # as after a while
+        anna.vfs.core.metadata.forget([directory])  # as if evicted
         await anna.put("/d/report", b"BY")
         anna.vfs.core.metadata.forget([directory])
         assert await anna.get("/d/report") == b"BY bert"
@@ -47,8 +47,8 @@ async def test_a_new_file_of_others_stays_in_sight_when_it_was_written_here(two)
         assert await anna.tree() == await bert.tree()
 
 
-async def test_an_old_listing_does_not_outlast_the_time_without_servers(two):
-    """This machine knew that a directory had changed, and not how, when it lost the servers."""
+async def test_a_stale_listing_is_refreshed_after_reconnection(two):
+    """At disconnection, the client knew that the directory had changed, but not how."""
     async with two() as (anna, bert):
         await anna.mkdir("/d")
         await anna.put("/d/old", b"old")

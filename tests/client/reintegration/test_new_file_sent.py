@@ -1,4 +1,5 @@
-"""A new file got its name on the servers, and the answer was lost. It is the same file later."""
+"""A new file is linked on the servers and the reply is lost; the client later recognises the
+file."""
 
 import pytest
 from tidefs.client.coda.reintegration.batch import Batches
@@ -9,7 +10,7 @@ from tidefs.tests.client.conftest import FakeMeta
 
 @pytest.fixture
 def lost(monkeypatch):
-    """What happens right after the next new name, of which the answer is lost."""
+    """Actions to run right after the next ``Link``, whose reply is then lost."""
     actions, exchange = [], FakeMeta.exchange
 
     async def exchanged(self, request, payload=(), *, session=None):
@@ -27,7 +28,7 @@ def lost(monkeypatch):
     return actions
 
 
-async def test_it_was_removed_here_since(autojump_clock, two, lost):
+async def test_the_file_is_then_removed_locally(autojump_clock, two, lost):
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/f", b"anna")
@@ -42,7 +43,7 @@ async def test_it_was_removed_here_since(autojump_clock, two, lost):
         assert not anna.conflicts()
 
 
-async def test_it_was_changed_here_since(autojump_clock, two, lost):
+async def test_the_file_is_then_changed_locally(autojump_clock, two, lost):
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/f", b"anna")
@@ -57,7 +58,7 @@ async def test_it_was_changed_here_since(autojump_clock, two, lost):
         assert not anna.conflicts()
 
 
-async def test_others_have_changed_it_since(autojump_clock, two, lost):
+async def test_the_file_is_then_changed_remotely(autojump_clock, two, lost):
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/f", b"anna\n")
@@ -73,8 +74,8 @@ async def test_others_have_changed_it_since(autojump_clock, two, lost):
 
 
 @pytest.mark.parametrize("before", range(1, 5))
-async def test_bytes_of_a_later_absence_are_not_taken_for_sent(autojump_clock, two, before):
-    """Data versions of this machine begin anew when the servers have everything."""
+async def test_data_of_a_later_disconnection_is_not_mistaken_for_sent(autojump_clock, two, before):
+    """Local data versions restart once all changes are reintegrated."""
     async with two() as (anna, bert):
         await anna.leave()
         for number in range(before):

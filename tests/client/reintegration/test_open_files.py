@@ -13,7 +13,7 @@ def kinds(laptop):
 
 @pytest.mark.parametrize("opened", ["connected", "offline"])
 @pytest.mark.parametrize("written", ["offline", "after the return"])
-async def test_both_versions_stay(autojump_clock, two, opened, written):
+async def test_both_versions_are_preserved(autojump_clock, two, opened, written):
     async with two() as (anna, bert):
         await anna.put(F, b"base")
         if opened == "connected":
@@ -47,7 +47,7 @@ async def test_nothing_is_published_before_the_close_if_nobody_else_wrote(autoju
         assert not anna.conflicts()
 
 
-async def test_others_write_between_the_return_and_the_close(autojump_clock, two):
+async def test_others_write_between_the_reconnection_and_the_close(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"base")
         await anna.leave()
@@ -86,7 +86,7 @@ async def test_a_file_that_this_machine_has_removed_is_in_no_conflict(autojump_c
         assert not anna.conflicts()
 
 
-async def test_the_last_close_wins_for_a_file_that_was_opened_after_the_return(autojump_clock, two):
+async def test_the_last_close_wins_for_a_file_opened_after_reconnection(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"base")
         file = await anna.user.open(NAME)
@@ -100,7 +100,7 @@ async def test_the_last_close_wins_for_a_file_that_was_opened_after_the_return(a
         assert await bert.tree() == {F: b"anna"}
 
 
-async def test_a_session_that_expired_during_a_suspend_counts(autojump_clock, two):
+async def test_session_expiry_during_a_suspend_counts_as_a_disconnection(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"base")
         file = await anna.user.open(NAME)

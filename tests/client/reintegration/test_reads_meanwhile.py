@@ -1,4 +1,4 @@
-"""What is read while changes wait to be sent."""
+"""Reads while changes wait to be reintegrated."""
 
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
@@ -11,10 +11,10 @@ F = "/f"
 OLD, NEW = b"1" * 50_000, b"2" * 60_000
 
 
-async def test_a_file_that_others_have_written_is_asked_for_now_and_then(
+async def test_a_read_of_a_remotely_written_file_does_not_busy_loop(
     autojump_clock, two, monkeypatch
 ):
-    """Its attributes were changed here, and the servers do not know that yet."""
+    """The file's attributes were changed locally, and that change is not reintegrated yet."""
     asked, may_send = [], trio.Event()
     exchange, send = FakeMeta.exchange, Batches.send
 

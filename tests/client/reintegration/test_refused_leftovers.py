@@ -73,7 +73,9 @@ async def test_each_refused_version_stays_in_the_list(autojump_clock, two):
         assert [kept(anna, conflict) for conflict in anna.conflicts()] == versions
 
 
-async def test_a_late_write_to_a_file_whose_creation_was_refused_is_kept(autojump_clock, two):
+async def test_a_late_write_to_a_file_whose_creation_was_refused_is_quarantined(
+    autojump_clock, two
+):
     async with two() as (anna, _):
         await anna.leave()
         file = await anna.user.create((b"file",), 0o644)

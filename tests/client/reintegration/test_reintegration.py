@@ -1,4 +1,5 @@
-"""Many changes are sent with few requests, each once, whatever is cut off or killed meanwhile."""
+"""Reintegration uses few requests and applies each change once, despite disconnections and
+kills."""
 
 import pytest
 import trio
@@ -19,7 +20,7 @@ LARGE = b"0123456789abcdef" * 2 * KIB
 
 
 def sent(cluster, before):
-    """The kinds of the requests since then."""
+    """Return the types of the requests from index ``before`` onwards."""
     return [type(request) for request in cluster.calls[before:]]
 
 
@@ -37,7 +38,7 @@ async def test_many_changes_take_few_requests(autojump_clock, two):
         assert not anna.conflicts()
 
 
-async def test_the_bytes_of_large_files_are_there_before_their_names(autojump_clock, two):
+async def test_large_files_are_uploaded_before_their_names_are_created(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put("/old", b"old")
         await anna.leave()
@@ -53,8 +54,8 @@ async def test_the_bytes_of_large_files_are_there_before_their_names(autojump_cl
         assert found == {"/old": LARGE} | {f"/{one}": LARGE + b"%d" % one for one in range(8)}
 
 
-async def test_a_file_that_was_written_again_while_it_was_sent_in_vain(autojump_clock, two, caplog):
-    """Both changes of its bytes, and a later one of its permissions, are in one batch."""
+async def test_a_file_rewritten_during_a_failed_send(autojump_clock, two, caplog):
+    """Both content changes and a later permission change are in one batch."""
     async with two() as (anna, bert):
         await anna.put("/f", b"1")
         await anna.leave()
@@ -89,7 +90,7 @@ async def test_a_lost_connection_costs_few_bytes_of_large_files(autojump_clock, 
         assert await bert.tree() == {f"/{one}": LARGE for one in range(8)}
 
 
-async def test_what_others_have_changed_goes_alone(autojump_clock, two):
+async def test_a_remotely_changed_file_is_sent_separately(autojump_clock, two):
     async with two() as (anna, bert):
         for name in "abcdef":
             await anna.put(f"/{name}", b"old")
@@ -153,7 +154,7 @@ async def test_a_plan_follows_the_rules_for_moves_and_attributes(autojump_clock,
         assert [one.path for one in anna.conflicts()] == ["/twice", "/target", "/d"]
 
 
-async def test_a_plan_tells_changes_and_conflicts_and_does_nothing(autojump_clock, two):
+async def test_a_plan_lists_changes_and_conflicts_without_applying_them(autojump_clock, two):
     async with two() as (anna, bert):
         for name in "abc":
             await anna.put(f"/{name}", b"old")
@@ -182,7 +183,7 @@ async def test_a_plan_tells_changes_and_conflicts_and_does_nothing(autojump_cloc
 
 
 async def work(laptop):
-    """Some of all that can be changed, where there were files and a directory before."""
+    """Make changes of many kinds to the files in ``BEFORE``."""
     user = laptop.user
     await laptop.put("/new.tmp", b"new")
     await user.rename((b"new.tmp",), (b"replaced",), 0)
@@ -206,7 +207,7 @@ AFTER = {
 
 
 async def sent_in_spite_of(disturb, cluster=None):
-    """A laptop comes back, and meanwhile something happens to it."""
+    """Reintegrate a laptop's work while ``disturb`` interferes, and check the result."""
     async with laptops("anna", "bert", cluster=cluster) as (anna, bert):
         for name in BEFORE:
             await anna.put(f"/{name}", b"old")
@@ -227,7 +228,7 @@ async def until_sending(laptop):
 
 
 async def test_each_change_happens_once_though_the_client_is_killed(autojump_clock):
-    """At any moment from the first request to the last."""
+    """The kill comes at any moment between the first request and the last."""
     for step in range(deep(10)):
 
         async def kill(anna, step=step):
@@ -240,8 +241,8 @@ async def test_each_change_happens_once_though_the_client_is_killed(autojump_clo
 
 
 class Watched(FakeCluster):
-    """Says when a batch arrives, and when it is carried out. ``lost``: replies that get lost with
-    their session."""
+    """Signals when a batch arrives and when it is applied. ``lost`` is the number of replies to
+    lose together with their session."""
 
     def __init__(self):
         super().__init__()
@@ -273,7 +274,7 @@ class Calls(list):
 @pytest.mark.parametrize("forgotten", [False, True])
 @pytest.mark.parametrize("is_done", [False, True])
 async def test_a_batch_whose_sender_was_killed(autojump_clock, is_done, forgotten):
-    """``forgotten``: the servers have ended the session, with the outcome."""
+    """With ``forgotten``, the servers have ended the session and discarded the batch's outcome."""
     cluster = Watched()
 
     async def kill(anna):
@@ -302,8 +303,8 @@ async def test_a_batch_whose_reply_is_lost_with_the_session(autojump_clock):
     assert cluster.lost == 0
 
 
-async def test_the_last_request_of_a_killed_sender_comes_to_nothing(autojump_clock, monkeypatch):
-    """It may wait on the servers until other clients have answered a Recall."""
+async def test_the_last_request_of_a_killed_sender_has_no_effect(autojump_clock, monkeypatch):
+    """The request may be blocked on the servers until other clients answer a ``Recall``."""
 
     async def nothing(self, is_due):
         return 0
@@ -328,7 +329,7 @@ async def test_the_last_request_of_a_killed_sender_comes_to_nothing(autojump_clo
 
 
 async def test_power_fails_after_a_batch(autojump_clock):
-    """What the journal has not synced may be gone then."""
+    """Unsynced journal records may be lost."""
     for seed in range(deep(5)):
         cluster = Watched()
 
@@ -344,7 +345,7 @@ async def test_power_fails_after_a_batch(autojump_clock):
 
 
 async def test_a_bug_does_not_end_the_mount(autojump_clock, two, monkeypatch, caplog):
-    """What cannot be sent stays in the log, and is tried again."""
+    """Changes that cannot be sent stay in the log and are retried."""
     real, calls = batch.Batches.send, []
 
     async def send(self, is_due):

@@ -1,4 +1,4 @@
-"""After any work without servers, the servers have what this machine had."""
+"""After any offline work and reintegration, the servers have the client's tree."""
 
 import random
 from contextlib import suppress
@@ -26,7 +26,7 @@ KINDS = (
 
 
 class Worker:
-    """One application that does anything."""
+    """An application that performs random operations."""
 
     def __init__(self, laptop, draw):
         self.laptop = laptop
@@ -45,7 +45,7 @@ class Worker:
     async def write(self, path, other, data):
         with suppress(TideError):
             if (await self.user.look(names(path))).kind is Kind.DIRECTORY:
-                return  # a kernel opens none to write
+                return  # the kernel never opens a directory for writing
         await self.laptop.put(path, data)
 
     async def replace(self, path, other, data):
@@ -104,8 +104,8 @@ async def test_the_servers_have_what_this_machine_had(autojump_clock, monkeypatc
                 assert there == here, seed
 
 
-async def test_the_same_with_kills(autojump_clock, monkeypatch):
-    """While changes are made, and while they are sent."""
+async def test_the_servers_get_the_local_tree_despite_kills(autojump_clock, monkeypatch):
+    """The client is killed both during offline work and during reintegration."""
     monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", 10)
     for seed in range(deep(10)):
         draw = random.Random(seed)
@@ -133,5 +133,5 @@ async def test_the_same_with_kills(autojump_clock, monkeypatch):
 
 
 def without_times(tree):
-    """Changes that are sent one by one give directories the time of the servers."""
+    """Drop the times: changes sent individually give directories the servers' time."""
     return {path: (kind, owner, *rest) for path, (kind, owner, _, *rest) in tree.items()}

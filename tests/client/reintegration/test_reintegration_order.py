@@ -1,4 +1,4 @@
-"""What others can see while changes are being sent, and when they are sent."""
+"""The states that other clients can see during reintegration, and when changes are sent."""
 
 import pytest
 import trio
@@ -17,7 +17,7 @@ SECRET = b"secret"
 
 
 class Guarded(FakeCluster):
-    """After each entry of the log, a file with the secret must be closed to others."""
+    """After each log entry, records the permissions of the file if it contains the secret."""
 
     def __init__(self):
         super().__init__()
@@ -39,7 +39,7 @@ async def chmod(user):
 
 
 async def chmod_and_label(user):
-    """A batch cannot have extended attributes."""
+    """A batch cannot contain extended attributes."""
     await user.set_xattr((b"f",), b"user.label", b"x", 0)
     await user.change((b"f",), NewAttributes(mode=0o640))
     await user.change((b"f",), NewAttributes(mode=0o600))
@@ -52,7 +52,7 @@ async def chown(user):
 
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize("close", [chmod, chmod_and_label, chown])
-async def test_new_bytes_are_never_seen_by_old_permissions(
+async def test_new_data_is_never_visible_under_the_old_permissions(
     autojump_clock, close, is_new, monkeypatch
 ):
     monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", 2)
@@ -74,10 +74,10 @@ async def test_new_bytes_are_never_seen_by_old_permissions(
         assert not anna.conflicts()
 
 
-async def test_a_file_that_was_closed_to_others_here_can_still_be_written(
+async def test_a_file_whose_permissions_were_restricted_locally_can_still_be_written(
     autojump_clock, monkeypatch
 ):
-    """The answer is lost: then nobody else has taken the permissions away."""
+    """The reply is lost; the restriction must not be attributed to another client."""
     exchange, lost = FakeMeta.exchange, []
 
     async def exchanged(self, request, payload=(), *, session=None):
@@ -129,7 +129,7 @@ async def test_a_file_that_is_written_anew_is_never_missing(autojump_clock, monk
         assert set(seen) == {b"old", b"new"}
 
 
-async def test_on_a_weak_connection_changes_are_sent_when_they_are_old(autojump_clock):
+async def test_on_a_weak_connection_changes_are_sent_after_ageing(autojump_clock):
     async with laptops("anna") as (anna,):
         await anna.leave()
         anna.servers.connectivity.order = Order.WEAK
@@ -153,7 +153,7 @@ async def test_on_a_weak_connection_changes_are_sent_when_they_are_old(autojump_
         assert len(anna.cluster.calls) == before, "there is nothing to do"
 
 
-async def test_bytes_that_no_quota_has_space_for_replace_nothing(autojump_clock):
+async def test_data_over_the_quota_replaces_nothing(autojump_clock):
     cluster = FakeCluster()
     async with laptops("anna", cluster=cluster) as (anna,):
         await anna.put("/f", b"old")
@@ -166,7 +166,7 @@ async def test_bytes_that_no_quota_has_space_for_replace_nothing(autojump_clock)
         assert anna.conflicts()
 
 
-async def test_a_batch_that_is_refused_as_a_whole_goes_one_by_one(autojump_clock):
+async def test_a_batch_refused_as_a_whole_is_sent_change_by_change(autojump_clock):
     cluster = FakeCluster()
     async with laptops("anna", cluster=cluster) as (anna,):
         await anna.leave()
@@ -180,7 +180,7 @@ async def test_a_batch_that_is_refused_as_a_whole_goes_one_by_one(autojump_clock
 async def test_what_was_in_flight_when_the_mount_died_does_not_arrive_later(
     autojump_clock, two, monkeypatch
 ):
-    """The session in which it was asked for ends before anything else is sent."""
+    """The session of those requests is closed before any change is sent."""
     requests, exchange = [], FakeMeta.exchange
 
     async def exchanged(self, request, payload=(), *, session=None):

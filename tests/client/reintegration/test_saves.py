@@ -1,4 +1,4 @@
-"""A save is all or nothing, however the editor saves, and follows a rename by others."""
+"""A save is atomic, however the editor saves, and follows a rename by another client."""
 
 import pytest
 import trio
@@ -171,7 +171,7 @@ async def test_the_name_has_a_whole_version_whenever_the_mount_is_killed(
     assert step > 3
 
 
-async def test_names_that_are_swapped_are_no_save(autojump_clock, two):
+async def test_swapping_names_is_not_a_save(autojump_clock, two):
     async with two() as (anna, bert):
         await play(anna, [("put", F, b"f"), ("put", G, b"g")])
         await anna.leave()
@@ -196,7 +196,7 @@ async def test_a_save_keeps_the_mode_that_others_have_set(autojump_clock, two, w
         assert (await bert.look(F)).mode == (await anna.look(F)).mode == 0o600
 
 
-async def test_a_version_that_was_put_aside_keeps_its_name(autojump_clock, two):
+async def test_a_version_that_was_renamed_keeps_its_new_name(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()

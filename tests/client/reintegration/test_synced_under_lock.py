@@ -13,7 +13,7 @@ from tidefs.tests.client.reintegration.test_merge_table import F
 
 async def locked_and_synced(laptop, *, flock):
     await laptop.put(F, b"old")
-    await laptop.leave()  # the tree of the mount learns the name
+    await laptop.leave()  # caches the name in the mount's tree
     await laptop.come_back()
     file = await laptop.user.open((b"f.txt",))
     whole = LockRange(start=0, end=LOCK_END, exclusive=True, pid=1)
@@ -25,7 +25,7 @@ async def locked_and_synced(laptop, *, flock):
 
 
 @pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
-async def test_they_are_listed_after_a_close_over_the_quota(autojump_clock, two, flock):
+async def test_synced_writes_are_listed_after_a_close_over_the_quota(autojump_clock, two, flock):
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
         listed = trio.Event()
