@@ -1,4 +1,4 @@
-"""The chunkclient: failover and hedging of reads, the chain, what is reported, what is final."""
+"""The chunk client: read failover and hedging, the write chain, failure reports, final errors."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -32,7 +32,7 @@ WRITTEN = Written(1)
 
 
 class Reports:
-    """The metaservers, as far as a chunkclient needs them."""
+    """A fake of the metaserver interface that the chunk client uses."""
 
     session = 500
 
@@ -78,13 +78,13 @@ async def cluster(count: int, host: str = "client") -> AsyncIterator[Cluster]:
         nursery.cancel_scope.cancel()
 
 
-async def test_a_short_answer_is_filled_with_zeros(autojump_clock):
+async def test_a_short_reply_is_padded_with_zeros(autojump_clock):
     async with cluster(1) as c:
         assert b"".join(await c.client.read(c.place(), 5, 15)) == DATA + bytes(5)
         assert c.servers[0].of(ReadChunk) == [ReadChunk(9, 3, 5, 15)]
 
 
-async def test_too_long_an_answer_is_refused(autojump_clock):
+async def test_an_overlong_reply_is_refused(autojump_clock):
     async with cluster(1) as c:
         with pytest.raises(TideError) as failed:
             await c.client.read(c.place(), 0, 3)
@@ -123,7 +123,7 @@ async def test_a_slow_replica_is_hedged(autojump_clock):
         assert trio.current_time() - start == pytest.approx(READ_HEDGE_MS / 1000, abs=0.1)
 
 
-async def test_a_read_without_a_task_asks_one_replica_that_is_connected(autojump_clock):
+async def test_a_read_without_a_task_uses_one_connected_replica(autojump_clock):
     async with cluster(2) as c:
         assert c.client.start_read(c.place(handle=8), 0, 5, 1) is None
         assert await c.read(handle=8) == DATA
@@ -141,10 +141,11 @@ async def test_a_read_without_a_task_does_not_wait_for_a_slow_replica(autojump_c
         assert raised.value.code is Code.TIMED_OUT
         assert trio.current_time() - start == pytest.approx(READ_HEDGE_MS / 1000, abs=0.1)
         assert await c.read(handle=8) == DATA
-        assert trio.current_time() - start < 0.1 + READ_HEDGE_MS / 1000  # the other one was first
+        # the other replica was tried first
+        assert trio.current_time() - start < 0.1 + READ_HEDGE_MS / 1000
 
 
-async def test_a_dead_replica_is_asked_last_for_a_while(autojump_clock):
+async def test_a_dead_replica_is_tried_last_for_a_while(autojump_clock):
     async with cluster(2) as c:
         c.world.network.set_down("chunk-1")
         assert await c.read() == DATA
@@ -154,7 +155,7 @@ async def test_a_dead_replica_is_asked_last_for_a_while(autojump_clock):
         assert trio.current_time() - start < 0.1
 
 
-async def test_all_replicas_failing_gives_the_error_that_may_heal(autojump_clock):
+async def test_if_all_replicas_fail_the_most_recoverable_error_is_raised(autojump_clock):
     async with cluster(2) as c:
         c.servers[0].rules.append(always(ReadChunk, TideError(Code.DEVICE_ERROR, "disk")))
         c.servers[1].rules.append(always(ReadChunk, TideError(Code.BAD_CHECKSUM, "rot")))
@@ -237,7 +238,7 @@ async def test_the_servers_that_the_primary_names_are_reported(autojump_clock):
         assert c.reports.reports == [ReportFailure(9, 3, [0xABC01, 0xABC02])]
 
 
-async def test_a_full_disk_with_no_elsewhere_is_final(autojump_clock):
+async def test_a_full_disk_without_an_alternative_is_final(autojump_clock):
     async with cluster(1) as c:
         c.servers[0].rules += [
             always(WriteChunk, TideError(Code.NO_SPACE, "full")),
@@ -253,7 +254,7 @@ async def test_a_full_disk_with_no_elsewhere_is_final(autojump_clock):
         assert failed.value.code is Code.REPLICA_FAILED
 
 
-async def test_what_another_layout_would_not_mend_is_final(autojump_clock):
+async def test_an_error_that_a_new_layout_cannot_fix_is_final(autojump_clock):
     async with cluster(2) as c:
         c.servers[0].rules.append(always(WriteChunk, TideError(Code.INVALID, "no such offset")))
         with pytest.raises(TideError) as failed:
@@ -262,7 +263,7 @@ async def test_what_another_layout_would_not_mend_is_final(autojump_clock):
         assert c.reports.reports == []
 
 
-async def test_a_busy_server_is_given_time(autojump_clock):
+async def test_a_write_to_a_busy_server_is_retried(autojump_clock):
     async with cluster(1) as c:
         c.servers[0].rules.append(once(WriteChunk, TideError(Code.BUSY, "", delay_ms=50), 5))
         await c.client.write(c.place(), 0, [b"x"])
@@ -270,7 +271,7 @@ async def test_a_busy_server_is_given_time(autojump_clock):
         assert len(c.servers[0].mutations) == 6
 
 
-async def test_a_sync_asks_every_replica_and_reports_all_that_failed(autojump_clock):
+async def test_a_sync_goes_to_every_replica_and_reports_all_that_failed(autojump_clock):
     async with cluster(3) as c:
         await c.client.sync(c.place(), 2)
         assert [server.of(SyncChunk) for server in c.servers] == [[SyncChunk(9, 3, 2)]] * 3
@@ -282,7 +283,7 @@ async def test_a_sync_asks_every_replica_and_reports_all_that_failed(autojump_cl
         assert c.reports.reports == [ReportFailure(9, 3, [0xABC01, 0xABC02])]
 
 
-async def test_a_sync_tells_when_every_replica_lost_bytes_and_only_then(autojump_clock):
+async def test_a_sync_reports_data_loss_only_if_every_replica_lost_data(autojump_clock):
     async with cluster(2) as c:
         lost = TideError(Code.OUT_OF_ORDER, "the machine crashed")
         c.servers[0].rules.append(always(SyncChunk, lost))
@@ -316,8 +317,8 @@ async def test_a_clone_is_made_by_every_replica(autojump_clock):
 
 
 @pytest.mark.parametrize("trouble", [CUT, TideError(Code.NO_SPACE)], ids=str)
-async def test_a_clone_that_failed_is_not_asked_for_again(autojump_clock, trouble):
-    """It would replace what was written in its place meanwhile."""
+async def test_a_failed_clone_is_not_retried(autojump_clock, trouble):
+    """A retry would overwrite data written to the destination in the meantime."""
     async with cluster(2) as c:
         c.servers[0].rules.append(always(CloneChunk, Cloned(1)))
         c.servers[1].rules.append(always(CloneChunk, trouble))
@@ -327,7 +328,7 @@ async def test_a_clone_that_failed_is_not_asked_for_again(autojump_clock, troubl
         assert [len(server.of(CloneChunk)) for server in c.servers] == [1, 1]
 
 
-async def test_clones_that_differ_are_of_no_use(autojump_clock):
+async def test_clones_that_differ_are_rejected(autojump_clock):
     async with cluster(2) as c:
         for digest, server in enumerate(c.servers):
             server.rules.append(always(CloneChunk, Cloned(digest)))
@@ -336,7 +337,7 @@ async def test_clones_that_differ_are_of_no_use(autojump_clock):
         assert failed.value.code is Code.LAYOUT_CHANGED
 
 
-async def test_one_connection_for_many_callers_made_anew_when_broken(autojump_clock):
+async def test_callers_share_one_connection_which_is_reopened_when_broken(autojump_clock):
     async with cluster(1) as c:
         place = c.servers[0].place
         peers = []
@@ -370,7 +371,7 @@ async def test_addresses_are_tried_in_turn_and_unix_only_on_this_machine(autojum
         assert "gone" in str(failed.value)
 
 
-async def test_another_server_at_the_address_is_not_taken(autojump_clock):
+async def test_another_server_at_the_address_is_rejected(autojump_clock):
     async with cluster(1) as c:
         with pytest.raises(TideError) as failed:
             await c.connections.to(ServerAddress(0xDEF, "h", [c.servers[0].address]))

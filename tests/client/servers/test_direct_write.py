@@ -1,5 +1,4 @@
-"""Small synced writes that the client sends to all replicas itself: when, and what if not all take
-them."""
+"""Small synced writes sent directly to all replicas: when they are used, and partial failures."""
 
 from contextlib import asynccontextmanager
 
@@ -19,7 +18,7 @@ OUT_OF_ORDER = TideError(Code.OUT_OF_ORDER)
 
 
 async def synced(c, data=DATA):
-    """One write, as an fsync makes it."""
+    """Perform one write as an fsync does."""
     send, receive = trio.open_memory_channel(1)
     assert c.client.start_write(c.place(), 0, [data], 0, (), send.send_nowait)
     rest = await receive.receive()
@@ -28,7 +27,7 @@ async def synced(c, data=DATA):
 
 
 def sent(c):
-    """What each server got since the last question: serial number and length of the chain."""
+    """Return the serial number and chain length of each server's writes since the previous call."""
     found = [[(one.serial, len(one.chain)) for one in s.of(WriteChunk)] for s in c.servers]
     for server in c.servers:
         server.requests.clear()
@@ -43,9 +42,9 @@ def reported(c):
 
 @asynccontextmanager
 async def only_writer():
-    """Three replicas, whose next write has the number 3."""
+    """Yield a cluster of three replicas whose next write has serial number 3."""
     async with cluster(3) as c:
-        await c.client.sync(c.place(), 0)  # it is connected to all
+        await c.client.sync(c.place(), 0)  # connects to all replicas
         for serial in (1, 2):
             c.servers[0].rules.append(once(WriteChunk, Written(serial)))
             await synced(c)
@@ -68,7 +67,7 @@ async def test_large_writes_take_the_chain(autojump_clock):
         assert sent(c) == [[(0, 2)], [], []]
 
 
-async def test_after_any_other_write_the_primary_is_asked(autojump_clock):
+async def test_after_any_other_write_the_chain_is_used(autojump_clock):
     async with only_writer() as c:
         await c.client.write(c.place(), 0, [DATA])
         await synced(c)
@@ -76,7 +75,7 @@ async def test_after_any_other_write_the_primary_is_asked(autojump_clock):
 
 
 @pytest.mark.parametrize("is_up", [True, False])
-async def test_nobody_waits_for_a_connection_to_a_replica(autojump_clock, is_up):
+async def test_a_write_does_not_wait_for_a_connection_to_a_replica(autojump_clock, is_up):
     async with only_writer() as c:
         c.servers[2].cut()
         if not is_up:
@@ -90,7 +89,7 @@ async def test_nobody_waits_for_a_connection_to_a_replica(autojump_clock, is_up)
         assert not reported(c)
 
 
-async def test_a_wrong_guess_costs_no_replica(autojump_clock):
+async def test_a_wrong_serial_number_fails_no_replica(autojump_clock):
     async with only_writer() as c:
         c.servers[0].rules.append(once(WriteChunk, Written(9)))
         for server in c.servers:
@@ -104,7 +103,7 @@ async def test_a_wrong_guess_costs_no_replica(autojump_clock):
 
 
 @pytest.mark.parametrize("which", [0, 2])
-async def test_a_broken_connection_costs_no_replica(autojump_clock, which):
+async def test_a_broken_connection_fails_no_replica(autojump_clock, which):
     async with only_writer() as c:
         c.servers[which].rules.append(once(WriteChunk, CUT))
         await synced(c)
@@ -120,8 +119,10 @@ async def test_a_broken_connection_costs_no_replica(autojump_clock, which):
     [SILENCE, OUT_OF_ORDER, *map(TideError, (Code.NO_SPACE, Code.FENCED, Code.DEVICE_ERROR))],
     ids=str,
 )
-async def test_if_only_some_take_it_the_others_are_reported(autojump_clock, trouble, which):
-    """Whatever their reason: the replicas differ from then on."""
+async def test_replicas_that_reject_a_partly_accepted_write_are_reported(
+    autojump_clock, trouble, which
+):
+    """The reason does not matter, because the replicas have diverged."""
     async with only_writer() as c:
         for number in which:
             c.servers[number].rules.append(always(WriteChunk, trouble))
@@ -156,7 +157,7 @@ def test_a_number_is_guessed_after_two_in_a_row_at_one_version():
     assert serials.next(place(version=7)) == serials.next(place(handle=2, version=6)) == 0
 
 
-def test_the_chunk_that_was_written_longest_ago_is_forgotten(monkeypatch):
+def test_the_least_recently_written_chunk_is_evicted(monkeypatch):
     monkeypatch.setattr(direct_write, "CHUNKS_MAX", 2)
     serials = Serials()
     for handle, serial in ((1, 1), (2, 1), (2, 2), (1, 2), (3, 1)):

@@ -1,4 +1,4 @@
-"""Answers: steps, errors, who listens, who gives up."""
+"""Futures: chained steps, errors, listeners and cancellation."""
 
 from contextlib import suppress
 from functools import partial
@@ -37,7 +37,7 @@ async def later(value):
     return value
 
 
-def test_steps_run_in_order_in_the_call_that_tells():
+def test_steps_run_in_order_in_the_call_that_resolves():
     asked, ran = answer(), []
 
     def step(name):
@@ -55,7 +55,7 @@ def test_steps_run_in_order_in_the_call_that_tells():
     assert (ran, heard) == (["one", "two"], [["reply", "one", "two"]])
 
 
-def test_an_error_goes_through_every_failed_and_on():
+def test_an_error_passes_through_every_error_handler():
     asked, seen, ran = answer(), [], []
     then(asked, ran.append, lambda error: seen.append(("one", error)))
     then(asked, ran.append)
@@ -66,7 +66,7 @@ def test_an_error_goes_through_every_failed_and_on():
     assert (ran, heard) == ([], [GONE])
 
 
-def test_what_a_step_raises_is_for_the_failed_of_those_behind_it():
+def test_an_error_in_a_step_goes_to_the_handlers_of_later_steps():
     asked, seen, ran = answer(), [], []
     then(asked, raising(GONE), lambda error: seen.append(("its own", error)))
     then(asked, ran.append, lambda error: seen.append(("next", error)))
@@ -75,7 +75,7 @@ def test_what_a_step_raises_is_for_the_failed_of_those_behind_it():
     assert (seen, ran, heard) == ([("next", GONE)], [], [GONE])
 
 
-def test_a_bug_in_a_step_is_an_answer_and_not_for_failed():
+def test_a_bug_in_a_step_is_the_result_and_bypasses_error_handlers():
     asked, seen, bug = answer(), [], ValueError("a bug")
     then(asked, raising(bug))
     then(asked, lambda value: value, seen.append)
@@ -84,7 +84,7 @@ def test_a_bug_in_a_step_is_an_answer_and_not_for_failed():
     assert (seen, heard) == ([], [bug])
 
 
-def test_what_failed_raises_takes_the_place_of_the_error():
+def test_an_exception_in_an_error_handler_replaces_the_error():
     asked, bug = answer(), ValueError("a bug")
     then(asked, lambda value: value, raising(bug))
     heard = listened(asked)
@@ -94,7 +94,7 @@ def test_what_failed_raises_takes_the_place_of_the_error():
 
 @pytest.mark.parametrize("outcome", [5, GONE], ids=["value", "error"])
 @pytest.mark.parametrize("is_listened", [True, False], ids=["listened", "awaited"])
-async def test_steps_behind_one_that_takes_longer_wait_for_it(outcome, is_listened):
+async def test_later_steps_wait_for_an_asynchronous_step(outcome, is_listened):
     asked, seen = answer(), []
     then(asked, lambda _: later(outcome))
     then(asked, lambda value: value + 1, seen.append)
@@ -112,7 +112,7 @@ async def test_steps_behind_one_that_takes_longer_wait_for_it(outcome, is_listen
         assert seen == []
 
 
-async def test_a_step_may_ask_again():
+async def test_a_step_may_return_another_future():
     asked, second = answer(), answer()
     then(asked, lambda _: second)
     then(asked, lambda value: value + 1)
@@ -123,7 +123,7 @@ async def test_a_step_may_ask_again():
     assert await heard[0] == 6
 
 
-async def test_told_before_anybody_asks():
+async def test_a_future_resolved_before_it_is_awaited():
     asked = answer()
     asked.resolve(1)
     then(asked, lambda value: value + 1)
@@ -139,7 +139,7 @@ async def test_told_before_anybody_asks():
     assert failed.value is GONE
 
 
-async def test_a_task_waits_until_it_is_told():
+async def test_a_task_waits_until_the_future_is_resolved():
     withdrawn = []
     asked, got = answer(withdrawn), []
     then(asked, lambda value: value + 1)
@@ -156,7 +156,7 @@ async def test_a_task_waits_until_it_is_told():
     assert withdrawn == []
 
 
-async def test_a_task_is_raised_what_it_is_told():
+async def test_an_exception_result_is_raised_in_the_waiting_task():
     for outcome in (GONE, ValueError("a bug")):
         asked = answer()
         async with trio.open_nursery() as nursery:
@@ -171,7 +171,7 @@ async def expect(asked, outcome):
     assert failed.value is outcome
 
 
-async def test_who_is_cancelled_withdraws_and_learns_nothing():
+async def test_a_cancelled_task_withdraws_and_runs_no_steps():
     withdrawn, ran = [], []
     asked = answer(withdrawn)
     then(asked, ran.append, ran.append)
@@ -185,8 +185,8 @@ async def test_who_is_cancelled_withdraws_and_learns_nothing():
     assert ran == []
 
 
-async def test_who_was_told_is_not_cancelled_any_more():
-    """The steps were taken, and what they took must reach somebody."""
+async def test_a_resolved_future_is_not_cancelled():
+    """The steps have run, so the resources that they acquired must reach the caller."""
     withdrawn = []
     asked, got = answer(withdrawn), []
 
@@ -201,7 +201,7 @@ async def test_who_was_told_is_not_cancelled_any_more():
     assert (got, withdrawn) == ([1], [])
 
 
-def test_who_has_withdrawn_hears_nothing():
+def test_a_cancelled_future_notifies_no_listener():
     withdrawn = []
     asked, ran = answer(withdrawn), []
     then(asked, ran.append)
@@ -212,7 +212,7 @@ def test_who_has_withdrawn_hears_nothing():
     assert (withdrawn, ran, heard) == ([True], [], [])
 
 
-async def test_then_of_what_is_no_answer():
+async def test_then_accepts_plain_values_and_coroutines():
     seen = []
     assert then(1, lambda value: value + 1, seen.append) == 2
     with pytest.raises(TideError):
@@ -256,7 +256,7 @@ async def test_nothing_is_left_for_the_garbage_collector():
     assert left(Future, TideError) == []
 
 
-def test_all_who_wait_for_the_end_are_called():
+def test_all_finalisers_are_called():
     called = []
     for end in ("resolve", "withdraw"):
         answer = Future(lambda: None)

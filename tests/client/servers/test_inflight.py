@@ -1,4 +1,4 @@
-"""Requests without a task: the rules of the metaclient hold for them, too."""
+"""Requests without a task follow the same rules as other requests of ``MetaClient``."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -47,7 +47,7 @@ from tidefs.tests.client.servers.test_metaserver import CREATE, REMOVED, UNLINK
 REFUSED = sorted(REPEATED - {Code.SESSION_EXPIRED})
 
 
-async def test_a_reply_is_understood_without_a_task(autojump_clock):
+async def test_a_reply_is_processed_without_a_task(autojump_clock):
     async with linked() as (meta, client):
         before = trio.lowlevel.current_statistics().tasks_living
         ran, heard = [], Heard()
@@ -62,7 +62,7 @@ async def test_a_reply_is_understood_without_a_task(autojump_clock):
         assert trio.lowlevel.current_statistics().tasks_living == before
 
 
-async def test_a_final_error_is_told_and_gives_the_slot_back(autojump_clock):
+async def test_a_final_error_is_delivered_and_frees_the_slot(autojump_clock):
     async with linked() as (meta, client):
         meta.rules.append(always(Unlink, TideError(Code.NO_ENTRY, "name")))
         heard = Heard()
@@ -87,13 +87,13 @@ async def test_what_fails_at_the_first_try_is_sent_again_and_answered_once(
         first, again = meta.mutations_of(type(request_))
         assert first == again
         assert client.session == 100
-        for _ in range(meta.slots):  # all are free again
+        for _ in range(meta.slots):  # all slots are free again
             assert type(client.start(UNLINK)) is Future
         await trio.sleep(CALL_TIMEOUT_MS / 1000)
         assert len(heard.all) == 1
 
 
-async def test_an_answer_that_comes_too_late_is_not_told_twice(autojump_clock):
+async def test_a_late_reply_is_not_delivered_twice(autojump_clock):
     async with linked() as (meta, client):
         meta.holds = (Unlink,)
         heard = Heard()
@@ -106,7 +106,7 @@ async def test_an_answer_that_comes_too_late_is_not_told_twice(autojump_clock):
         assert len(heard.all) == 1
 
 
-async def test_who_was_refused_with_the_session_goes_out_in_the_next(autojump_clock):
+async def test_a_request_refused_for_an_expired_session_is_resent_in_the_next(autojump_clock):
     async with linked() as (meta, client):
         meta.rules.append(once(Unlink, TideError(Code.SESSION_EXPIRED, "100")))
         meta.alive.clear()
@@ -117,9 +117,7 @@ async def test_who_was_refused_with_the_session_goes_out_in_the_next(autojump_cl
 
 
 @pytest.mark.parametrize("code", sorted(IN_DOUBT))
-async def test_what_may_have_happened_in_a_session_that_ended_is_not_done_again(
-    autojump_clock, code
-):
+async def test_a_request_in_doubt_is_not_repeated_in_a_new_session(autojump_clock, code):
     async with linked() as (meta, client):
         meta.alive.clear()
         meta.rules.append(once(Unlink, TideError(Code.SESSION_EXPIRED, "100")))
@@ -130,7 +128,7 @@ async def test_what_may_have_happened_in_a_session_that_ended_is_not_done_again(
         assert {m.session for m in meta.mutations_of(Unlink)} == {100}
 
 
-async def test_what_was_refused_as_too_much_has_not_happened(autojump_clock):
+async def test_a_request_refused_as_busy_is_not_in_doubt(autojump_clock):
     async with linked() as (meta, client):
         meta.rules.append(once(Unlink, TideError(Code.BUSY, "", delay_ms=20_000)))
         heard = Heard()
@@ -141,7 +139,7 @@ async def test_what_was_refused_as_too_much_has_not_happened(autojump_clock):
         assert [m.session for m in meta.mutations_of(Unlink)] == [100, 101]
 
 
-async def test_everything_under_way_survives_a_lost_connection(autojump_clock):
+async def test_requests_in_flight_survive_a_lost_connection(autojump_clock):
     async with linked() as (meta, client):
         meta.holds = (Unlink, GetAttributes, Open)
         heard = Heard()
@@ -156,7 +154,7 @@ async def test_everything_under_way_survives_a_lost_connection(autojump_clock):
         assert len(meta.mutations_of(Unlink)) == 4
 
 
-async def test_the_end_of_the_client_tells_all(autojump_clock):
+async def test_closing_the_client_fails_all_requests(autojump_clock):
     async with linked() as (meta, client):
         meta.holds = (Unlink, GetAttributes, Open, type(CREATE))
         heard, ended = Heard(), []
@@ -182,7 +180,7 @@ async def test_the_end_of_the_client_tells_all(autojump_clock):
 
 
 @pytest.mark.parametrize("is_sent_again", [False, True])
-async def test_who_gave_up_before_the_end_does_not_keep_it(autojump_clock, is_sent_again):
+async def test_an_abandoned_request_does_not_block_the_close(autojump_clock, is_sent_again):
     async with linked() as (meta, client):
         meta.holds = (Unlink,)
         heard = Heard()
@@ -220,7 +218,7 @@ async def test_the_client_is_cancelled_from_outside():
         with trio.CancelScope() as caller:
             nursery.start_soon(cancel_when_gone, gone, caller)
             scope.cancel()
-            await client.call(UNLINK)  # nobody will answer it, and nobody can carry it on
+            await client.call(UNLINK)  # the request can be neither answered nor handed over
         assert [error.code for error in heard.all] == [Code.DEVICE_ERROR] * 2
         nursery.cancel_scope.cancel()
 
@@ -230,7 +228,7 @@ async def cancel_when_gone(gone, scope):
     scope.cancel()
 
 
-async def test_with_all_slots_taken_a_change_waits_and_a_question_does_not(autojump_clock):
+async def test_with_all_slots_taken_a_mutation_waits_and_a_query_does_not(autojump_clock):
     async with linked() as (meta, client):
         meta.holds = (Unlink,)
         heard, got = Heard(), []
@@ -254,8 +252,8 @@ async def test_with_all_slots_taken_a_change_waits_and_a_question_does_not(autoj
         assert len(set(meta.mutations_of(Unlink))) == meta.slots + 1
 
 
-async def test_who_waits_for_a_slot_gets_one_before_those_who_come_later(autojump_clock):
-    """Who is answered asks for more in the same pass, when nobody who waits has run yet."""
+async def test_slots_are_granted_in_order_of_arrival(autojump_clock):
+    """A completion callback sends a new request in the same pass, before any waiter has run."""
     async with linked() as (meta, client):
         left, got = 1000, []
 
@@ -280,7 +278,7 @@ async def test_who_waits_for_a_slot_gets_one_before_those_who_come_later(autojum
         assert REMOVED in got
 
 
-async def test_a_soft_mount_ends_in_time(autojump_clock):
+async def test_a_soft_mount_times_out(autojump_clock):
     async with linked(timeout_ms=3_000) as (meta, client):
         meta.rules.append(once(GetAttributes, SILENCE, 5))
         meta.rules.append(once(Unlink, SILENCE, 5))
@@ -293,10 +291,10 @@ async def test_a_soft_mount_ends_in_time(autojump_clock):
             assert trio.current_time() - start == pytest.approx(3, abs=0.1)
 
 
-# --- who gives up
+# --- cancellation
 
 
-async def test_a_change_that_was_given_up_keeps_its_slot_until_it_is_answered(autojump_clock):
+async def test_an_abandoned_mutation_keeps_its_slot_until_it_is_answered(autojump_clock):
     async with linked() as (meta, client):
         meta.holds = (Unlink,)
         heard = Heard()
@@ -337,9 +335,7 @@ async def test_a_change_of_a_cancelled_task_is_answered_nevertheless(autojump_cl
 
 
 @pytest.mark.parametrize("when", ["at once", "when it is sent again", "when it is answered"])
-async def test_who_waits_until_all_is_settled_waits_for_what_was_just_given_up(
-    autojump_clock, when
-):
+async def test_settled_waits_for_a_request_that_was_just_abandoned(autojump_clock, when):
     async with linked() as (meta, client):
         meta.holds = (Unlink,)
         heard = Heard()
@@ -354,7 +350,7 @@ async def test_who_waits_until_all_is_settled_waits_for_what_was_just_given_up(
         coming.cancel()
         settled = Settled(client)
         with trio.move_on_after(1):
-            await settled.wait()  # from this very moment on
+            await settled.wait()  # immediately after the cancellation
         assert settled.done == (when == "when it is answered")
         for incoming in meta.held:
             incoming.reply(REMOVED)
@@ -380,9 +376,7 @@ class Events:
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-async def test_a_reply_and_a_notice_are_understood_in_the_order_they_were_sent(
-    autojump_clock, is_first
-):
+async def test_a_reply_and_a_notification_are_processed_in_the_order_sent(autojump_clock, is_first):
     async with linked() as (meta, client):
         order = []
         client.listen(Events(order))
@@ -413,7 +407,7 @@ def broken(client: MetaClient, method: str) -> Iterator[None]:
         delattr(client, method)
 
 
-async def test_a_bug_is_told_and_the_connection_lives_on(autojump_clock, caplog):
+async def test_a_bug_is_reported_and_the_connection_survives(autojump_clock, caplog):
     async with linked() as (meta, client):
         heard = Heard()
         bug = ValueError("a bug")
@@ -425,7 +419,7 @@ async def test_a_bug_is_told_and_the_connection_lives_on(autojump_clock, caplog)
             heard.of(then(client.start(request), fail))
         await heard.wait(3)
         assert heard.all == [bug] * 3
-        client.start(GET).on_resolved(fail)  # who listens has a bug
+        client.start(GET).on_resolved(fail)  # a bug in the listener
         client.start(UNLINK).on_resolved(fail)
         assert await client.start(GET) == NODE
         assert "a bug" in caplog.text
@@ -435,7 +429,7 @@ async def test_a_bug_is_told_and_the_connection_lives_on(autojump_clock, caplog)
         assert meta.of(ResumeSession) == []
 
 
-async def test_a_bug_while_it_is_sent_again_is_told_and_the_client_lives_on(autojump_clock):
+async def test_a_bug_during_a_retry_is_reported_and_the_client_survives(autojump_clock):
     async with linked() as (meta, client):
         heard = Heard()
         meta.rules.append(once(GetAttributes, TideError(Code.UNAVAILABLE, "")))
@@ -445,7 +439,7 @@ async def test_a_bug_while_it_is_sent_again_is_told_and_the_client_lives_on(auto
         assert await client.start(GET) == NODE
 
 
-async def test_answered_flights_leave_nothing_for_the_garbage_collector(autojump_clock):
+async def test_completed_requests_leave_nothing_for_the_garbage_collector(autojump_clock):
     async with linked() as (meta, client):
         meta.rules.append(always(SetXattr, TideError(Code.NO_ENTRY, "gone")))
         heard = Heard()

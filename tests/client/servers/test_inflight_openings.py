@@ -1,4 +1,4 @@
-"""Openings without a task: what is open stays open, and what nobody wants is closed."""
+"""Open requests without a task: files in use stay open, and abandoned opens are released."""
 
 import pytest
 import trio
@@ -32,7 +32,7 @@ def answered(meta):
 
 
 async def crossed_by_release(meta, client, request):
-    """An opening under way whose inode is released, and whose answer comes behind that."""
+    """Start an open whose reply arrives after a release of the same inode."""
     client.opened(5)
     client.released(5)
     meta.holds = (type(request), Open)
@@ -44,7 +44,7 @@ async def crossed_by_release(meta, client, request):
 
 
 @OPENINGS
-async def test_an_opening_that_a_release_crossed_is_repeated(autojump_clock, request_):
+async def test_an_open_that_races_with_a_release_is_repeated(autojump_clock, request_):
     async with linked() as (meta, client):
         heard = Heard()
         coming = heard.of(await crossed_by_release(meta, client, request_))
@@ -73,8 +73,8 @@ async def test_what_was_opened_stays_open(autojump_clock, request_):
 
 
 @OPENINGS
-async def test_no_opening_is_under_way_for_ever(autojump_clock, request_):
-    """As long as one is, all releases are remembered."""
+async def test_no_open_stays_in_flight_forever(autojump_clock, request_):
+    """While an open is in flight, the client records all releases."""
     async with linked() as (meta, client):
         await client.start(request_)
         coming = await crossed_by_release(meta, client, request_)
@@ -90,7 +90,7 @@ async def test_no_opening_is_under_way_for_ever(autojump_clock, request_):
         assert client._opens._opening == 0
 
 
-async def test_a_create_whose_first_answer_was_lost_is_noted_as_open(autojump_clock):
+async def test_a_create_whose_first_reply_was_lost_is_recorded_as_open(autojump_clock):
     async with linked() as (meta, client):
         meta.rules.append(once(type(CREATE), CUT))
         assert await client.start(CREATE) == ENTRY
@@ -98,7 +98,7 @@ async def test_a_create_whose_first_answer_was_lost_is_noted_as_open(autojump_cl
 
 
 async def released(meta):
-    """The server was told, at last, that nobody has it open, and of nothing else."""
+    """Assert that the last open or release request released the inode, and no other inode."""
     await until(lambda: meta.of(Release))
     assert meta.of(Release)[-1] == Release([5])
     order = [r for r in meta.requests if isinstance(r, Open | Release | CreateUnnamed)
@@ -107,7 +107,7 @@ async def released(meta):
 
 
 @OPENINGS
-async def test_what_was_opened_for_nobody_is_closed(autojump_clock, request_):
+async def test_an_abandoned_open_is_released(autojump_clock, request_):
     async with linked() as (meta, client):
         meta.holds = (type(request_),)
         coming = client.start(request_)
@@ -119,9 +119,7 @@ async def test_what_was_opened_for_nobody_is_closed(autojump_clock, request_):
 
 @OPENINGS
 @pytest.mark.parametrize("is_late", [False, True], ids=["before", "after"])
-async def test_what_was_opened_for_nobody_at_the_second_try_is_closed(
-    autojump_clock, request_, is_late
-):
+async def test_an_open_abandoned_around_its_retry_is_released(autojump_clock, request_, is_late):
     async with linked() as (meta, client):
         meta.holds = (type(request_),)
         coming = client.start(request_)
@@ -140,7 +138,7 @@ async def test_what_was_opened_for_nobody_at_the_second_try_is_closed(
 
 
 @OPENINGS
-async def test_who_gives_up_while_it_is_opened_again_has_it_closed(autojump_clock, request_):
+async def test_an_open_abandoned_while_it_is_repeated_is_released(autojump_clock, request_):
     async with linked() as (meta, client):
         coming = await crossed_by_release(meta, client, request_)
         await until(lambda: meta.held)
@@ -165,7 +163,7 @@ async def test_what_a_cancelled_task_opened_is_closed(autojump_clock, request_):
 
 
 @pytest.mark.parametrize("is_first", [True, False])
-async def test_who_opens_it_too_keeps_it_open(autojump_clock, is_first):
+async def test_a_concurrent_open_keeps_the_file_open(autojump_clock, is_first):
     async with linked() as (meta, client):
         meta.holds = (Open,)
         coming = client.start(OPEN)
@@ -181,7 +179,7 @@ async def test_who_opens_it_too_keeps_it_open(autojump_clock, is_first):
         assert meta.of(Release) == []
 
 
-async def test_given_up_while_it_is_opened_again_leaves_nothing_to_be_settled(autojump_clock):
+async def test_an_open_abandoned_while_it_is_repeated_leaves_nothing_pending(autojump_clock):
     async with linked() as (meta, client):
         coming = await crossed_by_release(meta, client, CREATE)
         await until(lambda: any(isinstance(i.request, Open) for i in meta.held))

@@ -1,4 +1,4 @@
-"""The link follows the leader: quickly, past members that are down, cut off, slow or replaced."""
+"""The link follows the leader promptly, despite failed, partitioned, slow or replaced members."""
 
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
@@ -30,7 +30,7 @@ ELECTION_S = 0.4
 
 
 class House:
-    """Some metaservers that make up a group, and a client that was told of the first ones."""
+    """A group of metaservers, and a client configured with the initial members."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.world = World(nursery)
@@ -64,13 +64,13 @@ class House:
         self.world.group.elect(self.metas[host] if host is not None else None)
 
     def cut_off(self, host: str, *others: str) -> None:
-        """Nothing gets through between them, and nobody is told."""
+        """Silently drop all traffic between ``host`` and ``others``."""
         for other in others:
             self.world.network.block(host, other, hold=False)
             self.world.network.block(other, host, hold=False)
 
     async def works(self) -> float:
-        """Until a request is answered; how long that took, in seconds."""
+        """Wait until a request is answered, and return the elapsed time in seconds."""
         start = trio.current_time()
         await self.client.call(GetAttributes(5))
         return trio.current_time() - start
@@ -101,7 +101,7 @@ async def test_the_leader_is_found_by_way_of_a_follower(autojump_clock):
         assert not house.metas["c"].requests
 
 
-async def test_a_mount_outlives_all_members_that_it_was_told_of(autojump_clock):
+async def test_a_mount_outlives_all_its_configured_members(autojump_clock):
     async with house_of("a", "b", told=("a",)) as house:
         await house.works()
         for new, old in (("c", "a"), ("d", "b"), ("e", "c")):
@@ -118,8 +118,8 @@ async def test_a_mount_outlives_all_members_that_it_was_told_of(autojump_clock):
         assert house.client.session == 100
 
 
-async def test_all_members_are_replaced_sooner_than_it_would_have_asked(autojump_clock):
-    """The leader tells of it."""
+async def test_all_members_are_replaced_before_the_next_poll(autojump_clock):
+    """The leader notifies the client of the new members."""
     async with house_of("a", "b", "c") as house:
         await house.works()
         (leader, *_) = house.metas.values()
@@ -133,7 +133,7 @@ async def test_all_members_are_replaced_sooner_than_it_would_have_asked(autojump
         assert house.client.session == 100
 
 
-async def test_members_that_are_told_of_in_the_middle_of_a_search_are_asked(autojump_clock):
+async def test_members_announced_during_a_search_are_queried(autojump_clock):
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.elect(None)
@@ -149,8 +149,8 @@ async def test_members_that_are_told_of_in_the_middle_of_a_search_are_asked(auto
             await house.works()
 
 
-async def test_who_took_the_place_of_a_member_is_asked_for_the_others(autojump_clock):
-    """All others are gone, and it answers at the address of one that was known."""
+async def test_a_replacement_at_a_known_address_is_queried_for_the_members(autojump_clock):
+    """All known members are removed, and a new member answers at one of their addresses."""
     async with house_of("a", "b", "c") as house:
         await house.works()
         await trio.sleep(5)
@@ -165,7 +165,7 @@ async def test_who_took_the_place_of_a_member_is_asked_for_the_others(autojump_c
         assert house.metas["b"].asked < 30
 
 
-async def test_addresses_are_had_anew_when_everybody_that_was_known_is_gone(autojump_clock):
+async def test_addresses_are_resolved_again_when_all_known_members_are_removed(autojump_clock):
     looked_at_s = []
 
     async def look() -> list[str]:
@@ -187,7 +187,7 @@ async def test_addresses_are_had_anew_when_everybody_that_was_known_is_gone(auto
         assert 9 <= len(looked_at_s) <= 13
 
 
-async def test_who_is_no_member_any_more_is_not_asked(autojump_clock):
+async def test_a_removed_member_is_not_queried(autojump_clock):
     async with house_of("a", "b", told=("a",)) as house:
         await house.works()
         before = house.metas.pop("b")
@@ -201,7 +201,7 @@ async def test_who_is_no_member_any_more_is_not_asked(autojump_clock):
 
 
 async def test_a_new_leader_is_followed_as_soon_as_there_is_one(autojump_clock):
-    """Beside the election, hardly any time passes without service."""
+    """The outage is hardly longer than the election."""
     async with house_of("a", "b", "c") as house:
         await house.works()
         for dead, heir in (("a", "b"), ("b", "c"), ("c", "a")):
@@ -220,7 +220,7 @@ async def test_a_new_leader_is_followed_as_soon_as_there_is_one(autojump_clock):
             await house.metas[dead].start()
 
 
-async def test_who_does_not_answer_a_connection_attempt_holds_up_nobody(autojump_clock):
+async def test_an_unreachable_member_does_not_delay_the_search(autojump_clock):
     async with house_of("a", "b", "c", "d") as house:
         house.cut_off("client", "a", "b")
         house.elect("d")
@@ -229,8 +229,8 @@ async def test_who_does_not_answer_a_connection_attempt_holds_up_nobody(autojump
         assert trio.current_time() - start < 0.2
 
 
-async def test_a_leader_that_lost_its_office_in_silence_is_left(autojump_clock):
-    """It stands still, or the network is cut: its connection stays open."""
+async def test_a_silently_deposed_leader_is_abandoned(autojump_clock):
+    """The leader is stalled or partitioned, so its connection stays open."""
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.cut_off("a", "client")
@@ -245,7 +245,7 @@ async def test_a_leader_that_lost_its_office_in_silence_is_left(autojump_clock):
         assert took_s < 1.5
 
 
-async def test_a_change_under_way_is_sent_again_with_its_numbers(autojump_clock):
+async def test_a_mutation_in_flight_is_resent_with_the_same_id(autojump_clock):
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.metas["a"].silent = True
@@ -259,7 +259,7 @@ async def test_a_change_under_way_is_sent_again_with_its_numbers(autojump_clock)
         assert house.metas["c"].of(GetAttributes) == [GetAttributes(6)]
 
 
-async def test_changes_refused_by_who_is_not_the_leader_any_more_keep_their_numbers(
+async def test_mutations_refused_by_a_former_leader_keep_their_ids(
     autojump_clock,
 ):
     async with house_of("a", "b") as house:
@@ -275,7 +275,7 @@ async def test_changes_refused_by_who_is_not_the_leader_any_more_keep_their_numb
         assert set(refused) <= set(done)
 
 
-async def test_a_leader_that_is_busy_is_not_left_as_long_as_others_name_it(autojump_clock):
+async def test_a_busy_leader_is_not_abandoned_while_other_members_name_it(autojump_clock):
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.metas["a"].silent = True
@@ -293,7 +293,7 @@ async def test_a_leader_that_is_busy_is_not_left_as_long_as_others_name_it(autoj
         assert len(house.metas["a"].of(OpenSession) + house.metas["a"].of(ResumeSession)) == 1
 
 
-async def test_a_silent_leader_that_nobody_names_is_left(autojump_clock, caplog):
+async def test_a_silent_leader_that_no_member_names_is_abandoned(autojump_clock, caplog):
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.metas["a"].silent = True
@@ -307,8 +307,9 @@ async def test_a_silent_leader_that_nobody_names_is_left(autojump_clock, caplog)
 
 
 @pytest.mark.parametrize("told", [("a", "b", "c"), ("a",)])
-async def test_who_only_thinks_that_it_leads_does_not_hold_a_client(autojump_clock, told):
-    """It is cut off from the others and has not noticed; it answers nothing but who it is."""
+async def test_a_stale_leader_does_not_retain_a_client(autojump_clock, told):
+    """The old leader is partitioned from the group without noticing, and answers only
+    ``GetMember``."""
     async with house_of("a", "b", "c", told=told) as house:
         await house.works()
         deluded = house.metas["a"]
@@ -328,7 +329,7 @@ async def test_who_only_thinks_that_it_leads_does_not_hold_a_client(autojump_clo
         assert not deluded.of(ResumeSession)
 
 
-async def test_a_quiet_mount_notices_too(autojump_clock):
+async def test_an_idle_mount_also_follows_the_leader(autojump_clock):
     async with house_of("a", "b", "c") as house:
         await house.works()
         house.cut_off("a", "client")
@@ -349,7 +350,7 @@ async def test_the_only_metaserver_is_waited_for_while_it_is_busy(autojump_clock
         assert not house.metas["a"].of(ResumeSession)
 
 
-async def test_nothing_is_asked_of_a_leader_that_answers(autojump_clock):
+async def test_a_responsive_leader_is_rarely_probed(autojump_clock):
     async with house_of("a", "b", "c") as house:
         await house.works()
         before = sum(meta.asked for meta in house.metas.values())
@@ -361,7 +362,7 @@ async def test_nothing_is_asked_of_a_leader_that_answers(autojump_clock):
         assert house.metas["a"].of(KeepAlive)
 
 
-async def test_a_session_that_holds_much_is_resumed_in_pieces(autojump_clock):
+async def test_a_large_session_is_resumed_in_several_requests(autojump_clock):
     async with house_of("a", "b") as house:
         await house.works()
         for inode in range(1, 100_001):
@@ -378,7 +379,7 @@ async def test_a_session_that_holds_much_is_resumed_in_pieces(autojump_clock):
 
 
 class Letting:
-    """Whoever is told to let go, and does not for a while."""
+    """A session listener whose recalls block until ``may`` is set."""
 
     def __init__(self) -> None:
         self.recalled_inodes: list[list[int]] = []
@@ -400,7 +401,7 @@ class Letting:
         return []
 
 
-async def test_a_recall_that_is_repeated_joins_the_one_under_way(autojump_clock):
+async def test_a_repeated_recall_joins_the_one_in_progress(autojump_clock):
     async with house_of("a") as house:
         await house.works()
         events = Letting()
@@ -419,7 +420,7 @@ async def test_a_recall_that_is_repeated_joins_the_one_under_way(autojump_clock)
         assert events.recalled_inodes == [[5, 6], [5], [5, 6]]
 
 
-async def test_what_the_next_session_is_asked_is_another_recall(autojump_clock):
+async def test_a_recall_in_the_next_session_is_a_separate_recall(autojump_clock):
     async with house_of("a") as house:
         await house.works()
         events, meta = Letting(), house.metas["a"]
@@ -435,7 +436,7 @@ async def test_what_the_next_session_is_asked_is_another_recall(autojump_clock):
         events.may.set()
 
 
-async def test_a_lease_runs_on_while_the_machine_sleeps(autojump_clock):
+async def test_the_session_lease_elapses_while_the_machine_is_suspended(autojump_clock):
     async with house_of("a") as house:
         await house.works()
         events, clock = Letting(), house.clock
@@ -455,7 +456,7 @@ async def test_a_lease_runs_on_while_the_machine_sleeps(autojump_clock):
         assert len(house.metas["a"].of(ResumeSession)) == resumed
 
 
-async def test_who_is_shut_out_fails_and_forgets_what_is_cached(autojump_clock, caplog):
+async def test_a_client_whose_access_is_revoked_fails_and_drops_its_cache(autojump_clock, caplog):
     refusal = TideError(Code.ACCESS_DENIED, "this machine has no access any more")
     async with house_of("a", "b", "c") as house:
         await house.works()

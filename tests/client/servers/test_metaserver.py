@@ -75,7 +75,7 @@ async def test_finds_the_leader_among_the_addresses(autojump_clock):
         assert leader.of(CloseSession) == [CloseSession(100)]
 
 
-async def test_a_lost_reply_is_asked_for_with_the_same_numbers(autojump_clock):
+async def test_a_request_whose_reply_was_lost_is_resent_with_the_same_id(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -98,7 +98,7 @@ async def test_a_lost_reply_is_asked_for_with_the_same_numbers(autojump_clock):
             assert meta.mutations_of(SetXattr)[-1] == slot._replace(sequence=slot.sequence + 1)
 
 
-async def test_a_final_error_gives_the_slot_back(autojump_clock):
+async def test_a_final_error_frees_the_slot(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -195,7 +195,7 @@ async def test_a_restarted_server_is_waited_for(autojump_clock):
             assert client.session == 100
 
 
-async def test_keep_alives_notice_a_silent_server(autojump_clock):
+async def test_keep_alives_detect_a_silent_server(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         one, two = FakeMeta(world, "one"), FakeMeta(world, "two")
@@ -213,7 +213,7 @@ async def test_keep_alives_notice_a_silent_server(autojump_clock):
             assert trio.current_time() - start < 30
 
 
-async def test_an_expired_session_is_replaced_and_what_is_open_is_told(autojump_clock):
+async def test_an_expired_session_is_replaced_and_open_files_are_reported(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -229,7 +229,7 @@ async def test_an_expired_session_is_replaced_and_what_is_open_is_told(autojump_
             assert meta.of(ResumeSession)[-1] == ResumeSession(101, [5], [])
 
 
-async def test_a_mutation_that_may_have_happened_ends_with_session_expired(autojump_clock):
+async def test_a_mutation_in_doubt_fails_with_session_expired(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -249,7 +249,7 @@ async def test_a_mutation_that_may_have_happened_ends_with_session_expired(autoj
             assert len(meta.of(Unlink)) == 1
 
 
-async def test_a_mutation_that_was_refused_with_the_session_is_done_in_the_next(autojump_clock):
+async def test_a_mutation_refused_for_an_expired_session_is_applied_in_the_next(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -277,7 +277,7 @@ async def test_a_repeated_opening_of_a_session_has_the_same_nonce(autojump_clock
             assert len(opened[0].nonce) == 16
 
 
-async def test_a_soft_mount_gives_up_and_the_slot_stays_busy_until_the_answer(autojump_clock):
+async def test_a_soft_mount_times_out_and_the_slot_stays_busy_until_the_reply(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -355,7 +355,7 @@ async def test_releases_are_batched_and_repeated_until_acknowledged(autojump_clo
 
 
 @pytest.mark.parametrize("request_", [Open(5, 0), CREATE], ids=["open", "create"])
-async def test_an_opening_that_a_release_crossed_is_repeated(autojump_clock, request_):
+async def test_an_open_that_races_with_a_release_is_repeated(autojump_clock, request_):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -376,7 +376,7 @@ async def test_an_opening_that_a_release_crossed_is_repeated(autojump_clock, req
             assert meta.requests.index(meta.of(Release)[0]) < len(meta.requests) - 1
 
 
-async def test_a_create_whose_first_answer_was_lost_is_noted_as_open(autojump_clock):
+async def test_a_create_whose_first_reply_was_lost_is_recorded_as_open(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -392,8 +392,8 @@ async def test_a_create_whose_first_answer_was_lost_is_noted_as_open(autojump_cl
             assert len(meta.of(Open)) == 1
 
 
-async def test_an_unnamed_file_that_was_reaped_unseen_is_made_again(autojump_clock):
-    """Its first answer was lost, and the next leader did not know that somebody had it open."""
+async def test_an_unnamed_file_reaped_before_its_reply_arrived_is_recreated(autojump_clock):
+    """The first reply was lost, and the next leader did not know that the file was open."""
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -411,7 +411,7 @@ async def test_an_unnamed_file_that_was_reaped_unseen_is_made_again(autojump_clo
             assert len(meta.of(Open)) == 1
 
 
-async def test_the_wrong_cluster_or_role_is_said_at_once(autojump_clock):
+async def test_a_server_with_the_wrong_role_is_reported_immediately(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         wrong = await Fake(world, "chunk", CHUNKSERVER, 5).start()
@@ -426,7 +426,7 @@ async def test_the_wrong_cluster_or_role_is_said_at_once(autojump_clock):
         nursery.cancel_scope.cancel()
 
 
-async def test_no_server_at_the_beginning_is_said_for_each_address(autojump_clock):
+async def test_a_failed_first_connection_is_reported_for_each_address(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world, "follower").start()
@@ -444,7 +444,7 @@ async def test_no_server_at_the_beginning_is_said_for_each_address(autojump_cloc
         nursery.cancel_scope.cancel()
 
 
-async def test_closing_releases_those_who_wait(autojump_clock):
+async def test_closing_fails_waiting_callers(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()

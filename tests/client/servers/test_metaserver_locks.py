@@ -1,4 +1,4 @@
-"""The metaclient and locks: what belongs to one session, what is told of it, and its lease."""
+"""``MetaClient`` and locks: session-bound requests, session events, and the session lease."""
 
 import pytest
 import trio
@@ -26,7 +26,7 @@ MS = 1_000_000
 
 
 class Events:
-    """Notes what it is told."""
+    """Records session events."""
 
     def __init__(self):
         self.links = 0
@@ -52,8 +52,8 @@ async def refused(call) -> Code:
     return caught.value.code
 
 
-async def test_what_belongs_to_one_session_is_not_sent_in_the_next(autojump_clock):
-    """Though it has certainly not happened: other requests go out again."""
+async def test_a_session_bound_mutation_is_not_sent_in_the_next_session(autojump_clock):
+    """The mutation was certainly not applied, so an unbound request would be resent."""
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -71,7 +71,7 @@ async def test_what_belongs_to_one_session_is_not_sent_in_the_next(autojump_cloc
             assert [m.session for m in meta.mutations_of(SetXattr)] == [100, 101, 101]
 
 
-async def test_a_question_about_one_session_is_not_asked_in_the_next(autojump_clock):
+async def test_a_session_bound_query_is_not_sent_in_the_next_session(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -88,7 +88,7 @@ async def test_a_question_about_one_session_is_not_asked_in_the_next(autojump_cl
             await client.call(GetSessionLocks(101), session=101)
 
 
-async def test_notices_and_new_links_are_told(autojump_clock):
+async def test_notifications_and_reconnections_reach_the_listener(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -109,7 +109,7 @@ async def test_notices_and_new_links_are_told(autojump_clock):
             assert not events.over
 
 
-async def test_the_lease_lasts_from_when_it_was_asked_for(autojump_clock):
+async def test_the_session_lease_runs_from_the_time_of_the_request(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         clock = world.ports("client").clock
@@ -129,7 +129,7 @@ async def test_the_lease_lasts_from_when_it_was_asked_for(autojump_clock):
             await until(lambda: client.session == 101)
 
 
-async def test_a_soft_mount_knows_what_became_of_a_lock(autojump_clock):
+async def test_a_soft_mount_waits_for_the_outcome_of_a_lock_request(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()
@@ -139,7 +139,7 @@ async def test_a_soft_mount_knows_what_became_of_a_lock(autojump_clock):
             assert await client.call(LOCK) == answer
 
 
-async def test_nothing_overtakes_a_change_that_was_left_alone(autojump_clock):
+async def test_nothing_overtakes_an_abandoned_mutation(autojump_clock):
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await FakeMeta(world).start()

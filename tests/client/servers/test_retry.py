@@ -1,4 +1,4 @@
-"""When a soft mount gives up, and how long the pauses between attempts are."""
+"""Soft mount timeouts and the backoff between attempts."""
 
 from itertools import pairwise
 
@@ -12,13 +12,13 @@ BUSY = TideError(Code.BUSY, "busy", delay_ms=0)
 
 
 class Clock:
-    """That of trio."""
+    """The clock port, on trio's time."""
 
     def monotonic_ns(self):
         return round(trio.current_time() * 1e9)
 
 
-async def test_a_soft_mount_ends_what_takes_too_long(autojump_clock):
+async def test_a_soft_mount_times_out_a_slow_operation(autojump_clock):
     with time_limit(1_000, lambda: "a question"):
         await trio.sleep(0.9)
     caught = pytest.raises(TideError, match="a question")
@@ -50,7 +50,7 @@ async def test_a_soft_mount_gives_up_after_an_attempt(autojump_clock):
     assert caught.value.code is Code.TIMED_OUT
 
 
-async def test_nobody_waits_for_ever_for_bytes_that_are_lost(autojump_clock):
+async def test_retries_for_lost_data_time_out(autojump_clock):
     retry, lost = Retry(Clock(), None), TideError(Code.NO_CHUNK, "lost")
     await retry.pause(lost)
     await trio.sleep(DATA_TIMEOUT_MS / 1000)
@@ -60,7 +60,7 @@ async def test_nobody_waits_for_ever_for_bytes_that_are_lost(autojump_clock):
     assert caught.value is lost
 
 
-async def test_a_promise_is_asked_for_until_there_is_one(autojump_clock):
+async def test_a_lease_is_requested_until_it_is_granted(autojump_clock):
     asked = []
 
     async def ask():

@@ -38,8 +38,8 @@ def test_opened_again_before_the_batch_is_not_released():
     assert opens.next_batch(10) == []
 
 
-def test_what_is_opened_without_a_word_is_released_all_the_same():
-    """The server counts what was open before, and would keep the file after its last name."""
+def test_an_unannounced_open_is_still_released():
+    """The server still counts the earlier open, and would retain the file after its last unlink."""
     opens = OpenInodes()
     opens.opened(5)
     opens.released(5)
@@ -49,7 +49,7 @@ def test_what_is_opened_without_a_word_is_released_all_the_same():
     assert opens.next_batch(10) == [5]
 
 
-def test_closed_again_while_a_release_is_under_way_is_released_once_more():
+def test_a_close_during_a_release_causes_another_release():
     opens = OpenInodes()
     opens.opened(5)
     opens.released(5)
@@ -63,7 +63,7 @@ def test_closed_again_while_a_release_is_under_way_is_released_once_more():
     assert opens.next_batch(10) == [5]
 
 
-def test_an_opening_learns_that_a_release_crossed_it():
+def test_an_open_detects_a_concurrent_release():
     opens = OpenInodes()
     opens.opened(5)
     opens.released(5)
