@@ -1,4 +1,4 @@
-"""A file that is open stays whole when its name goes, whatever the servers are told just then."""
+"""An open file survives the removal of its name, whichever requests are in flight."""
 
 import os
 from contextlib import suppress
@@ -10,7 +10,7 @@ from tidefs.fs.errors import TideError
 from tidefs.tests.client.file_io.test_written_back import ME, ROOT, has_alone, make
 
 
-async def test_a_name_goes_while_another_one_has_open_files_told(
+async def test_an_unlink_while_another_unlink_announces_open_files(
     autojump_clock, cluster, on, caplog
 ):
     async with on("strict", write_back=True) as mount:
@@ -25,7 +25,7 @@ async def test_a_name_goes_while_another_one_has_open_files_told(
         await mount.vfs.beforehand.flush()
         handle = mount.known_to_answer("open", inode, os.O_RDWR).handle
         assert mount.vfs.open_files.unannounced == {inode}
-        mount.vfs.names.forget(directory)  # what its name leads to could be any open file
+        mount.vfs.names.forget(directory)  # the name could now refer to any open file
         async with trio.open_nursery() as nursery:
             mount.known_to_answer("setattr", inode, NewAttributes(mode=0o600), None)
             nursery.start_soon(mount.vfs.beforehand.flush)

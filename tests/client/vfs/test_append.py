@@ -1,4 +1,4 @@
-"""O_APPEND: every write at the end, also when several mounts append; what it costs alone."""
+"""O_APPEND: every write goes to the end, even with several mounts; the cost for one writer."""
 
 import os
 from collections import Counter
@@ -55,7 +55,7 @@ def records_of(content, length):
 async def test_no_append_of_several_mounts_is_lost(
     autojump_clock, new_cluster, mount_on, modes, length, seed
 ):
-    """Short ones stay within the inode, long ones leave it on the way."""
+    """Short records stay inline; long ones move the file to a chunk during the test."""
     cluster = new_cluster(seed)
     async with mount_on(cluster, *modes) as mounts:
         inode, handles = await open_on(*mounts)
@@ -79,7 +79,7 @@ async def test_no_append_of_several_mounts_is_lost(
             assert mine == sorted(mine), "in the order in which they were written"
 
 
-async def test_alone_many_appends_cost_one_turn(autojump_clock, cluster, on):
+async def test_a_single_writer_acquires_the_append_lock_once(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, (opened,) = await open_on(mount)
         assert opened.direct_io, "the kernel does not know where the file ends"
@@ -93,7 +93,7 @@ async def test_alone_many_appends_cost_one_turn(autojump_clock, cluster, on):
         assert cluster.content(inode) == b"a" * 100
 
 
-async def test_who_is_alone_keeps_its_turn_for_a_moment_only(autojump_clock, cluster, on):
+async def test_a_single_writer_holds_the_append_lock_only_briefly(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, (one, two) = await open_on(first, second)
         await first.write(one.handle, 0, b"a")
@@ -105,7 +105,7 @@ async def test_who_is_alone_keeps_its_turn_for_a_moment_only(autojump_clock, clu
         )
 
 
-async def test_who_had_to_wait_gives_it_back_at_once(autojump_clock, cluster, on):
+async def test_a_contended_append_lock_is_released_immediately(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, (one, two) = await open_on(first, second)
         await first.write(one.handle, 0, b"a")
@@ -114,7 +114,7 @@ async def test_who_had_to_wait_gives_it_back_at_once(autojump_clock, cluster, on
         assert not list(cluster.state.tables.locks.held(inode, locks.LockKind.APPEND))
 
 
-async def test_a_turn_outlives_the_last_close_for_a_moment(autojump_clock, cluster, on):
+async def test_the_append_lock_briefly_outlives_the_last_close(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, (opened,) = await open_on(mount)
         cluster.weather.slowest_s = 0.001
@@ -131,7 +131,7 @@ async def test_a_turn_outlives_the_last_close_for_a_moment(autojump_clock, clust
         assert mount.vfs.files.peek(inode).openings == 0
 
 
-async def test_a_turn_is_given_back_also_when_the_servers_disks_were_full(
+async def test_the_append_lock_is_released_even_if_the_servers_disks_were_full(
     autojump_clock, cluster, on
 ):
     async with on("nfs", "nfs") as (first, second):
@@ -146,7 +146,9 @@ async def test_a_turn_is_given_back_also_when_the_servers_disks_were_full(
         assert not list(cluster.state.tables.locks.held(inode, locks.LockKind.APPEND))
 
 
-async def test_the_last_close_of_an_unlinked_file_ends_the_turn(autojump_clock, cluster, on):
+async def test_the_last_close_of_an_unlinked_file_releases_the_append_lock(
+    autojump_clock, cluster, on
+):
     async with on("nfs") as mount:
         inode, (opened,) = await open_on(mount)
         await mount.write(opened.handle, 0, b"a")
@@ -156,8 +158,8 @@ async def test_the_last_close_of_an_unlinked_file_ends_the_turn(autojump_clock, 
         await trio.sleep(0.1)
 
 
-async def test_the_driver_says_what_appends(autojump_clock, cluster, on):
-    """fcntl(2) may set and take away O_APPEND; pages of a mapping have their place."""
+async def test_the_driver_decides_which_writes_append(autojump_clock, cluster, on):
+    """fcntl(2) can set and clear O_APPEND, and pages of a mapping have fixed offsets."""
     async with on("nfs", "nfs") as (first, second):
         inode, (one, _) = await open_on(first, second)
         await first.write(one.handle, 0, b"abc")
@@ -176,8 +178,8 @@ async def test_the_driver_says_what_appends(autojump_clock, cluster, on):
         assert cluster.content(inode) == b"aXcend!"
 
 
-async def test_a_driver_that_does_not_say_may_write_pages_back(autojump_clock, cluster, on):
-    """A page of a mapping may come through the handle that appends, and has its place."""
+async def test_a_driver_without_the_append_flag_may_write_pages_back(autojump_clock, cluster, on):
+    """A mapped page may be written through the appending handle, and must keep its offset."""
     async with on("nfs") as mount:
         inode, (opened,) = await open_on(mount)
         await mount.write(opened.handle, 0, b"abc")
@@ -189,7 +191,7 @@ async def test_a_driver_that_does_not_say_may_write_pages_back(autojump_clock, c
         assert cluster.content(inode) == b"XbcY"
 
 
-async def test_an_append_behind_what_was_written_here(autojump_clock, cluster, on):
+async def test_an_append_follows_buffered_local_writes(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, (opened,) = await open_on(mount)
         plain = await mount.open(inode, os.O_WRONLY)
@@ -199,7 +201,7 @@ async def test_an_append_behind_what_was_written_here(autojump_clock, cluster, o
         assert cluster.content(inode) == bytes(5) + b"laterend"
 
 
-async def test_a_truncation_elsewhere_is_seen_by_the_next_turn(autojump_clock, cluster, on):
+async def test_a_remote_truncation_is_seen_by_the_next_append(autojump_clock, cluster, on):
     async with on("uncached", "nfs") as (first, second):
         inode, (one, _) = await open_on(first, second)
         await first.write(one.handle, 0, b"old")
@@ -209,9 +211,7 @@ async def test_a_truncation_elsewhere_is_seen_by_the_next_turn(autojump_clock, c
 
 
 @pytest.mark.parametrize("start", [b"", b"x" * 20 * KIB])
-async def test_what_was_appended_in_a_session_that_is_lost_is_told(
-    autojump_clock, cluster, on, start
-):
+async def test_appends_lost_with_the_session_are_reported(autojump_clock, cluster, on, start):
     async with on("nfs", "nfs") as (first, second):
         inode, (one, two) = await open_on(first, second)
         if start:
@@ -228,10 +228,8 @@ async def test_what_was_appended_in_a_session_that_is_lost_is_told(
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
 @pytest.mark.parametrize("seed", range(10))
-async def test_appends_while_sessions_come_and_go(
-    autojump_clock, new_cluster, mount_on, mode, seed
-):
-    """What a writer was not told to be lost is there, once; nothing is torn."""
+async def test_appends_while_sessions_expire(autojump_clock, new_cluster, mount_on, mode, seed):
+    """Every record not reported as lost is present exactly once, and no record is torn."""
     cluster = new_cluster(seed)
     length = 100
     surely, perhaps = set(), set()
@@ -269,7 +267,7 @@ async def test_appends_while_sessions_come_and_go(
         assert len(surely) > 20
 
 
-async def test_what_cannot_be_stored_does_not_keep_the_turn(autojump_clock, cluster, on):
+async def test_a_failed_commit_releases_the_append_lock(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, (one, two) = await open_on(first, second)
         cluster.weather.call_failures[meta.Commit] = [TideError(Code.NO_SPACE, "full")]
@@ -281,7 +279,7 @@ async def test_what_cannot_be_stored_does_not_keep_the_turn(autojump_clock, clus
         assert cluster.content(inode) == b"theirsmine"
 
 
-async def test_an_interrupted_append_is_whole_or_not_at_all(autojump_clock, cluster, on):
+async def test_an_interrupted_append_is_atomic(autojump_clock, cluster, on):
     async with on("uncached", "uncached") as (first, second):
         inode, (one, two) = await open_on(first, second)
         for timeout_ms in range(1, 60, 3):
@@ -293,8 +291,8 @@ async def test_an_interrupted_append_is_whole_or_not_at_all(autojump_clock, clus
         assert len([1 for writer, _ in found if writer == 2]) == 20
 
 
-async def test_turns_are_fair(autojump_clock, cluster, on):
-    """Who appends without a pause does not keep others out."""
+async def test_the_append_lock_is_fair(autojump_clock, cluster, on):
+    """A writer that appends continuously does not starve other writers."""
     async with on("nfs", "nfs") as (first, second):
         _, (one, two) = await open_on(first, second)
         done = {0: 0, 1: 0}
@@ -317,7 +315,8 @@ async def test_turns_are_fair(autojump_clock, cluster, on):
 async def test_a_file_that_was_appended_to_and_closed_is_not_open(
     autojump_clock, cluster, on, mode, pause_s
 ):
-    """A turn that outlives the last close is no open file: nobody would ever release it."""
+    """An append lock that outlives the last close must not count as an open: no close would
+    follow."""
     async with on(mode) as mount:
         inode, (opened,) = await open_on(mount)
         await mount.release(opened.handle)
@@ -334,7 +333,9 @@ async def test_a_file_that_was_appended_to_and_closed_is_not_open(
         assert not cluster.state.orphans()
 
 
-async def test_a_soft_mount_lives_on_when_a_turn_cannot_be_given_back(autojump_clock, cluster, on):
+async def test_a_soft_mount_survives_a_timeout_releasing_the_append_lock(
+    autojump_clock, cluster, on
+):
     async with on("nfs", timeout_ms=1_000) as mount:
         inode, (opened,) = await open_on(mount)
         call = mount.meta.call
@@ -365,7 +366,7 @@ async def test_a_soft_mount_lives_on_when_a_turn_cannot_be_given_back(autojump_c
     ],
 )
 @pytest.mark.parametrize("empty", [truncate, open_to_truncate])
-async def test_who_appends_goes_on_at_the_start_of_what_another_mount_has_emptied(
+async def test_appends_restart_at_offset_zero_after_a_remote_truncation(
     autojump_clock, cluster, on, modes, length, empty
 ):
     """As logrotate(8) does with ``copytruncate``."""
@@ -390,7 +391,7 @@ async def test_who_appends_goes_on_at_the_start_of_what_another_mount_has_emptie
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached"])
 async def test_a_truncation_outlives_the_session(autojump_clock, cluster, on, mode):
-    """Nobody had locked anything that could be lost."""
+    """The application held no lock that could be lost."""
     async with on(mode) as mount:
         inode, (opened,) = await open_on(mount)
         await mount.write(opened.handle, 0, b"bytes")

@@ -1,4 +1,4 @@
-"""Locks that end with a close which the kernel does not wait for."""
+"""Locks released by a close that the kernel does not wait for."""
 
 import os
 
@@ -13,7 +13,9 @@ WHOLE = LockRange(True, 0, LOCK_END, 4711)
 
 
 @pytest.mark.parametrize("flock", [True, False])
-async def test_who_locks_anew_does_not_meet_what_it_has_closed(autojump_clock, cluster, on, flock):
+async def test_a_new_lock_does_not_conflict_with_one_being_closed(
+    autojump_clock, cluster, on, flock
+):
     async with on("nfs") as mount:
         known, opened = await mount.create(1, b"file", 0o644, os.O_RDWR, ME)
         again = await mount.open(known.attributes.inode, os.O_RDWR)

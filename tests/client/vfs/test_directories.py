@@ -1,4 +1,4 @@
-"""Listings of directories that change meanwhile, and listings that are not read in their order."""
+"""Listings of directories that change concurrently, and listings read out of order."""
 
 import os
 import random
@@ -30,7 +30,7 @@ async def new_directory(mount, entries=ENTRIES):
 
 
 async def entries(mount, handle, cookie=0):
-    """Entry for entry, as readdir(3) has them behind a cookie."""
+    """Yield the entries after a cookie, as readdir(3) does."""
     while page := await mount.readdir(handle, cookie):
         for entry, _ in page[:7]:  # the kernel takes what fits
             yield entry
@@ -38,7 +38,7 @@ async def entries(mount, handle, cookie=0):
 
 
 def questions(cluster):
-    """How many there were since the last look."""
+    """Return the number of requests since the previous call."""
     count = len(cluster.calls)
     cluster.calls.clear()
     return count
@@ -46,7 +46,7 @@ def questions(cluster):
 
 @pytest.mark.parametrize("write_back", [False, True])
 @pytest.mark.parametrize("mode", MODES)
-async def test_a_listing_ends_though_all_in_it_is_renamed(
+async def test_a_listing_ends_even_if_every_entry_is_renamed(
     autojump_clock, cluster, on, mode, write_back
 ):
     async with on(mode, write_back=write_back) as mount:
@@ -62,8 +62,8 @@ async def test_a_listing_ends_though_all_in_it_is_renamed(
             assert found == names
 
 
-async def test_a_listing_that_goes_on_elsewhere_ends(autojump_clock, cluster, on):
-    """As after seekdir(3), or when the kernel has shown the beginning by itself."""
+async def test_a_listing_resumed_on_another_handle_ends(autojump_clock, cluster, on):
+    """This happens after seekdir(3), or when the kernel served the start from its cache."""
     async with on("nfs") as mount:
         directory, names = await new_directory(mount)
         handle = (await mount.opendir(directory)).handle
@@ -76,7 +76,9 @@ async def test_a_listing_that_goes_on_elsewhere_ends(autojump_clock, cluster, on
         assert found[: ENTRIES - 11] == names[11:]
 
 
-async def test_what_stays_is_listed_though_much_else_comes_and_goes(autojump_clock, cluster, on):
+async def test_unchanged_entries_are_listed_despite_many_concurrent_changes(
+    autojump_clock, cluster, on
+):
     async with on("nfs", "nfs") as (first, second):
         directory, names = await new_directory(first, 3 * ENTRIES)
         handle = (await first.opendir(directory)).handle
@@ -93,9 +95,7 @@ async def test_what_stays_is_listed_though_much_else_comes_and_goes(autojump_clo
 
 
 @pytest.mark.parametrize("mode", ["nfs", "strict", "afs"])
-async def test_who_goes_to_and_fro_asks_no_more_than_who_reads_on(
-    autojump_clock, cluster, on, mode
-):
+async def test_seeking_in_a_listing_sends_no_extra_requests(autojump_clock, cluster, on, mode):
     async with on(mode) as mount:
         directory, names = await new_directory(mount)
         handle = (await mount.opendir(directory)).handle
@@ -107,7 +107,7 @@ async def test_who_goes_to_and_fro_asks_no_more_than_who_reads_on(
         assert questions(cluster) == 0
 
 
-async def test_where_a_name_was_that_is_gone_the_listing_goes_on(autojump_clock, cluster, on):
+async def test_a_listing_resumes_at_the_cookie_of_a_removed_entry(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory, names = await new_directory(mount)
         handle = (await mount.opendir(directory)).handle
@@ -121,7 +121,7 @@ async def test_where_a_name_was_that_is_gone_the_listing_goes_on(autojump_clock,
 
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
 async def test_the_next_page_is_fetched_while_one_is_read(autojump_clock, cluster, on, mode):
-    """Under promises: then the page is as good when it is asked for as when it came."""
+    """Only with leases, which keep the prefetched page valid until it is used."""
     async with on(mode) as mount:
         directory, names = await new_directory(mount)
     async with on(mode) as mount:
@@ -134,7 +134,7 @@ async def test_the_next_page_is_fetched_while_one_is_read(autojump_clock, cluste
         assert [entry.name for entry, _ in first + second] == names[: 2 * PAGE_ENTRIES]
 
 
-async def test_what_was_fetched_ahead_and_changed_is_fetched_again(autojump_clock, cluster, on):
+async def test_a_prefetched_page_is_fetched_again_after_a_change(autojump_clock, cluster, on):
     async with on("strict") as mount, on("strict") as other:
         directory, names = await new_directory(other)
         handle = (await mount.opendir(directory)).handle
@@ -146,7 +146,7 @@ async def test_what_was_fetched_ahead_and_changed_is_fetched_again(autojump_cloc
         assert second[0][1].attributes.mode == 0o600
 
 
-async def test_a_name_that_was_evicted_is_not_taken_for_absent(autojump_clock, cluster, on):
+async def test_an_evicted_name_is_not_mistaken_for_absent(autojump_clock, cluster, on):
     """A directory may have more names than fit the cache."""
     async with on("strict") as mount:
         directory, names = await new_directory(mount)

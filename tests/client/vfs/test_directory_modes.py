@@ -1,4 +1,4 @@
-"""Giving a directory a caching mode: who may, what the kernel hears, and what is believed."""
+"""Setting a directory's consistency mode: permissions, kernel invalidation, cache validity."""
 
 import pytest
 from tidefs.client.vfs.interface import Caller
@@ -19,7 +19,7 @@ async def make(mount, parent, name):
     return (await mount.mkdir(parent, name, 0o777, ME)).attributes.inode
 
 
-async def test_its_owner_and_root_may(autojump_clock, cluster, on):
+async def test_only_the_owner_and_root_may_set_the_mode(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await make(mount, 1, b"folder")
         wrong = mount.setxattr(directory, MODE_XATTR, b"sloppy", 0, uid=ME.uid)
@@ -35,7 +35,9 @@ async def test_its_owner_and_root_may(autojump_clock, cluster, on):
             assert cluster.state.attributes(directory).caching == ""
 
 
-async def test_the_kernel_looks_at_the_name_again(autojump_clock, cluster, on, monkeypatch):
+async def test_setting_the_mode_expires_the_kernels_dentry(
+    autojump_clock, cluster, on, monkeypatch
+):
     monkeypatch.setattr("tidefs.client.vfs.directory_modes.NAMES_SCANNED_MAX", 2)
     async with on("nfs") as mount:
         parent = await make(mount, 1, b"parent")
@@ -47,8 +49,8 @@ async def test_the_kernel_looks_at_the_name_again(autojump_clock, cluster, on, m
         assert len(mount.kernel.told) == 1, "the root has no name"
 
 
-async def test_what_is_in_another_mode_is_asked_for(autojump_clock, cluster, on):
-    """This mount may change it, and this part of it does not hear of that."""
+async def test_a_directory_in_another_mode_is_always_revalidated(autojump_clock, cluster, on):
+    """The mount may change the directory in the other mode, without this vfs being notified."""
     async with on("nfs", "strict") as (here, there):
         directory = await make(here, 1, b"folder")
         await here.setxattr(directory, MODE_XATTR, b"nfs", 0)

@@ -12,7 +12,7 @@ from tidefs.tests.client.vfs.test_files import names, new_file
 async def test_a_file_that_is_emptied_again_has_a_new_time(
     autojump_clock, cluster, on, mode, write_back
 ):
-    """A build says so that it is up to date; and to make one costs nothing more."""
+    """Builds use this to mark a target as up to date. Creating the file needs no extra request."""
     flags = os.O_WRONLY | os.O_TRUNC
     async with on(mode, write_back=write_back) as mount:
         inode, handle = await new_file(mount, flags=flags)

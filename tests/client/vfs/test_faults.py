@@ -40,8 +40,8 @@ async def test_failed_writes_are_repeated(autojump_clock, cluster, on, detail):
         assert not cluster.weather.write_failures
 
 
-async def test_a_failure_brings_back_all_that_is_uncommitted(autojump_clock, cluster, on):
-    """The chunk's replicas may be others after a new grant: earlier pushes must not count."""
+async def test_a_failure_resends_all_uncommitted_data(autojump_clock, cluster, on):
+    """A new grant may have different replicas, so earlier pushes must not count."""
     data = os.urandom(3 * MIB)
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
@@ -70,7 +70,7 @@ async def test_stale_grants_are_renewed(autojump_clock, cluster, on):
         assert cluster.content(inode)[:2] == b"ba"
 
 
-async def test_a_crashed_chunkserver_loses_nothing_that_fsync_promised(autojump_clock, cluster, on):
+async def test_a_crashed_chunkserver_loses_no_synced_data(autojump_clock, cluster, on):
     data = os.urandom(4 * MIB)
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
@@ -109,7 +109,7 @@ async def test_reads_that_fail_are_tried_with_a_new_layout(autojump_clock, clust
         assert bytes(await second.read(opened.handle, 0, 5)) == b"aaaaa"
 
 
-async def test_bytes_that_are_gone_do_not_hang_for_ever(autojump_clock, cluster, on):
+async def test_a_read_of_lost_data_does_not_hang(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * MIB)
@@ -121,7 +121,7 @@ async def test_bytes_that_are_gone_do_not_hang_for_ever(autojump_clock, cluster,
         assert caught.value.code is Code.NO_CHUNK
 
 
-async def test_a_soft_mount_gives_up(autojump_clock, cluster, on):
+async def test_a_soft_mount_times_out(autojump_clock, cluster, on):
     async with on("nfs", timeout_ms=2_000) as mount:
         _, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * MIB)
@@ -132,7 +132,7 @@ async def test_a_soft_mount_gives_up(autojump_clock, cluster, on):
         cluster.weather.write_failures = []
 
 
-async def test_an_error_in_the_background_is_told_once(autojump_clock, cluster, on):
+async def test_a_background_error_is_reported_once(autojump_clock, cluster, on):
     full = TideError(Code.NO_SPACE, "chunkserver 1")
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
@@ -226,7 +226,9 @@ async def test_conflict_both_mounts_make_the_file_large(autojump_clock, cluster,
         assert content[3 * MIB :] == b"2" * MIB
 
 
-async def test_conflict_a_small_change_after_carrying_over(autojump_clock, cluster, on):
+async def test_conflict_a_small_change_after_inline_data_moved_to_a_chunk(
+    autojump_clock, cluster, on
+):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"." * 10)
@@ -241,8 +243,8 @@ async def test_conflict_a_small_change_after_carrying_over(autojump_clock, clust
         assert cluster.content(inode)[:10] == b"...22....."
 
 
-async def test_a_truncation_elsewhere_does_not_swallow_later_writes(autojump_clock, cluster, on):
-    """Under an old grant the chunkserver takes bytes that nobody will ever see."""
+async def test_a_remote_truncation_does_not_discard_later_writes(autojump_clock, cluster, on):
+    """Under an old grant, the chunkserver accepts data that will never be visible."""
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * 2 * MIB)
@@ -331,7 +333,7 @@ async def test_a_chunk_boundary(autojump_clock, cluster, on):
 
 
 async def test_a_chunk_that_vanished_under_write_behind_is_no_error(autojump_clock, cluster, on):
-    """GetLayout answers LAYOUT_CHANGED when a truncation elsewhere overtook it."""
+    """GetLayout fails with LAYOUT_CHANGED if a truncation by another client overtakes it."""
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         cluster.weather.call_failures[meta.GetLayout] = [TideError(Code.LAYOUT_CHANGED)]
@@ -367,7 +369,7 @@ async def test_a_failed_truncation_at_open_leaves_nothing_open(autojump_clock, c
 
 
 async def test_bytes_that_were_pushed_and_truncated_do_not_come_back(autojump_clock, cluster, on):
-    """The chunk is reserved and not committed: the server does not know that it holds anything."""
+    """The chunk is reserved but not committed, so the metaserver does not know that it has data."""
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
@@ -379,9 +381,7 @@ async def test_bytes_that_were_pushed_and_truncated_do_not_come_back(autojump_cl
         assert cluster.content(inode) == bytes(2 * MIB) + b"b"
 
 
-async def test_inline_bytes_that_were_carried_over_and_truncated_elsewhere(
-    autojump_clock, cluster, on
-):
+async def test_inline_data_moved_to_a_chunk_and_truncated_remotely(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * 100)
@@ -409,9 +409,7 @@ async def test_a_truncation_on_a_full_disk(autojump_clock, cluster, on):
         assert cluster.content(inode) == b"b"
 
 
-async def test_who_opens_a_file_while_its_last_changes_are_dropped_loses_nothing(
-    autojump_clock, cluster, on
-):
+async def test_an_open_during_the_discard_at_last_close_loses_nothing(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * MIB)
@@ -425,7 +423,9 @@ async def test_who_opens_a_file_while_its_last_changes_are_dropped_loses_nothing
         assert cluster.content(inode)[MIB:] == b"b" * MIB
 
 
-async def test_carried_bytes_do_not_fall_into_a_chunk_of_another(autojump_clock, cluster, on):
+async def test_moved_inline_data_does_not_overwrite_the_chunk_of_another_client(
+    autojump_clock, cluster, on
+):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b".....")
@@ -439,7 +439,7 @@ async def test_carried_bytes_do_not_fall_into_a_chunk_of_another(autojump_clock,
         assert cluster.content(inode)[:5] == b"12..."
 
 
-async def test_a_read_under_an_own_grant_after_a_truncation_elsewhere(autojump_clock, cluster, on):
+async def test_a_read_under_a_write_grant_after_a_remote_truncation(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * MIB)
@@ -451,7 +451,7 @@ async def test_a_read_under_an_own_grant_after_a_truncation_elsewhere(autojump_c
 
 
 @pytest.mark.parametrize("garbage_stays", [False, True])
-async def test_what_went_to_a_chunk_that_is_no_more_goes_to_its_successor(
+async def test_data_pushed_to_a_deleted_chunk_is_resent_to_its_successor(
     autojump_clock, cluster, on, garbage_stays
 ):
     cluster.garbage_stays = garbage_stays
@@ -471,7 +471,7 @@ async def test_what_went_to_a_chunk_that_is_no_more_goes_to_its_successor(
         assert cluster.content(inode) == b"b" * MIB + b"c" * MIB
 
 
-async def test_a_push_in_flight_to_a_chunk_that_is_no_more(autojump_clock, cluster, on):
+async def test_a_push_in_flight_to_a_deleted_chunk(autojump_clock, cluster, on):
     cluster.garbage_stays = True
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
@@ -510,10 +510,10 @@ async def test_a_truncation_that_fails_changes_nothing(autojump_clock, cluster, 
         assert cluster.content(inode) == b"hello"
 
 
-async def test_the_other_writes_to_a_fresh_chunk_do_not_go_where_the_first_one_failed(
+async def test_later_writes_to_a_fresh_chunk_use_the_new_grant_after_a_failure(
     autojump_clock, cluster, on
 ):
-    """A server that is not in the newer grant, and holds nothing, would make the chunk again."""
+    """Otherwise an empty server outside the new grant would create the chunk again."""
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         write, places = mount.chunks.write, []
@@ -536,7 +536,7 @@ async def test_the_other_writes_to_a_fresh_chunk_do_not_go_where_the_first_one_f
         assert cluster.content(inode) == b"".join(b"%d" % at * MIB for at in range(4))
 
 
-async def test_bytes_that_were_given_up_are_not_missed_by_fsync(autojump_clock, cluster, on):
+async def test_fsync_does_not_report_discarded_data_as_lost(autojump_clock, cluster, on):
     async with on("uncached") as mount:
         inode, handle = await new_file(mount)
         cluster.weather.call_failures[meta.Commit] = [TideError(Code.NO_SPACE)]

@@ -1,4 +1,4 @@
-"""Bytes through the vfs: read, write, close, fsync, truncate, and who sees what when."""
+"""File data through the vfs: read, write, close, fsync, truncate, and visibility."""
 
 import os
 
@@ -52,7 +52,7 @@ async def test_a_second_flush_has_nothing_to_do(autojump_clock, cluster, on):
         assert mount.known_to_answer("fsync", handle, False) is None
 
 
-async def test_a_large_file_goes_to_chunks_behind_the_writer(autojump_clock, cluster, on):
+async def test_a_large_file_is_pushed_to_chunks_by_write_behind(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         data = os.urandom(3 * MIB + 12345)
@@ -68,17 +68,17 @@ async def test_a_large_file_goes_to_chunks_behind_the_writer(autojump_clock, clu
         assert bytes(await mount.read(handle, 0, len(data))) == data
 
 
-async def test_the_first_write_to_a_fresh_chunk_goes_alone(autojump_clock, cluster, on):
+async def test_the_first_write_to_a_fresh_chunk_precedes_the_others(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         _, handle = await new_file(mount)
         for offset in range(0, 16 * MIB, MIB):
             mount.known_to_answer("write", handle, offset, bytes(MIB))
         await mount.flush(handle)
         assert mount.chunks.in_flight_max > 1
-        # The fake chunkserver refuses a write to a chunk that nobody made.
+        # The fake chunkserver refuses a write to a chunk that was not created.
 
 
-async def test_a_file_that_outgrows_its_inode_carries_its_bytes_over(autojump_clock, cluster, on):
+async def test_inline_data_moves_to_a_chunk_when_the_file_grows(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"x" * 5000)
@@ -128,7 +128,7 @@ async def test_close_to_open_between_two_mounts(autojump_clock, cluster, on):
         assert bytes(await second.read(opened.handle, 3 * MIB, 10)) == b"longer"
 
 
-async def test_an_own_commit_behind_anothers_does_not_hide_it(autojump_clock, cluster, on):
+async def test_a_local_commit_does_not_hide_an_earlier_remote_commit(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"old" * MIB)
@@ -143,7 +143,7 @@ async def test_an_own_commit_behind_anothers_does_not_hide_it(autojump_clock, cl
         assert bytes(await first.read(opened.handle, 0, 6)) == b"newold"
 
 
-async def test_a_hole_that_another_filled(autojump_clock, cluster, on):
+async def test_a_hole_that_another_client_filled(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, CHUNK_BYTES, b"end")
@@ -186,7 +186,7 @@ async def test_a_write_wins_over_a_fetch_that_began_before_it(autojump_clock, cl
         assert bytes(await second.read(opened.handle, 0, 3)) == b"new"
 
 
-async def test_own_changes_keep_the_own_caches(autojump_clock, cluster, on):
+async def test_local_changes_keep_the_local_caches_valid(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 100)
@@ -221,10 +221,10 @@ async def test_uncached_writes_are_seen_at_once(autojump_clock, cluster, on):
 
 
 @pytest.mark.parametrize("size", [100, INLINE_MAX_BYTES + 100])
-async def test_what_is_not_committed_is_seen_on_no_uncached_mount(
+async def test_uncommitted_data_is_invisible_on_all_uncached_mounts(
     autojump_clock, cluster, on, size
 ):
-    """Else it would be seen here, and not on another mount afterwards."""
+    """Otherwise a read on this mount could see data that a later read on another mount misses."""
     async with on("uncached", "uncached") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * size)
@@ -250,10 +250,8 @@ async def test_what_is_not_committed_is_seen_on_no_uncached_mount(
             assert (await mount.getattr(inode, own)).attributes.size == 2 * size
 
 
-async def test_what_is_not_committed_is_waited_for_on_its_own_strict_mount(
-    autojump_clock, cluster, on
-):
-    """It would be lost with the mount, and whoever had read it would have seen what never was."""
+async def test_a_strict_read_waits_for_the_commit_of_a_local_write(autojump_clock, cluster, on):
+    """Uncommitted data is lost with the mount, so a reader could see data that never existed."""
     async with on("strict") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 100)
@@ -283,7 +281,7 @@ async def test_what_is_not_committed_is_waited_for_on_its_own_strict_mount(
 
 
 async def test_a_read_ends_where_the_file_ended_when_it_was_answered(autojump_clock, cluster, on):
-    """And not where it ends when the answer arrives, with zeros that nobody wrote."""
+    """The file size at the arrival of the reply would add zeros that were never written."""
     async with on("uncached") as mount:
         _, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 10)
@@ -303,10 +301,8 @@ async def test_a_read_ends_where_the_file_ended_when_it_was_answered(autojump_cl
 
 @pytest.mark.parametrize("mode", ["uncached", "strict"])
 @pytest.mark.parametrize("size", [10, INLINE_MAX_BYTES + 10])
-async def test_a_write_of_a_session_that_is_over_is_not_sent_again(
-    autojump_clock, cluster, on, mode, size
-):
-    """It may have been done, and others may have written since."""
+async def test_a_write_of_an_expired_session_is_not_resent(autojump_clock, cluster, on, mode, size):
+    """The write may have been applied, and other clients may have written since."""
     async with on(mode, "uncached") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, b"a" * size)
@@ -350,7 +346,7 @@ async def test_uncached_appends_do_not_overwrite_each_other(autojump_clock, clus
 
 @pytest.mark.parametrize("mode", ["nfs", "strict"])
 @pytest.mark.parametrize("size", [10, INLINE_MAX_BYTES + 10])
-async def test_a_truncation_that_changes_nothing_does_not_hide_what_another_changed(
+async def test_a_no_op_truncation_does_not_hide_a_remote_change(
     autojump_clock, cluster, on, mode, size
 ):
     async with on(mode, mode) as (first, second):
@@ -464,8 +460,8 @@ async def test_fsync_syncs_what_was_pushed_before(autojump_clock, cluster, on):
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
-async def test_what_moves_out_of_the_inode_is_synced_first(autojump_clock, cluster, on, mode):
-    """It was durable in the log, perhaps fsynced: a power failure must not take it now."""
+async def test_inline_data_is_synced_when_it_moves_to_a_chunk(autojump_clock, cluster, on, mode):
+    """The data was durable in the log and perhaps fsynced, so a power failure must not lose it."""
     async with on(mode) as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"small")
@@ -482,10 +478,8 @@ async def refused(awaitable):
     return caught.value.code
 
 
-async def test_fsync_tells_once_what_a_power_failure_of_all_servers_took(
-    autojump_clock, cluster, on
-):
-    """As NFSv3's write verifier does: what is not here any more cannot be sent again."""
+async def test_fsync_reports_data_lost_in_a_power_failure_once(autojump_clock, cluster, on):
+    """As with NFSv3's write verifier: data evicted from the cache cannot be resent."""
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
@@ -500,9 +494,7 @@ async def test_fsync_tells_once_what_a_power_failure_of_all_servers_took(
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
-async def test_what_was_committed_and_is_still_cached_is_written_again(
-    autojump_clock, cluster, on, mode
-):
+async def test_lost_committed_data_is_rewritten_from_the_cache(autojump_clock, cluster, on, mode):
     async with on(mode) as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
@@ -517,9 +509,7 @@ async def test_what_was_committed_and_is_still_cached_is_written_again(
         assert cluster.state.attributes(inode).mtime_ns == mtime_ns
 
 
-async def test_what_was_only_pushed_when_the_servers_lost_power_is_pushed_again(
-    autojump_clock, cluster, on
-):
+async def test_uncommitted_data_is_pushed_again_after_a_power_failure(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * 3 * MIB)
@@ -532,9 +522,7 @@ async def test_what_was_only_pushed_when_the_servers_lost_power_is_pushed_again(
         assert cluster.content(inode) == b"a" * 3 * MIB
 
 
-async def test_fsync_ends_when_what_all_servers_lost_was_truncated_away(
-    autojump_clock, cluster, on
-):
+async def test_fsync_completes_if_the_lost_data_was_truncated_away(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * MIB)
@@ -586,7 +574,7 @@ async def test_scattered_writes_wait_as_well(autojump_clock, cluster, on):
         assert cluster.content(inode) == expected[: len(cluster.content(inode))]
 
 
-async def test_what_is_dirty_for_long_is_flushed(autojump_clock, cluster, on):
+async def test_old_dirty_data_is_flushed(autojump_clock, cluster, on):
     async with on("nfs") as mount, trio.open_nursery() as nursery:
         nursery.start_soon(mount.vfs.run)
         inode, handle = await new_file(mount)
@@ -616,7 +604,7 @@ async def test_sequential_reading_fetches_ahead(autojump_clock, cluster, on):
 
 
 async def test_a_reader_that_jumps_fetches_one_checksum_block(autojump_clock, cluster, on):
-    """From the read on with which it jumps, and not only from the next one."""
+    """This applies from the first non-sequential read, not only from the next one."""
     async with on("nfs", "nfs") as (first, second):
         inode, handle = await new_file(first)
         await first.write(handle, 0, os.urandom(4 * MIB))
@@ -691,10 +679,10 @@ async def test_a_release_flushes_what_a_mapping_wrote_after_the_close(autojump_c
         assert isinstance(cluster.calls[-1], meta.Commit)
 
 
-async def test_a_commit_further_on_does_not_cut_off_what_is_still_on_its_way(
+async def test_a_commit_of_a_later_chunk_does_not_truncate_pushes_in_flight(
     autojump_clock, cluster, on, small
 ):
-    """Of several pushes at a time, one into the next chunk may be the first to arrive."""
+    """Of several concurrent pushes, one to the next chunk may arrive first."""
     piece, chunk = 64 * KIB, 256 * KIB
     with small():
         async with on("nfs") as mount:

@@ -1,4 +1,4 @@
-"""What a vfs has a kernel believe in the mode that lives by promises, and when that must end."""
+"""What the kernel may cache in mode ``strict``, and when its caches are invalidated."""
 
 import os
 
@@ -11,7 +11,7 @@ ROOT = 1
 
 
 class Leased:
-    """A kernel's caches: what it is asked to forget, among the requests to the servers."""
+    """Fake kernel caches that record invalidations in order with the requests to the servers."""
 
     def __init__(self, calls):
         self.told = calls
@@ -64,7 +64,7 @@ def lease_ms(mount):
     return (mount.meta.lease_until_ns - mount.vfs.clock.monotonic_ns()) // 10**6
 
 
-async def test_the_kernel_believes_within_the_lease(mount):
+async def test_kernel_timeouts_end_within_the_session_lease(mount):
     made = await mount.mkdir(ROOT, b"folder", 0o755, ME)
     inode = made.attributes.inode
     known = await mount.lookup(ROOT, b"folder")
@@ -79,7 +79,7 @@ async def test_the_kernel_believes_within_the_lease(mount):
     assert mount.cluster.calls[-1] == ("forget", inode, ROOT)
 
 
-async def test_the_kernel_forgets_before_a_change_goes_out(mount):
+async def test_kernel_caches_are_invalidated_before_a_change_is_sent(mount):
     inode = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
     calls = mount.cluster.calls
     calls.clear()
@@ -90,12 +90,12 @@ async def test_the_kernel_forgets_before_a_change_goes_out(mount):
     assert calls[0] == ("changing", ROOT, ROOT, inode)
 
 
-async def test_the_kernel_forgets_when_the_connection_is_lost(mount):
+async def test_kernel_caches_are_invalidated_when_the_connection_is_lost(mount):
     mount.vfs.leases_to_reclaim()
     assert mount.cluster.calls[-1] == "forget all"
 
 
-async def test_the_kernel_keeps_what_was_read_through_files_open_for_reading(mount):
+async def test_the_kernel_caches_pages_read_through_read_only_handles(mount):
     known, writing = await mount.create(ROOT, b"file", 0o644, os.O_RDWR | os.O_CREAT, ME)
     inode = known.attributes.inode
     await mount.write(writing.handle, 0, b"first")
@@ -110,7 +110,7 @@ async def test_the_kernel_keeps_what_was_read_through_files_open_for_reading(mou
     assert not (await mount.open(inode, os.O_RDONLY)).keep_cache
 
 
-async def test_what_a_mapping_may_have_read_is_not_kept(mount):
+async def test_pages_that_a_mapping_may_have_read_are_invalidated(mount):
     known, both = await mount.create(ROOT, b"file", 0o644, os.O_RDWR | os.O_CREAT, ME)
     inode = known.attributes.inode
     await mount.write(both.handle, 0, b"first")

@@ -16,13 +16,13 @@ ME = Caller(1000, 1000, 1, 0o022)
 FOREVER_NS = 1 << 62
 ENTRIES = 300
 PAGES_OF_ENTRIES = 1100
-"""The server is asked for more than one page of them."""
+"""Enough entries to need more than one page from the server."""
 UNREAD = {"directory_access_times": False}
-"""The kernel is not told that a directory has another time when it is read."""
+"""Options under which reading a directory causes no atime invalidation in the kernel."""
 
 
 def asked(cluster):
-    """What the servers were asked since the last look."""
+    """Return the names of the requests since the previous call."""
     calls = [type(call).__name__ for call in cluster.calls]
     cluster.calls.clear()
     return calls
@@ -35,7 +35,7 @@ async def touch(mount, parent, name):
 
 
 async def new_directory(mount, entries=ENTRIES):
-    """A directory that has not changed for so long that it is trusted for a minute."""
+    """Create a directory that is old enough to have a time to live of one minute."""
     directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
     for at in range(entries):
         await touch(mount, directory, b"%d" % at)
@@ -45,7 +45,7 @@ async def new_directory(mount, entries=ENTRIES):
 
 
 async def read(mount, handle, cookie=0):
-    """The names behind a cookie, to the end."""
+    """Return all names after a cookie."""
     found = []
     while page := await mount.readdir(handle, cookie):
         found += [entry.name for entry, _ in page]
@@ -54,7 +54,8 @@ async def read(mount, handle, cookie=0):
 
 
 async def listed(mount, inode):
-    """One listing as ``ls`` makes it: whether the kernel may keep its own, and the names."""
+    """List a directory as ``ls`` does; return whether the kernel may keep its listing, and the
+    names."""
     opened = await mount.opendir(inode)
     names = await read(mount, opened.handle)
     await mount.releasedir(opened.handle)
@@ -65,7 +66,7 @@ async def kept(mount, inode):
     return (await listed(mount, inode))[0]
 
 
-async def test_a_first_listing_asks_nothing_when_it_is_opened(autojump_clock, cluster, on):
+async def test_the_first_opendir_sends_no_request(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         opened = mount.known_to_answer("opendir", directory)
@@ -74,7 +75,7 @@ async def test_a_first_listing_asks_nothing_when_it_is_opened(autojump_clock, cl
         assert asked(cluster) == ["ReadDirectory"]
 
 
-async def test_an_unchanged_listing_is_kept_for_one_question(autojump_clock, cluster, on):
+async def test_an_unchanged_listing_is_revalidated_with_one_request(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await listed(mount, directory)
@@ -82,14 +83,14 @@ async def test_an_unchanged_listing_is_kept_for_one_question(autojump_clock, clu
         opened = await mount.opendir(directory)
         assert opened.keep_listing
         assert asked(cluster) == ["GetAttributes"]
-        # The kernel may have lost it all the same.
+        # The kernel may still have dropped its listing.
         assert len(await read(mount, opened.handle)) == ENTRIES
         assert asked(cluster) == []
         assert len(await read(mount, opened.handle)) == ENTRIES
         assert asked(cluster) == ["GetAttributes"], "rewound: what was made meanwhile must be seen"
 
 
-async def test_the_answer_to_opendir_is_not_believed_for_long(autojump_clock, cluster, on):
+async def test_the_revalidation_at_opendir_expires(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         directory = await new_directory(first, 0)
         await listed(first, directory)
@@ -100,7 +101,7 @@ async def test_the_answer_to_opendir_is_not_believed_for_long(autojump_clock, cl
         assert await read(first, opened.handle) == [b"more"]
 
 
-async def test_what_another_mount_changed_is_not_kept(autojump_clock, cluster, on):
+async def test_a_remote_change_invalidates_the_listing(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         directory = await new_directory(first)
         await listed(first, directory)
@@ -113,7 +114,7 @@ async def test_what_another_mount_changed_is_not_kept(autojump_clock, cluster, o
         assert await kept(first, directory)
 
 
-async def test_what_this_mount_changed_is_not_kept(autojump_clock, cluster, on):
+async def test_a_local_change_invalidates_the_listing(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await listed(mount, directory)
@@ -123,7 +124,7 @@ async def test_what_this_mount_changed_is_not_kept(autojump_clock, cluster, on):
         assert b"7" not in await read(mount, opened.handle)
 
 
-async def test_a_change_of_this_mount_while_it_asks(autojump_clock, cluster, on):
+async def test_a_local_change_during_revalidation(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
         directory = await new_directory(mount, 60)
@@ -165,8 +166,8 @@ async def test_a_listing_that_a_change_of_this_mount_overtakes(autojump_clock, c
             await mount.releasedir(opened.handle)
 
 
-async def test_what_the_client_has_no_more_is_not_kept(autojump_clock, cluster, on):
-    """It would not know whether the attributes are trusted."""
+async def test_a_listing_that_the_client_has_evicted_is_not_kept(autojump_clock, cluster, on):
+    """The client cannot tell whether the entries' attributes are valid."""
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await listed(mount, directory)
@@ -174,13 +175,15 @@ async def test_what_the_client_has_no_more_is_not_kept(autojump_clock, cluster, 
         assert not mount.known_to_answer("opendir", directory).keep_listing
 
 
-async def test_it_is_not_kept_when_an_entry_is_not_trusted(autojump_clock, cluster, on):
-    """A listing renews all attributes at once, and without one each stat would ask by itself."""
+async def test_a_listing_is_not_kept_when_the_attributes_of_an_entry_expire(
+    autojump_clock, cluster, on
+):
+    """A listing renews all attributes at once; without one, each stat would send a request."""
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await listed(mount, directory)
         inode = (await mount.lookup(directory, b"7")).attributes.inode
-        await mount.setattr(inode, NewAttributes(mode=0o600), None)  # trusted for seconds now
+        await mount.setattr(inode, NewAttributes(mode=0o600), None)  # time to live: seconds
         assert await kept(mount, directory)
         await trio.sleep(5)
         asked(cluster)
@@ -189,8 +192,9 @@ async def test_it_is_not_kept_when_an_entry_is_not_trusted(autojump_clock, clust
         assert await kept(mount, directory)
 
 
-async def test_it_is_not_kept_when_the_kernel_trusts_no_names(autojump_clock, cluster, on):
-    """It would look up each: in the client's memory, but a listing is cheaper by far."""
+async def test_a_listing_is_not_kept_when_the_kernels_dentries_expire(autojump_clock, cluster, on):
+    """The kernel would look up each name. The client answers from memory, but a listing is far
+    cheaper."""
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await listed(mount, directory)
@@ -206,8 +210,8 @@ async def test_it_is_not_kept_when_the_kernel_trusts_no_names(autojump_clock, cl
         assert asked(cluster) == ["GetAttributes"], "it comes from memory"
 
 
-async def test_of_two_versions_nothing_is_kept(autojump_clock, cluster, on):
-    """The kernel puts the end of one behind the start of the other."""
+async def test_a_listing_that_mixes_two_versions_is_not_kept(autojump_clock, cluster, on):
+    """The kernel appends the end of one version to the start of the other."""
     async with on("nfs", "nfs") as (first, second):
         directory = await new_directory(first, PAGES_OF_ENTRIES)
         slow = (await first.opendir(directory)).handle
@@ -221,8 +225,8 @@ async def test_of_two_versions_nothing_is_kept(autojump_clock, cluster, on):
         assert await kept(first, directory)
 
 
-async def test_who_may_not_see_what_another_one_reads_leaves_it_alone(autojump_clock, cluster, on):
-    """The kernel may be putting into its listing what was told to the other one before."""
+async def test_an_open_at_a_newer_version_bypasses_the_kernels_listing(autojump_clock, cluster, on):
+    """The kernel may still be adding an earlier reader's entries to its cached listing."""
     async with on("nfs", "nfs") as (first, second):
         directory = await new_directory(first, PAGES_OF_ENTRIES)
         slow = (await first.opendir(directory)).handle
@@ -242,7 +246,7 @@ async def test_who_may_not_see_what_another_one_reads_leaves_it_alone(autojump_c
         assert (opened.keep_listing, opened.cache_listing) == (False, True)
 
 
-async def test_who_opens_while_a_page_is_on_its_way(autojump_clock, cluster, on):
+async def test_opendir_while_a_page_is_in_flight(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
         directory = await new_directory(mount, 3)
@@ -256,7 +260,7 @@ async def test_who_opens_while_a_page_is_on_its_way(autojump_clock, cluster, on)
         assert (await mount.opendir(directory)).cache_listing
 
 
-async def test_what_is_open_and_not_read_is_in_nobodys_way(autojump_clock, cluster, on):
+async def test_an_open_but_unread_handle_does_not_prevent_caching(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         directory = await new_directory(first, 3)
         await first.opendir(directory)
@@ -281,7 +285,8 @@ async def test_a_listing_that_was_overtaken_by_a_change(autojump_clock, cluster,
 
 
 async def test_the_start_of_a_listing_is_kept(autojump_clock, cluster, on):
-    """Else the kernel would have its end and not its start, and never again a whole one."""
+    """Otherwise the kernel would have the end without the start, and never a complete listing
+    again."""
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         handle = (await mount.opendir(directory)).handle
@@ -290,7 +295,7 @@ async def test_the_start_of_a_listing_is_kept(autojump_clock, cluster, on):
         assert await kept(mount, directory)
 
 
-async def test_of_what_was_opened_and_not_read_nothing_is_known(autojump_clock, cluster, on):
+async def test_an_open_without_a_read_leaves_no_listing_to_keep(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount)
         await mount.releasedir((await mount.opendir(directory)).handle)
@@ -307,7 +312,7 @@ async def test_a_mode_that_caches_nothing_lets_the_kernel_keep_nothing(autojump_
             await mount.releasedir(opened.handle)
 
 
-async def test_a_moved_directory_is_below_another_one(autojump_clock, cluster, on):
+async def test_moving_a_directory_invalidates_its_listing(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount, 3)
         inner = (await mount.mkdir(directory, b"inner", 0o755, ME)).attributes.inode
@@ -320,7 +325,7 @@ async def test_a_moved_directory_is_below_another_one(autojump_clock, cluster, o
         assert await kept(mount, inner)
 
 
-async def test_a_kept_listing_was_read(autojump_clock, cluster, on):
+async def test_a_kept_listing_updates_the_atime(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = await new_directory(mount, 3)
         await listed(mount, directory)
@@ -332,8 +337,8 @@ async def test_a_kept_listing_was_read(autojump_clock, cluster, on):
         assert (await mount.getattr(directory, None)).attributes.atime_ns > before_ns
 
 
-async def test_who_hears_of_a_foreign_change_tells_the_kernel(autojump_clock, cluster, on):
-    """It compares the mtime that it believes with that of its listing, when that is rewound."""
+async def test_a_remote_change_invalidates_the_kernels_attributes(autojump_clock, cluster, on):
+    """On a rewind, the kernel compares its cached mtime with the mtime of its listing."""
     async with on("nfs", "nfs", **UNREAD) as (first, second):
         directory = await new_directory(first)
         await listed(first, directory)
@@ -344,8 +349,10 @@ async def test_who_hears_of_a_foreign_change_tells_the_kernel(autojump_clock, cl
         assert first.kernel.told == [(directory, True)]
 
 
-async def test_the_kernel_is_not_told_of_what_it_asks_for(autojump_clock, cluster, on):
-    """It does not believe an answer that a notice has overtaken."""
+async def test_attributes_that_the_kernel_is_requesting_are_not_invalidated(
+    autojump_clock, cluster, on
+):
+    """The kernel does not cache a reply that a notification has overtaken."""
     async with on("nfs", "nfs", **UNREAD) as (first, second):
         directory = await new_directory(first)
         await listed(first, directory)
@@ -355,7 +362,7 @@ async def test_the_kernel_is_not_told_of_what_it_asks_for(autojump_clock, cluste
         assert first.kernel.told == []
 
 
-async def test_an_error_that_tells_of_a_foreign_change(autojump_clock, cluster, on):
+async def test_an_error_that_reveals_a_remote_change(autojump_clock, cluster, on):
     async with on("nfs", "nfs", **UNREAD) as (first, second):
         directory = await new_directory(first)
         await listed(first, directory)
@@ -366,8 +373,10 @@ async def test_an_error_that_tells_of_a_foreign_change(autojump_clock, cluster, 
 
 
 class KernelListing:
-    """What the kernel does with FOPEN_CACHE_DIR, as far as it is of use for keeping too much: it
-    puts what comes at the end behind what it has, from whatever open directory."""
+    """A model of FOPEN_CACHE_DIR, sufficient to detect stale listings.
+
+    The kernel appends entries that continue its cached listing, whichever handle they come from.
+    """
 
     def __init__(self):
         self.drop()
@@ -389,8 +398,8 @@ class KernelListing:
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_what_is_kept_is_right(autojump_clock, cluster, on, seed):
-    """Three listings at a time, in pieces that come late, and changes by both mounts."""
+async def test_a_kept_listing_is_always_correct(autojump_clock, cluster, on, seed):
+    """Three concurrent listings with delayed pages, while both mounts make changes."""
     dice = random.Random(seed)
     cluster.weather.slowest_s = 1
     count = Counter()
@@ -441,7 +450,7 @@ async def test_what_is_kept_is_right(autojump_clock, cluster, on, seed):
 
 
 async def entries_of(mount, directory):
-    """Names and cookies, as the server has them now."""
+    """Return the server's current names and cookies."""
     found, cookie, end = [], 0, False
     while not end:
         reply = await mount.meta.call(ReadDirectory(directory, cookie, 1000))
@@ -458,7 +467,7 @@ class TestKernelListings:
         listings.added(inode, version, until_ns)
         listings.end(inode)
 
-    def test_names_are_believed_for_a_time(self):
+    def test_a_listing_expires_with_its_dentries(self):
         listings = KernelListings()
         self.listing(listings, 5, 3, until_ns=100)
         self.listing(listings, 5, 3, until_ns=200, keep=True)
@@ -467,7 +476,7 @@ class TestKernelListings:
         self.listing(listings, 5, 3, until_ns=200)
         assert listings.version(5, 100) == 3, "they were told anew"
 
-    def test_the_first_name_that_is_not_believed_counts(self):
+    def test_the_earliest_dentry_expiry_applies(self):
         listings = KernelListings()
         listings.begin(5)
         listings.added(5, 3, 200)
@@ -475,7 +484,7 @@ class TestKernelListings:
         assert listings.version(5, 99) == 3
         assert listings.version(5, 100) is None
 
-    def test_what_is_told_to_a_kept_listing_is_added(self):
+    def test_entries_are_added_to_a_kept_listing(self):
         listings = KernelListings()
         self.listing(listings, 5, 3)
         self.listing(listings, 5, 4, keep=True)
@@ -497,7 +506,7 @@ class TestKernelListings:
         listings.forget(7)
         assert listings.version(7, 0) is None
 
-    def test_what_is_open_is_forgotten_too(self):
+    def test_an_open_listing_is_forgotten_too(self):
         listings = KernelListings()
         listings.begin(5)
         listings.added(5, 3, FOREVER_NS)

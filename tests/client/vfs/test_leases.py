@@ -1,4 +1,4 @@
-"""The mode that lives by promises: what costs no question, what a recall ends and waits for."""
+"""Leases in mode ``strict``: operations without requests, and what a recall ends and waits for."""
 
 import os
 from functools import partial
@@ -41,14 +41,14 @@ async def entries(mount):
     return [entry.name for entry, _ in listed]
 
 
-async def test_what_is_promised_is_not_asked_again(autojump_clock, cluster, on):
+async def test_leased_data_is_not_requested_again(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
         await new_file(first, b"bytes")
         inode, handle = await open_file(second)
         assert bytes(await second.read(handle, 0, 100)) == b"bytes"
         assert await entries(second) == [b"file"]
         names(cluster)
-        await trio.sleep(300)  # however long
+        await trio.sleep(300)  # any duration
         for _ in range(3):
             known = second.known_to_answer("getattr", inode, None)
             assert known.attributes.size == 5
@@ -62,7 +62,7 @@ async def test_what_is_promised_is_not_asked_again(autojump_clock, cluster, on):
         assert names(cluster) == []
 
 
-async def test_what_is_promised_is_opened_without_a_question(autojump_clock, cluster, on):
+async def test_a_leased_file_is_opened_without_a_request(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"bytes")
         await mount.release(handle)
@@ -80,7 +80,9 @@ async def test_what_is_promised_is_opened_without_a_question(autojump_clock, clu
 
 @pytest.mark.parametrize("who", [0, 1])
 @pytest.mark.parametrize("how", ["unlink", "rename"])
-async def test_what_was_opened_so_outlives_its_name(autojump_clock, cluster, on, who, how):
+async def test_a_file_opened_without_a_request_outlives_its_name(
+    autojump_clock, cluster, on, who, how
+):
     async with on("strict", "strict") as mounts:
         reader, other = mounts
         inode, handle = await new_file(reader, b"bytes")
@@ -104,7 +106,9 @@ async def test_what_was_opened_so_outlives_its_name(autojump_clock, cluster, on,
         assert caught.value.code is Code.STALE_HANDLE, "it went with the last close"
 
 
-async def test_what_was_opened_so_is_told_on_a_new_connection(autojump_clock, cluster, on):
+async def test_a_file_opened_without_a_request_is_announced_on_a_new_connection(
+    autojump_clock, cluster, on
+):
     async with on("strict", "nfs") as (strict, nfs):
         inode, handle = await new_file(strict, b"bytes")
         await strict.release(handle)
@@ -138,8 +142,8 @@ async def test_a_small_directory_is_known_after_one_lookup(autojump_clock, clust
         assert not names(cluster)
 
 
-async def test_a_lookup_leaves_alone_what_others_write_beside_it(autojump_clock, cluster, on):
-    """A listing would wait until the writer has sent what nobody has asked for."""
+async def test_a_lookup_does_not_recall_write_leases_on_siblings(autojump_clock, cluster, on):
+    """A listing would wait for the writer to flush data that the lookup does not need."""
     async with on("strict", "strict") as (first, second):
         await new_file(first, b"bytes", b"beside")
         await first.mkdir(ROOT, b"wanted", 0o755, ME)
@@ -149,7 +153,7 @@ async def test_a_lookup_leaves_alone_what_others_write_beside_it(autojump_clock,
         assert names(cluster) == ["ReadDirectory", "Lookup"]
 
 
-async def test_an_absent_name_is_absent_whatever_others_do_elsewhere(autojump_clock, cluster, on):
+async def test_a_negative_entry_survives_changes_in_other_directories(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
         directory = (await first.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
         assert await entries(second) == [b"folder"]
@@ -196,7 +200,7 @@ async def test_a_change_of_names_is_seen_at_once(autojump_clock, cluster, on):
             await first.lookup(ROOT, b"moved")
 
 
-async def test_small_bytes_come_with_the_promise(autojump_clock, cluster, on):
+async def test_inline_data_arrives_with_the_lease(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
         _, mine = await new_file(first, b"1")
         _, theirs = await open_file(second)
@@ -206,7 +210,7 @@ async def test_small_bytes_come_with_the_promise(autojump_clock, cluster, on):
         assert names(cluster) == ["GetContent"]
 
 
-async def test_who_writes_claims_the_file_once(autojump_clock, cluster, on):
+async def test_a_writer_acquires_the_write_lease_once(autojump_clock, cluster, on):
     async with on("strict", "strict") as (first, second):
         _, mine = await new_file(first, b"x" * 100_000)
         names(cluster)
@@ -221,8 +225,8 @@ async def test_who_writes_claims_the_file_once(autojump_clock, cluster, on):
         assert bytes(await second.read(theirs, 0, 2)) == b"ac"
 
 
-async def test_a_claim_comes_before_the_bytes(autojump_clock, cluster, on):
-    """A chunkserver shows what is written before it is committed."""
+async def test_the_write_lease_is_acquired_before_data_is_sent(autojump_clock, cluster, on):
+    """A chunkserver serves written data before the data is committed."""
     async with on("strict", "strict") as (first, second):
         _, mine = await new_file(first, b"x" * 100_000)
         inode, theirs = await open_file(second)
@@ -274,7 +278,7 @@ async def test_a_recall_waits_for_a_write_under_way(autojump_clock, cluster, on)
         assert not first.vfs.attributes.has_write_lease(inode)
 
 
-async def test_a_recall_of_what_nobody_uses_is_answered_at_once(autojump_clock, cluster, on):
+async def test_a_recall_of_an_unused_inode_is_answered_immediately(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, _ = await new_file(mount, b"x")
         assert mount.vfs.recalled([inode, ROOT, 999]) is None
@@ -283,7 +287,7 @@ async def test_a_recall_of_what_nobody_uses_is_answered_at_once(autojump_clock, 
         assert names(cluster) == ["GetAttributes"]
 
 
-async def test_nothing_is_believed_after_the_lease(autojump_clock, cluster, on):
+async def test_nothing_is_valid_after_the_session_lease_ends(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x")
         await mount.getattr(inode, None)
@@ -297,7 +301,7 @@ async def test_nothing_is_believed_after_the_lease(autojump_clock, cluster, on):
         assert bytes(await mount.read(handle, 0, 1)) == b"x"
 
 
-async def test_nothing_is_believed_on_a_new_connection(autojump_clock, cluster, on):
+async def test_nothing_is_valid_on_a_new_connection(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x")
         await mount.getattr(inode, None)
@@ -308,7 +312,9 @@ async def test_nothing_is_believed_on_a_new_connection(autojump_clock, cluster, 
         assert names(cluster)[:2] == ["GetContent", "Claim"]
 
 
-async def test_what_is_being_written_stays_claimed_on_a_new_connection(autojump_clock, cluster, on):
+async def test_the_write_lease_of_an_active_write_is_reclaimed_on_a_new_connection(
+    autojump_clock, cluster, on
+):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x" * 100_000)
         other, _ = await new_file(mount, b"x", name=b"other")
@@ -327,7 +333,7 @@ async def test_what_is_being_written_stays_claimed_on_a_new_connection(autojump_
         assert mount.vfs.leases_to_reclaim() == []
 
 
-async def test_who_loses_a_claim_gets_it_again_before_it_writes_again(autojump_clock, cluster, on):
+async def test_a_lost_write_lease_is_reacquired_before_the_next_write(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x" * 100_000)
         failure = TideError(Code.LAYOUT_CHANGED, "for once")
@@ -345,7 +351,9 @@ async def test_who_loses_a_claim_gets_it_again_before_it_writes_again(autojump_c
         assert cluster.content(inode) == b"y" * 100_000
 
 
-async def test_who_loses_a_claim_keeps_nobody_waiting(autojump_clock, cluster, on):
+async def test_a_writer_that_loses_its_write_lease_does_not_block_others(
+    autojump_clock, cluster, on
+):
     async with on("strict", "strict") as (first, second):
         inode, handle = await new_file(first, b"x" * 100_000)
         _, other = await open_file(second)
@@ -376,7 +384,7 @@ async def test_a_read_that_outlived_its_connection_is_done_again(autojump_clock,
         assert "GetAttributes" in names(cluster)
 
 
-async def test_who_is_promised_nothing_asks_until_it_is(autojump_clock, cluster, on):
+async def test_requests_are_repeated_until_a_lease_is_granted(autojump_clock, cluster, on):
     async with on("strict") as mount:
         inode, handle = await new_file(mount, b"x")
         mount.vfs.linked()
@@ -391,7 +399,7 @@ async def test_who_is_promised_nothing_asks_until_it_is(autojump_clock, cluster,
         assert cluster.content(inode) == b"y"
 
 
-async def test_while_a_change_of_ours_is_under_way_others_may_see_it_first(
+async def test_cached_attributes_are_not_used_while_a_local_change_is_in_flight(
     autojump_clock, cluster, on
 ):
     async with on("strict") as mount:

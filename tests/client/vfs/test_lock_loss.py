@@ -1,6 +1,6 @@
-"""Locks that are lost with their session: who may not believe in them, and what must not come late.
+"""Locks lost with their session: errors for the former holder, and rejection of late writes.
 
-Fencing tokens: what a write carries, and who is refused for it.
+Also fencing tokens: the token that a write carries, and the writes that are refused for it.
 """
 
 import os
@@ -27,10 +27,12 @@ from tidefs.tests.client.locks.test_manager import (
 
 RW = os.O_RDWR
 SIZES = [10, 100_000]
-"""In the inode, and in a chunk."""
+"""One size for inline data, and one for a chunk."""
 
 
-async def test_whoever_held_a_lock_gets_eio_until_the_file_is_closed(autojump_clock, cluster, on):
+async def test_the_holder_of_a_lost_lock_gets_eio_until_the_file_is_closed(
+    autojump_clock, cluster, on
+):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second, b"before")
         other, _ = await first.create(1, b"other", 0o644, RW | os.O_CREAT, ME)
@@ -65,9 +67,7 @@ async def test_whoever_held_a_lock_gets_eio_until_the_file_is_closed(autojump_cl
         assert cluster.content(other.attributes.inode) == b"free"
 
 
-async def test_who_opens_the_file_again_waits_until_what_was_lost_is_gone(
-    autojump_clock, cluster, on
-):
+async def test_a_new_open_waits_until_the_lost_writes_are_discarded(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, _ = await open_both(first, second, b"before")
         await flock(first, one, A)
@@ -85,7 +85,7 @@ async def test_who_opens_the_file_again_waits_until_what_was_lost_is_gone(
         assert cluster.content(inode) == b"AGAINe"
 
 
-async def test_who_waits_in_a_session_that_ends_gets_eio(autojump_clock, cluster, on):
+async def test_a_waiter_whose_session_ends_gets_eio(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second)
         await flock(first, one, A)
@@ -104,9 +104,9 @@ async def test_who_waits_in_a_session_that_ends_gets_eio(autojump_clock, cluster
 
 @pytest.mark.parametrize("size", SIZES)
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
-async def test_a_late_write_does_not_get_in(autojump_clock, cluster, on, mode, size):
-    """The first mount is paused beyond its lease, and wakes up within what it does under its
-    lock."""
+async def test_a_late_write_is_rejected(autojump_clock, cluster, on, mode, size):
+    """The first mount is paused beyond its session lease, and resumes inside its critical
+    section."""
     async with on(mode, mode) as (first, second):
         inode, one, two = await open_both(first, second, b"0" * size)
         await flock(first, one, A)
@@ -120,14 +120,14 @@ async def test_a_late_write_does_not_get_in(autojump_clock, cluster, on, mode, s
             partial(flock, first, one, A, "u"),
             partial(first.flush, one),
         ):
-            with suppress(TideError):  # when it is noticed first does not matter
+            with suppress(TideError):  # any of the calls may detect the loss first
                 await call()
         await trio.sleep(20)
         assert cluster.content(inode) == b"2" * size
         assert await refused(first.read, one, 0, 1) is Code.DEVICE_ERROR
 
 
-async def test_a_late_commit_of_what_was_sent_in_time_does_not_get_in(autojump_clock, cluster, on):
+async def test_a_late_commit_of_data_pushed_in_time_is_rejected(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second, bytes(MIB))
         await flock(first, one, A)
@@ -143,7 +143,7 @@ async def test_a_late_commit_of_what_was_sent_in_time_does_not_get_in(autojump_c
 
 
 async def test_the_token_alone_refuses_a_late_write(autojump_clock, cluster, on):
-    """As long as nobody has told this client that its session is over."""
+    """The client has not yet learned that its session has expired."""
     async with on("uncached", "nfs") as (first, second):
         inode, one, two = await open_both(first, second, bytes(100_000))
         await flock(first, one, A)
@@ -184,7 +184,7 @@ async def test_after_a_loss_all_chunks_are_granted_anew_and_holes_stay(
             assert "GetLayout" not in names(cluster), "once is enough"
 
 
-async def test_after_a_wait_the_loss_is_known_as_well(autojump_clock, cluster, on):
+async def test_a_waiter_also_renews_the_grants_after_a_loss(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, one, two = await open_both(first, second, bytes(100_000))
         await flock(first, one, A)
@@ -199,8 +199,8 @@ async def test_after_a_wait_the_loss_is_known_as_well(autojump_clock, cluster, o
         assert chunk.version > version
 
 
-async def test_two_who_hold_different_ranges_both_write(autojump_clock, cluster, on):
-    """The token of the one is older than that of the other, and refused; but its lock is good."""
+async def test_holders_of_different_ranges_can_both_write(autojump_clock, cluster, on):
+    """One holder's token is older than the other's and is refused, but its lock is valid."""
     async with on("uncached", "nfs") as (first, second):
         inode, one, two = await open_both(first, second, bytes(100_000))
         await fcntl(first, one, A, "w", 0, 50_000)
@@ -234,9 +234,7 @@ async def test_the_token_can_be_read(autojump_clock, cluster, on):
         assert first.vfs.files.peek(inode).fence == 0
 
 
-async def test_who_has_not_heard_for_a_lease_asks_before_believing_in_a_lock(
-    autojump_clock, cluster, on
-):
+async def test_a_lock_is_revalidated_after_the_session_lease_ends(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         inode, one, two = await open_both(first, second, b"before")
         await flock(first, one, A)

@@ -52,7 +52,7 @@ steps = st.one_of(
 
 
 class Run:
-    """One mount, the file's handles, and what it must hold."""
+    """One mount, its handles of the file, and the expected contents."""
 
     def __init__(self, cluster, mount, other, nursery):
         self.cluster = cluster
@@ -64,7 +64,7 @@ class Run:
         self.handles = []
         self.counter = 0
         self.unseen = IntervalSet()
-        """What was changed elsewhere: seen for certain only after the next open."""
+        """Ranges that another mount changed; guaranteed to be visible only after the next open."""
 
     async def start(self):
         known, opened = await self.mount.create(1, b"f", 0o644, os.O_RDWR, ME)
@@ -116,7 +116,7 @@ class Run:
         if not self.mount.vfs.files.peek(self.inode).modified:
             assert self.cluster.content(self.inode) == self.model
             if self.unseen:
-                return  # others' bytes are theirs to sync
+                return  # the other mount syncs its own writes
             for chunk in self.cluster.state.chunks(self.inode, 0, 4):
                 stored = self.cluster.chunks[chunk.handle]
                 assert stored.synced[: len(stored.data)] == stored.data
@@ -128,7 +128,7 @@ class Run:
         self.unseen.clear()
 
     async def forget(self):
-        """As if memory were needed for other things."""
+        """Evict clean data, as under memory pressure."""
         self.mount.vfs.files.peek(self.inode).drop_clean()
 
     async def sleep(self, hundredths):
@@ -141,7 +141,7 @@ class Run:
         self.cluster.weather.read_failures += failures
 
     async def lose_session(self):
-        """What is kept is told before others change the file: theirs would stay."""
+        """Lose the session and flush at once: a remote change would override buffered data."""
         self.mount.meta.lose_session()
         self.cluster.opens[self.mount.meta.session, self.inode] = 1
         await self.mount.vfs.beforehand.flush()
@@ -153,7 +153,8 @@ class Run:
         await self.reopen(0)
 
     async def change_elsewhere_meanwhile(self, offset, length):
-        """Another mount writes where this one has no changes, while it has some."""
+        """Another mount writes a range that is clean on this mount, which may have other dirty
+        data."""
         changes = self.mount.vfs.files.peek(self.inode).changes
         if not changes.pinned(offset, offset + length):
             self.unseen.add(min(offset, len(self.model)), offset + length)
@@ -226,12 +227,12 @@ PUSHED_AND_NOT_USED = [
     ("truncate", 0, 0),
     ("write", 0, INLINE_MAX_BYTES, 1),
 ]
-"""A byte goes to a new chunk, then the file turns out to have its bytes in the inode; later that
-chunk would be used after all, with the byte in it."""
+"""A byte is pushed to a new chunk, but the file turns out to be inline. If that chunk were used
+later, the stale byte would appear."""
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict"])
-def test_what_was_pushed_in_vain_is_never_seen(small, new_cluster, mount_on, mode):
+def test_data_pushed_to_an_unused_chunk_is_never_visible(small, new_cluster, mount_on, mode):
     replay(small, new_cluster, mount_on, (mode, mode), PUSHED_AND_NOT_USED, 0)
 
 
@@ -241,11 +242,11 @@ GROWN_ELSEWHERE = [
     ("write", 0, 0, 1),
     ("write", 0, 3, INLINE_MAX_BYTES),
 ]
-"""What was small here has grown by a byte elsewhere when it is carried over into a chunk."""
+"""Another mount has extended the inline file by one byte when its data moves to a chunk."""
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict"])
-def test_all_of_a_small_file_is_carried_over(small, new_cluster, mount_on, mode):
+def test_all_inline_data_is_moved_to_the_chunk(small, new_cluster, mount_on, mode):
     replay(small, new_cluster, mount_on, (mode, mode), GROWN_ELSEWHERE, 0)
 
 
@@ -269,6 +270,6 @@ def test_strict_against_a_model(small, new_cluster, mount_on, script, seed):
 
 @relaxed
 @given(scripts, st.integers(0, 1000))
-def test_what_is_written_back_against_a_model(small, new_cluster, mount_on, script, seed):
+def test_write_back_against_a_model(small, new_cluster, mount_on, script, seed):
     modes = "strict", "strict"
     replay(small, new_cluster, mount_on, modes, script, seed, write_back=True)

@@ -42,7 +42,7 @@ async def listed(mount, inode):
 
 
 async def test_a_thousand_files_in_a_new_directory_cost_one_trip_each(autojump_clock, cluster, on):
-    """The kernel looks a name up before it creates it: in a directory of ours, that is known."""
+    """The kernel looks a name up before creating it; in a new directory, the cache answers."""
     async with on("nfs") as mount:
         directory = (await mount.mkdir(1, b"folder", 0o755, ME)).attributes.inode
         cluster.calls.clear()
@@ -77,7 +77,7 @@ async def test_lookups_are_answered_from_the_cache_for_a_while(autojump_clock, c
         assert known.attributes_ttl_ms == 60_000, "what is old is trusted longer"
 
 
-async def test_what_others_did_is_seen_when_the_directory_is_looked_at_again(
+async def test_remote_changes_are_seen_when_the_directory_is_revalidated(
     autojump_clock, cluster, on
 ):
     async with on("nfs", "nfs") as (first, second):
@@ -96,7 +96,7 @@ async def test_what_others_did_is_seen_when_the_directory_is_looked_at_again(
         )
 
 
-async def test_uncached_trusts_nothing(autojump_clock, cluster, on):
+async def test_mode_uncached_caches_nothing(autojump_clock, cluster, on):
     async with on("uncached", "uncached") as (first, second):
         inode = await touch(first, 1, b"file")
         known = await second.lookup(1, b"file")
@@ -170,9 +170,11 @@ async def test_a_replaced_file_that_is_open_keeps_its_bytes(autojump_clock, clus
         assert cluster.state.orphans() == []
 
 
-async def test_that_a_directory_of_ours_is_not_empty_is_known(autojump_clock, cluster, on):
+async def test_rmdir_under_a_write_lease_detects_a_non_empty_directory_locally(
+    autojump_clock, cluster, on
+):
     async with on("strict", write_back=True) as mount:
-        for _ in range(10):  # who changes a directory again and again has it alone soon
+        for _ in range(10):  # repeated changes to a directory acquire its write lease
             await mount.mknod(1, b"first", Kind.FILE, 0o644, 0, ME)
             await mount.unlink(1, b"first")
             await trio.sleep(0.1)
@@ -278,7 +280,7 @@ async def test_writing_does_not_ask_for_extended_attributes(autojump_clock, clus
             await mount.flush(opened.handle)
 
 
-async def test_a_reply_that_was_overtaken_is_not_believed(autojump_clock, cluster, on):
+async def test_a_reply_that_was_overtaken_is_not_cached(autojump_clock, cluster, on):
     cluster.weather.slowest_s = 1
     async with on("nfs") as mount:
         inode = await touch(mount, 1, b"file")
@@ -317,9 +319,7 @@ async def test_statfs_and_fsyncdir(autojump_clock, cluster, on):
 
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
-async def test_who_changes_nothing_is_told_once_how_much_space_there_is(
-    autojump_clock, cluster, on, mode
-):
+async def test_statfs_is_cached_while_the_mount_changes_nothing(autojump_clock, cluster, on, mode):
     async with on(mode) as mount:
         space = await mount.statfs(1)
         assert mount.known_to_answer("statfs", 1) == space
@@ -331,7 +331,7 @@ async def test_who_changes_nothing_is_told_once_how_much_space_there_is(
         assert len(cluster.calls) == 2
 
 
-async def test_who_sees_one_change_of_another_mount_sees_all_before_it(autojump_clock, cluster, on):
+async def test_seeing_one_remote_change_reveals_all_earlier_ones(autojump_clock, cluster, on):
     """As git does: objects first, then the name of a branch that leads to them."""
     async with on("nfs", "nfs") as (first, second):
         objects = (await first.mkdir(1, b"objects", 0o755, ME)).attributes.inode
@@ -343,7 +343,7 @@ async def test_who_sees_one_change_of_another_mount_sees_all_before_it(autojump_
         await touch(second, objects, b"object")
         await touch(second, branches, b"main")
         with pytest.raises(TideError):
-            first.known_to_answer("lookup", objects, b"object")  # still believed
+            first.known_to_answer("lookup", objects, b"object")  # still cached
         assert await listed(first, branches) == [b"main"]
         assert (await first.lookup(objects, b"object")).attributes.kind is Kind.FILE
         cluster.calls.clear()
@@ -387,10 +387,10 @@ async def test_a_directory_that_is_removed_elsewhere_while_it_is_open(
         assert known.attributes_ttl_ms == 0
         assert await first.readdir(handle, 0) == []
         first.vfs.releasedir(handle)
-        if MODES[mode].leases:  # who asks has got there by a name that was right
+        if MODES[mode].leases:  # the caller arrived through a valid name
             assert (await first.getattr(directory, None)).attributes.links == 0
-        else:  # the kernel is to look the name up again
+        else:  # makes the kernel look the name up again
             assert await refused(first.getattr(directory, None)) is Code.STALE_HANDLE
-        believed = MODES[mode].entries.basis is ValidityBasis.UNTIL  # then it may have a new one
+        believed = MODES[mode].entries.basis is ValidityBasis.UNTIL  # the name may have a new inode
         expected = Code.STALE_HANDLE if believed else Code.NO_ENTRY
         assert await refused(first.lookup(directory, b"name")) is expected

@@ -1,4 +1,4 @@
-"""Reads whose bytes the kernel caches: they pass the cache of the mount."""
+"""Reads that the kernel caches bypass the mount's own cache."""
 
 import os
 
@@ -25,7 +25,7 @@ async def mount(autojump_clock, cluster, on):
 
 @pytest.fixture
 async def inode(mount):
-    """A file in a chunk whose place is known, of which this mount caches nothing."""
+    """A file with a known chunk location and no cached data."""
     known, opened = await mount.create(ROOT, b"file", 0o600, os.O_RDWR, ME)
     await mount.write(opened.handle, 0, CONTENT)
     await mount.fsync(opened.handle, data_only=False)
@@ -47,7 +47,7 @@ async def read_passed(mount, handle, offset, length):
         file.drop_clean()
 
 
-async def test_the_kernel_alone_caches_what_it_asked_for(mount, inode):
+async def test_only_the_kernel_caches_a_buffered_read(mount, inode):
     opened = await mount.open(inode, os.O_RDONLY)
     assert await read_passed(mount, opened.handle, PIECE, PIECE) == CONTENT[PIECE : 2 * PIECE]
     past = await mount.open(inode, os.O_RDONLY | os.O_DIRECT)
@@ -56,7 +56,7 @@ async def test_the_kernel_alone_caches_what_it_asked_for(mount, inode):
 
 
 async def ask(reader, file):
-    """Ask the chunkserver; the fake one does not always answer without a wait."""
+    """Start a read, retrying while the fake chunkserver declines the fast path."""
     while True:
         answer = reader.start_read(file, 0, PIECE, PIECE, keep=False)
         if answer is not None:
@@ -64,7 +64,7 @@ async def ask(reader, file):
 
 
 @pytest.mark.parametrize("meanwhile", [True, False])
-async def test_a_reply_does_not_hide_what_was_written_here(mount, inode, meanwhile):
+async def test_a_reply_does_not_hide_a_local_write(mount, inode, meanwhile):
     file = mount.vfs.files.peek(inode)
     if not meanwhile:
         file.write(0, b"new", 0)

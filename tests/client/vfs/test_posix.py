@@ -1,4 +1,4 @@
-"""What POSIX says about modes, access lists, set-user-id, unnamed files and times, in the vfs."""
+"""POSIX rules in the vfs: modes, ACLs, set-user-ID, unnamed files and times."""
 
 import os
 
@@ -44,7 +44,7 @@ async def make(mount, name=b"file", mode=0o666, parent=1):
 
 
 def is_absent(mount, inode, name):
-    """Whether it is known, without a question, that there is no such attribute."""
+    """Return whether the attribute is known to be absent without a request."""
     with pytest.raises(TideError) as caught:
         mount.known_to_answer("getxattr", inode, name)
     return caught.value.code is Code.NO_ATTRIBUTE
@@ -53,7 +53,7 @@ def is_absent(mount, inode, name):
 # --- umask and access lists ------------------------------------------------------------------
 
 
-async def test_the_umask_is_taken_away(autojump_clock, cluster, on):
+async def test_the_umask_is_applied(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount)
         assert made.mode == 0o640
@@ -66,7 +66,7 @@ async def test_the_umask_is_taken_away(autojump_clock, cluster, on):
         await mount.release(opened.handle)
 
 
-async def test_that_there_is_no_access_list_costs_no_question(autojump_clock, cluster, on):
+async def test_an_absent_acl_needs_no_request(autojump_clock, cluster, on):
     async with on("nfs", "nfs") as (first, second):
         _, handle = await make(first)
         await first.release(handle)
@@ -78,7 +78,7 @@ async def test_that_there_is_no_access_list_costs_no_question(autojump_clock, cl
         assert cluster.calls == []
 
 
-async def test_access_lists_are_inherited_and_believed(autojump_clock, cluster, on):
+async def test_acls_are_inherited_and_follow_chmod(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         directory = (await mount.mkdir(1, b"dir", 0o777, ME)).attributes.inode
         await mount.setxattr(directory, acl.DEFAULT, LIST, 0)
@@ -93,7 +93,7 @@ async def test_access_lists_are_inherited_and_believed(autojump_clock, cluster, 
         assert await mount.listxattr(made.inode) == [acl.ACCESS]
 
 
-async def test_a_list_that_the_server_does_not_keep(autojump_clock, cluster, on):
+async def test_an_acl_equivalent_to_the_mode_is_not_stored(autojump_clock, cluster, on):
     plain = acl.encode(tuple(e for e in acl.decode(LIST) if e.tag not in (Tag.USER, Tag.MASK)))
     async with on("nfs") as mount:
         made, handle = await make(mount)
@@ -105,7 +105,7 @@ async def test_a_list_that_the_server_does_not_keep(autojump_clock, cluster, on)
         assert await mount.getxattr(made.inode, b"user.x") == b"1"
 
 
-async def test_who_is_not_in_the_group_loses_its_bit_with_a_list(autojump_clock, cluster, on):
+async def test_setting_an_acl_clears_setgid_for_a_non_member(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount, mode=0o6775)
         await mount.release(handle)
@@ -120,7 +120,7 @@ async def write(mount, handle, data=b"x", offset=0):
     return await settled(mount.vfs.write(handle, offset, data, kill_privileges=True))
 
 
-async def test_a_write_to_an_ordinary_file_costs_no_question(autojump_clock, cluster, on):
+async def test_a_write_to_an_ordinary_file_needs_no_request(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount)
         await mount.setxattr(made.inode, b"user.x", b"1", 0)
@@ -135,7 +135,7 @@ async def test_a_write_to_an_ordinary_file_costs_no_question(autojump_clock, clu
 
 
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs"])
-async def test_a_write_takes_set_user_id_away_before_it_returns(autojump_clock, cluster, on, mode):
+async def test_a_write_clears_setuid_before_it_returns(autojump_clock, cluster, on, mode):
     async with on(mode) as mount:
         made, handle = await make(mount, mode=0o6775)
         assert await write(mount, handle, b"abc") == 3
@@ -145,7 +145,7 @@ async def test_a_write_takes_set_user_id_away_before_it_returns(autojump_clock, 
         await mount.release(handle)
 
 
-async def test_a_write_of_who_may_keep_it_keeps_it(autojump_clock, cluster, on):
+async def test_a_privileged_write_preserves_setuid(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount, mode=0o6775)
         await mount.write(handle, 0, b"abc")
@@ -154,7 +154,7 @@ async def test_a_write_of_who_may_keep_it_keeps_it(autojump_clock, cluster, on):
 
 
 @pytest.mark.parametrize("known", [False, True])
-async def test_a_write_takes_capabilities_away(autojump_clock, cluster, on, known):
+async def test_a_write_removes_capabilities(autojump_clock, cluster, on, known):
     async with on("nfs", "nfs") as (first, second):
         made, handle = await make(first)
         await first.release(handle)
@@ -172,7 +172,7 @@ async def test_a_write_takes_capabilities_away(autojump_clock, cluster, on, know
 
 
 @pytest.mark.parametrize("size", [0, 5])
-async def test_truncation_at_open_takes_it_away(autojump_clock, cluster, on, size):
+async def test_truncation_at_open_clears_setuid(autojump_clock, cluster, on, size):
     async with on("nfs") as mount:
         made, handle = await make(mount, mode=0o4755)
         await mount.write(handle, 0, bytes(size))
@@ -184,8 +184,8 @@ async def test_truncation_at_open_takes_it_away(autojump_clock, cluster, on, siz
         await mount.release(opened.handle)
 
 
-async def test_a_change_of_nothing_takes_it_away(autojump_clock, cluster, on):
-    """The kernel sends chown(2) with -1 and -1 so, and what comes before fallocate(2)."""
+async def test_an_empty_setattr_clears_setuid(autojump_clock, cluster, on):
+    """The kernel sends an empty setattr for chown(2) with -1 and -1, and before fallocate(2)."""
     async with on("nfs") as mount:
         made, handle = await make(mount, mode=0o4755)
         await mount.release(handle)
@@ -193,7 +193,7 @@ async def test_a_change_of_nothing_takes_it_away(autojump_clock, cluster, on):
         assert known.attributes.mode == 0o750
 
 
-async def test_a_change_of_owner_takes_it_away_here_too(autojump_clock, cluster, on):
+async def test_a_change_of_owner_clears_setuid_and_capabilities(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount, mode=0o4755)
         await mount.release(handle)
@@ -207,7 +207,7 @@ async def test_a_change_of_owner_takes_it_away_here_too(autojump_clock, cluster,
 # --- files without a name --------------------------------------------------------------------
 
 
-async def test_an_unnamed_file_goes_when_it_is_closed(autojump_clock, cluster, on):
+async def test_an_unnamed_file_is_deleted_when_it_is_closed(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         known, opened = await mount.tmpfile(1, 0o600, os.O_RDWR, ME)
         inode = known.attributes.inode
@@ -239,7 +239,7 @@ async def test_an_unnamed_file_gets_a_name(autojump_clock, cluster, on):
         assert (await first.getattr(inode, None)).attributes.links == 1
 
 
-async def test_an_unnamed_file_that_may_not_get_one(autojump_clock, cluster, on):
+async def test_an_exclusive_unnamed_file_cannot_be_linked(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         known, opened = await mount.tmpfile(1, 0o600, os.O_RDWR | os.O_EXCL, ME)
         assert await refused(mount.link(known.attributes.inode, 1, b"x")) is Code.NO_ENTRY
@@ -266,7 +266,7 @@ async def test_a_whiteout_is_known_at_once(autojump_clock, cluster, on):
     ("asked_ns", "kept_ns"),
     [(10**30, (1 << 63) - 1), (-(10**30), -(1 << 63)), (-1, -1), (4_000_000_000 * 10**9,) * 2],
 )
-async def test_times_beyond_the_range_are_its_ends(autojump_clock, cluster, on, asked_ns, kept_ns):
+async def test_out_of_range_times_are_clamped(autojump_clock, cluster, on, asked_ns, kept_ns):
     async with on("nfs") as mount:
         new = NewAttributes(atime_ns=asked_ns, mtime_ns=asked_ns)
         known = await mount.setattr(1, new, None)
@@ -284,7 +284,9 @@ async def read_again(mount, inode):
     return (await mount.getattr(inode, None)).attributes.atime_ns
 
 
-async def test_readings_are_seen_here_at_once_and_told_later(autojump_clock, cluster, on):
+async def test_atime_updates_are_visible_locally_at_once_and_sent_later(
+    autojump_clock, cluster, on
+):
     async with on("nfs", "nfs") as (first, second), trio.open_nursery() as nursery:
         nursery.start_soon(second.vfs.run)
         made, handle = await make(first)
@@ -309,7 +311,7 @@ async def test_readings_are_seen_here_at_once_and_told_later(autojump_clock, clu
         nursery.cancel_scope.cancel()
 
 
-async def test_what_was_read_last_is_told_at_the_end(autojump_clock, cluster, on):
+async def test_pending_atime_updates_are_sent_at_unmount(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         made, handle = await make(mount)
         await mount.write(handle, 0, b"x")
@@ -415,5 +417,5 @@ def test_batches():
     assert all(reading.change == reading.inode for reading in batches[0])
 
 
-def test_what_is_asked_with_an_owner_is_one_request(cluster):
+def test_kill_privileges_is_part_of_the_setattr_request(cluster):
     assert SetAttributes(5, *NewAttributes(kill_privileges=True)).kill_privileges

@@ -1,4 +1,4 @@
-"""A quota under a mount: who writes is told, and what there is room for stays."""
+"""Quotas on a mount: the writer receives the error, and data within the quota is stored."""
 
 import os
 
@@ -18,7 +18,7 @@ async def new_file(mount):
 
 
 async def write_until_refused(mount, handle):
-    """How much was taken before, a MiB at a time, and the error."""
+    """Write 1 MiB at a time until a write fails; return the bytes accepted and the error code."""
     written = 0
     while True:
         try:
@@ -34,7 +34,7 @@ def allow(cluster, size_bytes):
 
 
 @pytest.mark.parametrize("small", [0, 5_000], ids=["new", "grown from its inode"])
-async def test_what_there_is_space_for_stays(autojump_clock, cluster, on, small):
+async def test_data_within_the_quota_is_stored(autojump_clock, cluster, on, small):
     content = bytes(range(251)) * (6 * MIB // 251)
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
@@ -59,7 +59,7 @@ async def test_what_there_is_space_for_stays(autojump_clock, cluster, on, small)
         assert cluster.content(inode) == content
 
 
-async def test_a_writer_hears_of_it_before_it_closes(autojump_clock, cluster, on):
+async def test_a_writer_gets_the_quota_error_before_it_closes(autojump_clock, cluster, on):
     allow(cluster, 20 * MIB)
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)

@@ -30,7 +30,7 @@ async def refused(awaitable) -> Code:
 
 
 async def extents(mount, handle):
-    """Where lseek(2) says that there is data."""
+    """Return the data extents that lseek(2) reports."""
     found = []
     at = 0
     while True:
@@ -75,7 +75,7 @@ async def test_a_hole_in_the_middle(autojump_clock, small, cluster, on, mode):
             assert len(cluster.chunks) == 2
 
 
-async def test_a_hole_in_one_known_chunk_asks_nobody(autojump_clock, cluster, on):
+async def test_a_hole_in_one_known_chunk_needs_no_request(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         _, handle = await new_file(mount, b"x" * MIB)
         cluster.calls.clear()
@@ -124,8 +124,8 @@ async def test_zeros_that_raise_the_size(autojump_clock, cluster, on):
         assert cluster.content(inode) == b"x" * (MIB - 20) + bytes(1000)
 
 
-async def test_what_was_written_behind_the_end_by_others_does_not_show(autojump_clock, cluster, on):
-    """As after a truncation: the hole is there for them too."""
+async def test_a_later_remote_write_does_not_expose_punched_data(autojump_clock, cluster, on):
+    """As after a truncation, the hole also applies to other clients."""
     async with on("nfs", "nfs") as (mount, other):
         inode, handle = await new_file(mount, b"x" * MIB)
         opened = await other.open(inode, os.O_RDWR)
@@ -154,7 +154,7 @@ async def test_allocate(autojump_clock, cluster, on):
         assert (await mount.getattr(inode, None)).attributes.size == MIB + 10
 
 
-async def test_an_extension_behind_what_is_dirty(autojump_clock, cluster, on):
+async def test_an_extension_beyond_dirty_data(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         await mount.write(handle, 5 * MIB, b"dirty")
@@ -166,14 +166,14 @@ async def test_an_extension_behind_what_is_dirty(autojump_clock, cluster, on):
         assert cluster.content(inode) == wanted
 
 
-async def test_fallocate_that_cannot_be(autojump_clock, cluster, on):
+async def test_fallocate_errors(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         _, handle = await new_file(mount, b"x")
         for mode, offset, length, code in [
             (0, 0, 0, Code.INVALID),
             (0, -1, 5, Code.INVALID),
             (0, FILE_MAX_BYTES, 1, Code.FILE_TOO_LARGE),
-            (0, 0, 2 * TIB, Code.NO_SPACE),  # the cluster of these tests has half of one
+            (0, 0, 2 * TIB, Code.NO_SPACE),  # the test cluster has 0.5 TiB free
             (KEEP_SIZE, 0, 2 * TIB, Code.NO_SPACE),
             (PUNCH_HOLE, 0, 1, Code.NOT_SUPPORTED),
             (PUNCH | ZERO_RANGE, 0, 1, Code.NOT_SUPPORTED),
@@ -187,7 +187,7 @@ async def test_fallocate_that_cannot_be(autojump_clock, cluster, on):
 # --- seeking
 
 
-async def test_seeking_in_a_file_without_holes_asks_nobody(autojump_clock, cluster, on):
+async def test_seeking_in_a_file_without_holes_needs_no_request(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         _, handle = await new_file(mount, b"x" * MIB)
         assert mount.known_to_answer("lseek", handle, 5, os.SEEK_DATA) == 5
@@ -212,7 +212,7 @@ async def test_seeking_sees_what_is_not_written_yet(autojump_clock, small, clust
             ]
 
 
-async def test_seeking_where_nothing_is(autojump_clock, cluster, on):
+async def test_seeking_where_there_is_no_data(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
         for whence in (os.SEEK_DATA, os.SEEK_HOLE):
@@ -252,7 +252,7 @@ async def test_a_byte_at_eight_tib(autojump_clock, cluster, on):
         mount.vfs.files.forget(inode)
         opened = await mount.open(inode, os.O_RDWR)
         cluster.calls.clear()
-        await mount.fsync(opened.handle, False)  # of what others may have written
+        await mount.fsync(opened.handle, False)  # syncs what other clients may have written
         assert len(cluster.calls) <= 4
         await mount.setattr(inode, NewAttributes(size=10), opened.handle)
         found = (await mount.getattr(inode, None)).attributes
@@ -339,11 +339,12 @@ async def test_only_whole_chunks_into_holes(autojump_clock, small, cluster, on):
                 code = await refused(copy(mount, source, target, length, at, to))
                 assert code is Code.NOT_SUPPORTED
 
-            await fails(0, 0, 3 * SMALL_CHUNK)  # there are bytes in the way
+            await fails(0, 0, 3 * SMALL_CHUNK)  # the target range has data
             await fails(1, SMALL_CHUNK, SMALL_CHUNK)
             await fails(0, SMALL_CHUNK + 1, SMALL_CHUNK)
             await fails(0, SMALL_CHUNK, SMALL_CHUNK - 1)
-            await fails(2 * SMALL_CHUNK, SMALL_CHUNK, SMALL_CHUNK)  # an end inside of the target
+            # a partial chunk inside the target
+            await fails(2 * SMALL_CHUNK, SMALL_CHUNK, SMALL_CHUNK)
             whole = await copy(mount, source, target, 3 * SMALL_CHUNK, 0, 2 * SMALL_CHUNK)
             assert whole == SMALL_CHUNK
             assert bytes(await mount.read(target, 3 * SMALL_CHUNK - 1, 2)) == b"st"

@@ -14,7 +14,7 @@ from tidefs.tests.client.vfs import test_model as plain
 
 CHUNK = 256 * KIB
 CACHE_BYTES = 12 * CHUNK
-"""Room for a file as a whole, which is read at once."""
+"""Enough for the whole file, which is read in one call."""
 
 chunk_borders = st.integers(0, 4).map(lambda index: index * CHUNK)
 offsets = st.one_of(plain.offsets, chunk_borders)
@@ -42,7 +42,7 @@ steps = st.one_of(
 
 
 class Run(plain.Run):
-    """With ranges."""
+    """The model run, extended with range operations."""
 
     def zeros(self, offset, length):
         end = min(offset + length, len(self.model))
@@ -70,8 +70,8 @@ class Run(plain.Run):
             self.extend(offset + length)
 
     async def seek(self, handle, offset):
-        """What is said to be a hole has to be zeros."""
-        if self.unseen:  # the file may end elsewhere for this mount
+        """A range reported as a hole must contain only zeros."""
+        if self.unseen:  # this mount may see a different size
             return
         size = len(self.model)
         if offset >= size:
@@ -116,7 +116,7 @@ class Run(plain.Run):
         self.unseen.remove(target, target + len(data))
 
     async def copy_elsewhere(self, handle, source, length):
-        """To a new file, whole."""
+        """Copy the range to a new file."""
         data = bytes(self.model[source : source + length])
         name = b"copy %d" % self.counter
         self.counter += 1
@@ -155,7 +155,7 @@ def replay(small, new_cluster, mount_on, modes, script, seed, **options):
 scripts = st.lists(steps, max_size=25)
 
 
-def test_a_hole_is_not_filled_by_what_was_read_ahead_before(small, new_cluster, mount_on):
+def test_a_hole_is_not_filled_by_an_earlier_read_ahead(small, new_cluster, mount_on):
     write, allocate = ("write", 0, 0, 1), ("allocate", 0, CHUNK, 1, False)
     script = [write, allocate, ("read", 0, 0, 1), ("punch", 0, 0, 1)]
     replay(small, new_cluster, mount_on, ("nfs", "nfs"), script, 0)
@@ -181,6 +181,6 @@ def test_strict_against_a_model(small, new_cluster, mount_on, script, seed):
 
 @plain.relaxed
 @given(scripts, st.integers(0, 1000))
-def test_what_is_written_back_against_a_model(small, new_cluster, mount_on, script, seed):
+def test_write_back_against_a_model(small, new_cluster, mount_on, script, seed):
     modes = "strict", "strict"
     replay(small, new_cluster, mount_on, modes, script, seed, write_back=True)

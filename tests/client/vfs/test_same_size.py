@@ -1,4 +1,4 @@
-"""ftruncate(2) to the length that a file has: some programs end each file with it."""
+"""ftruncate(2) to a file's current size, which some programs call after writing every file."""
 
 import os
 
@@ -10,7 +10,7 @@ from tidefs.tests.client.file_io.test_written_back import ME, calls, compare, ha
 
 
 @pytest.mark.parametrize("size", [0, 5, 100 * KIB])
-async def test_a_file_that_is_made_here_is_given_its_length_without_a_question(
+async def test_truncating_a_new_file_to_its_size_needs_no_request(
     autojump_clock, cluster, on, size
 ):
     async with on("strict", write_back=True) as mount:

@@ -1,4 +1,4 @@
-"""How much room there is: what df(1) shows, and for how long that is believed."""
+"""Free space as df(1) shows it, and how long the value is cached."""
 
 from functools import partial
 
@@ -11,10 +11,10 @@ from tidefs.tests.client.locks.test_manager import ME
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
 @pytest.mark.parametrize("asked_before", [False, True])
-async def test_space_that_is_given_back_soon_after_a_change_is_seen(
+async def test_space_freed_soon_after_a_change_is_seen(
     autojump_clock, cluster, on, mode, asked_before
 ):
-    """The last close is told a moment after an unlink, and only then the room is free."""
+    """The last close is reported shortly after an unlink, and only then is the space freed."""
     async with on(mode) as mount:
         before, after = (Space(1 << 40, free_bytes, 10) for free_bytes in (1 << 30, 2 << 30))
         mount.meta._space = lambda _, was_refused: before

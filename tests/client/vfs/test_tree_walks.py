@@ -1,4 +1,4 @@
-"""Programs that walk through a tree find the next listings here already."""
+"""Listings are prefetched for programs that walk a tree."""
 
 from tidefs.client.vfs.interface import Caller
 from tidefs.client.vfs.tree_walks import AHEAD_MAX
@@ -12,7 +12,7 @@ WIDE = 2 * AHEAD_MAX
 
 
 async def list_all(mount, inode):
-    """The directories in one, by name."""
+    """Return the subdirectories' inode numbers by name."""
     handle = (await mount.opendir(inode)).handle
     found, cookie = {}, 0
     while entries := await mount.readdir(handle, cookie):
@@ -24,7 +24,7 @@ async def list_all(mount, inode):
 
 
 async def make_tree(mount):
-    """Many directories side by side, each with one in it."""
+    """Create many sibling directories, each with one subdirectory."""
     top = (await mount.mkdir(ROOT, b"top", 0o755, ME)).attributes.inode
     for at in range(WIDE):
         inode = (await mount.mkdir(top, b"%d" % at, 0o755, ME)).attributes.inode
@@ -32,7 +32,7 @@ async def make_tree(mount):
     return top
 
 
-async def test_the_next_ones_are_fetched_ahead(autojump_clock, cluster, on):
+async def test_the_next_listings_are_prefetched(autojump_clock, cluster, on):
     async with on("nfs", "strict") as (first, second):
         top = await make_tree(first)
         assert list(await list_all(second, ROOT)) == [b"top"]
@@ -49,7 +49,7 @@ async def test_the_next_ones_are_fetched_ahead(autojump_clock, cluster, on):
         assert asked.count("ReadDirectory") == 1 + WIDE, "none of them twice"
 
 
-async def test_who_lists_one_directory_gets_that_one(autojump_clock, cluster, on):
+async def test_listing_one_directory_prefetches_nothing(autojump_clock, cluster, on):
     async with on("nfs", "strict") as (first, second):
         top = await make_tree(first)
         await second.lookup(ROOT, b"top")
