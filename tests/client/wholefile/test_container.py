@@ -1,4 +1,4 @@
-"""Containers: what they hold, what goes first, what a crash leaves."""
+"""Containers: contents, eviction order and crash recovery."""
 
 import random
 
@@ -34,7 +34,7 @@ async def opened(disk, cluster="ours", capacity_bytes=10 * MIB):
 
 
 async def fetched(containers, inode, content, version=1):
-    """A container as it is after it came from the servers."""
+    """Create a container in the state that it has after a fetch from the servers."""
     container = containers.make(inode, version)
     if content:
         container.put(0, [content])
@@ -67,7 +67,7 @@ async def test_bytes(disk):
     assert (container.seek(0, True), container.seek(0, False), container.seek(1, True)) == (0, 1, 3)
 
 
-async def test_a_file_that_is_closed_while_it_is_synced_stays_open_here(disk, monkeypatch):
+async def test_a_container_closed_during_a_sync_keeps_its_file_open(disk, monkeypatch):
     containers, sync, found = await opened(disk), Container.sync, []
     containers.is_offline = lambda: True
     container = containers.make(7, 1)
@@ -85,7 +85,7 @@ async def test_a_file_that_is_closed_while_it_is_synced_stays_open_here(disk, mo
     assert found == [True]
 
 
-async def test_others_work_while_the_checksum_of_a_large_file_is_computed(disk):
+async def test_other_tasks_run_while_a_large_checksum_is_computed(disk):
     containers = await opened(disk)
     container = containers.make(7, 1)
     container.write(0, bytes(8 * CONTAINER_PIECE_BYTES), NOW)
@@ -104,7 +104,7 @@ async def test_others_work_while_the_checksum_of_a_large_file_is_computed(disk):
     assert turns > 4
 
 
-async def test_it_is_found_again(disk):
+async def test_a_container_is_found_after_a_restart(disk):
     containers = await opened(disk)
     first = await fetched(containers, 7, b"seven", version=3)
     containers.leave(first)
@@ -120,7 +120,7 @@ async def test_it_is_found_again(disk):
     assert again.bytes == 10
 
 
-async def test_what_was_changed_in_place_is_not_believed(disk):
+async def test_a_container_changed_in_place_fails_verification(disk):
     containers = await opened(disk)
     for inode, offset in ((7, 0), (8, 5)):
         container = await fetched(containers, inode, b"seven")
@@ -146,7 +146,7 @@ async def test_many_pieces(disk):
     assert await read(found) == content
 
 
-async def test_the_least_recently_used_go_first(disk):
+async def test_the_least_recently_used_are_evicted_first(disk):
     containers = await opened(disk, capacity_bytes=100)
     first, second, third = [await fetched(containers, inode, bytes(30)) for inode in (1, 2, 3)]
     for container in (first, second, third):
@@ -164,7 +164,7 @@ async def test_the_least_recently_used_go_first(disk):
     assert containers.bytes == 30 + 230
 
 
-async def test_no_more_than_so_many_stay(disk):
+async def test_the_number_of_containers_is_limited(disk):
     disk.make_directory("c")
     containers = Containers(disk, 10 * MIB, count_max=3)
     found = [await fetched(containers, inode, b"small") for inode in range(1, 6)]
@@ -177,7 +177,7 @@ async def test_no_more_than_so_many_stay(disk):
     assert containers.inodes() == [3, 4, 5, 6], "one is open"
 
 
-async def test_what_no_server_knows(disk):
+async def test_unpublished_changes_are_tracked(disk):
     containers = await opened(disk)
     changes = (
         lambda one: one.write(0, b"S", NOW),
@@ -213,8 +213,8 @@ async def test_each_session_keeps_its_version(disk):
     assert (await opened(disk)).newest(7).version == 3
 
 
-async def test_two_of_one_version_do_not_share_a_file(disk):
-    """One was fetched while the other one was being published."""
+async def test_two_containers_of_one_version_do_not_share_a_file(disk):
+    """One container was fetched while the other was being published."""
     containers = await opened(disk)
     first = await fetched(containers, 7, b"same", version=2)
     second = await fetched(containers, 7, b"same", version=2)
@@ -224,7 +224,7 @@ async def test_two_of_one_version_do_not_share_a_file(disk):
     containers.settle(second, 3, await checksum_read(second))
 
 
-async def test_an_old_version_goes_with_its_last_session(disk):
+async def test_an_old_version_is_deleted_with_its_last_session(disk):
     containers = await opened(disk)
     old = await fetched(containers, 7, b"old", version=1)
     new = await fetched(containers, 7, b"new", version=2)
@@ -236,7 +236,7 @@ async def test_an_old_version_goes_with_its_last_session(disk):
     assert disk.names("c") == []
 
 
-async def test_one_with_holes_is_not_found_after_a_restart(disk):
+async def test_a_container_with_holes_is_not_found_after_a_restart(disk):
     containers = await opened(disk)
     container = containers.make(7, 1)
     container.put(0, [b"x"])
@@ -251,7 +251,7 @@ async def test_one_with_holes_is_not_found_after_a_restart(disk):
     assert disk.names("c") == []
 
 
-async def test_what_was_synced_survives_the_machine(crashing):
+async def test_synced_data_survives_a_machine_crash(crashing):
     containers = await opened(crashing)
     container = await fetched(containers, 7, b"first", version=4)
     container.write(0, b"F", NOW)
@@ -270,7 +270,7 @@ async def test_what_was_synced_survives_the_machine(crashing):
     assert (await opened(crashing)).left == []
 
 
-async def test_whatever_a_crash_leaves_is_right_or_gone(crashing):
+async def test_after_a_crash_a_container_is_correct_or_discarded(crashing):
     """The disk may have any part of what was written and not synced."""
     for seed in range(30):
         containers = await opened(crashing)
@@ -288,7 +288,7 @@ async def test_whatever_a_crash_leaves_is_right_or_gone(crashing):
                 again.leave(found)
 
 
-async def test_another_clusters_directory_is_begun_anew(disk):
+async def test_the_cache_directory_of_another_cluster_is_reset(disk):
     containers = await opened(disk)
     await fetched(containers, 7, b"ours")
     theirs = await opened(disk, cluster="theirs")
@@ -297,7 +297,7 @@ async def test_another_clusters_directory_is_begun_anew(disk):
     assert disk.names("c") == []
 
 
-async def test_what_is_safe_stays_beside_a_directory_begun_anew(disk, caplog):
+async def test_synced_changes_are_quarantined_when_the_cache_is_reset(disk, caplog):
     containers = await opened(disk)
     container = await fetched(containers, 7, b"ours")
     container.write(0, b"O", NOW)
@@ -308,7 +308,7 @@ async def test_what_is_safe_stays_beside_a_directory_begun_anew(disk, caplog):
     assert disk.names("aside") == ["inode-7.1"]
 
 
-async def test_a_damaged_directory_is_begun_anew(disk):
+async def test_a_damaged_cache_directory_is_reset(disk):
     containers = await opened(disk)
     await fetched(containers, 7, b"ours")
     file = disk.open("identity")
@@ -322,7 +322,7 @@ async def test_a_damaged_directory_is_begun_anew(disk):
     assert disk.names("c") == []
 
 
-async def test_a_full_disk_gives_up_what_it_can():
+async def test_a_full_disk_evicts_what_it_can():
     disk = CrashDisk(SimulatedRandomness("full"), capacity_bytes=40 * KIB)
     containers = await opened(disk)
     for inode in range(1, 4):
@@ -335,7 +335,7 @@ async def test_a_full_disk_gives_up_what_it_can():
     assert caught.value.code is Code.NO_SPACE
 
 
-async def test_what_only_this_machine_has_outlives_it_once_it_was_synced(crashing):
+async def test_synced_local_only_versions_survive_a_machine_crash(crashing):
     containers = await opened(crashing)
     old = await fetched(containers, 7, b"old", version=LOCAL_VERSIONS + 1)
     containers.leave(old)
@@ -366,7 +366,7 @@ async def test_bytes_whose_sync_has_failed_are_written_again(crashing):
     assert await read(found) == b"work"
 
 
-async def test_damaged_bytes_that_no_server_has_are_kept(disk):
+async def test_damaged_local_only_data_is_quarantined(disk):
     containers = await opened(disk)
     containers.leave(await fetched(containers, 7, b"work", version=LOCAL_VERSIONS + 1))
     (name,) = disk.names("c")

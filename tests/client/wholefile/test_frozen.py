@@ -44,7 +44,7 @@ async def test_writes_truncations_holes_and_deletion_do_not_show(seed):
     assert containers.bytes == 0
 
 
-async def test_bytes_that_cannot_be_saved_spoil_the_view_and_not_the_write(monkeypatch):
+async def test_a_failure_to_preserve_old_data_fails_the_view_and_not_the_write(monkeypatch):
     containers, container = await sparse_container(random.Random(0))
     with frozen(containers, container) as view:
         monkeypatch.setattr(type(view.file), "read_nowait", lambda *_: None)

@@ -1,4 +1,4 @@
-"""The link goes while the modification log has changes that no server knows."""
+"""The link fails while the write-back log has unsent changes."""
 
 import os
 from contextlib import asynccontextmanager, suppress
@@ -16,7 +16,7 @@ PROMPT_S = 8
 
 @asynccontextmanager
 async def writing_back(cluster, **options):
-    """A mount that has its directory alone, and its changes in the modification log."""
+    """Yield a mount that holds a write lease on its directory, and so uses the write-back log."""
     async with on_a_link(cluster, **options) as mount:
         await mount.write_file(ROOT, b"old", b"old")
         await mount.write_file(ROOT, b"gone", b"gone")
@@ -34,7 +34,7 @@ async def has_alone(mount):
         if log.is_any:
             await mount.vfs.core.directories.fetch_names(ROOT)
             await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
-            for name in (b"old", b"moved"):  # then all that is in it, too
+            for name in (b"old", b"moved"):  # acquires write leases on the entries too
                 with suppress(TideError):
                     await mount.rename(ROOT, name, ROOT, b"other", 0)
                     await trio.sleep(1)
@@ -61,7 +61,7 @@ def contents(cluster, directory=ROOT):
 
 
 async def change_everything(mount, large=LARGE):
-    """One change of each kind. The inodes that were made."""
+    """Make one change of each kind, and return the created inodes."""
     old = (await mount.lookup(ROOT, b"old")).attributes.inode
     directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
     small = await mount.write_file(directory, b"small", b"small")
@@ -124,8 +124,8 @@ async def test_the_tree_learns_what_was_sent(autojump_clock, cluster):
 @pytest.mark.parametrize("large", [LARGE, b"not large"])
 @pytest.mark.parametrize("how", [{"silent": True}, {"deaf": True}])
 async def test_all_kinds_of_changes_are_taken_over(autojump_clock, cluster, how, large):
-    """A batch is in flight when the link has gone: it arrives, or does not. With a large file there
-    is none, because the chunkservers must have its bytes before."""
+    """A batch is in flight when the link fails, and may or may not arrive. With a large file no
+    batch is sent, because the data must reach the chunkservers first."""
     async with writing_back(cluster) as mount:
         made = await change_everything(mount, large)
         mount.wire.go(**how)
@@ -142,7 +142,7 @@ async def test_all_kinds_of_changes_are_taken_over(autojump_clock, cluster, how,
         await check_here(mount, *made, large)
 
 
-async def test_a_sync_that_waits_ends_with_everything_here(autojump_clock, cluster):
+async def test_a_blocked_sync_completes_locally(autojump_clock, cluster):
     async with writing_back(cluster) as mount:
         mount.wire.go(silent=True)
         inode = await mount.write_file(ROOT, b"file", b"bytes")
@@ -166,8 +166,8 @@ async def test_a_sync_that_waits_ends_with_everything_here(autojump_clock, clust
         await mount.releasedir(directory.handle)
 
 
-async def test_files_that_are_open_go_on(autojump_clock, cluster):
-    """One was published and is being written again, and a large one as well."""
+async def test_open_files_remain_usable(autojump_clock, cluster):
+    """A small and a large file were published and are being written again."""
     async with writing_back(cluster) as mount:
         handles = []
         for name, data in ((b"small", b"12345"), (b"large", LARGE)):
@@ -205,7 +205,7 @@ async def test_evicted_bytes_come_from_the_log(autojump_clock, cluster):
 
 
 async def test_a_weak_link_takes_over_too(autojump_clock, cluster):
-    """Servers answer, and do not have the latest changes."""
+    """The servers are reachable, but do not have the latest changes."""
     async with writing_back(cluster) as mount:
         made = await change_everything(mount)
         mount.servers.connectivity.order = None
@@ -230,7 +230,8 @@ async def check_names(mount, made):
 
 
 async def test_new_inodes_keep_their_numbers(autojump_clock, cluster):
-    """Also after the servers have given them others, and when the link goes once more."""
+    """This also applies after the servers assign other numbers, and across further
+    disconnections."""
     async with writing_back(cluster) as mount:
         mount.wire.go(silent=True)
         directory, small, large = await change_everything(mount)
@@ -250,8 +251,9 @@ async def test_new_inodes_keep_their_numbers(autojump_clock, cluster):
         assert list(mount.local.conflicts.all()) == []
 
 
-async def test_what_others_did_before_is_no_surprise(autojump_clock, cluster, caplog):
-    """This machine has not listed the directories since, but it has them alone."""
+async def test_the_take_over_handles_earlier_remote_changes(autojump_clock, cluster, caplog):
+    """This client holds write leases on the directories, but has not listed them since the
+    changes."""
     async with on_a_link(cluster) as mount, on_a_link(cluster) as other:
         directory = (await mount.mkdir(ROOT, b"folder", 0o755, ME)).attributes.inode
         for parent, name in ((ROOT, b"again"), (directory, b"in it")):

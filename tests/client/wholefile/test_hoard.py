@@ -1,4 +1,4 @@
-"""What is here when the link goes: the hoard, and what was used."""
+"""What is available offline: the hoard, and files that were used."""
 
 import os
 from contextlib import asynccontextmanager
@@ -70,7 +70,7 @@ async def refused(coming):
     return caught.value.code
 
 
-async def test_what_is_hoarded_is_here_when_the_link_goes(autojump_clock, cluster):
+async def test_hoarded_files_are_available_offline(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         await make_tree(other)
         mount.hoard.add("project/", 10, recursive=True)
@@ -96,7 +96,7 @@ async def test_what_is_hoarded_is_here_when_the_link_goes(autojump_clock, cluste
         assert await refused(mount.hoard.walk()) is Code.DISCONNECTED
 
 
-async def test_a_walk_without_changes_asks_nothing(autojump_clock, cluster):
+async def test_a_walk_without_changes_sends_no_requests(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         await make_tree(other)
         mount.hoard.add("/project", 10, recursive=True)
@@ -106,7 +106,7 @@ async def test_a_walk_without_changes_asks_nothing(autojump_clock, cluster):
         assert cluster.calls == []
 
 
-async def test_changes_of_others_are_fetched_by_themselves(autojump_clock, cluster):
+async def test_remote_changes_are_fetched_automatically(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         project = await make_tree(other)
         mount.hoard.add("/project", 10, recursive=True)
@@ -120,7 +120,7 @@ async def test_changes_of_others_are_fetched_by_themselves(autojump_clock, clust
         assert await read(mount, "/project/source/four") == b"four"
 
 
-async def test_after_a_reconnection_it_walks(autojump_clock, cluster):
+async def test_a_reconnection_starts_a_walk(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, other):
         mount.hoard.add("/project", 10, recursive=True)
         await trio.sleep(2 * HOARD_CHANGED_MS / 1000)
@@ -132,8 +132,8 @@ async def test_after_a_reconnection_it_walks(autojump_clock, cluster):
         assert await read(mount, "/project/source/one") == SMALL + b"one"
 
 
-async def test_what_was_used_works_without_a_hoard(autojump_clock, cluster):
-    """One file of a directory was read. Then all its names are known, and there can be new ones."""
+async def test_used_files_are_available_offline_without_a_hoard(autojump_clock, cluster):
+    """Reading one file caches all names of its directory, so new files can be created offline."""
     async with hoarding(cluster) as (mount, other):
         project = await make_tree(other)
         assert await read(mount, "/project/source/one") == SMALL + b"one"
@@ -151,7 +151,7 @@ async def test_what_was_used_works_without_a_hoard(autojump_clock, cluster):
 
 
 async def test_an_older_version_can_be_read_and_changed(autojump_clock, cluster):
-    """It is shown with its own size, and a change on top of it is a conflict."""
+    """The older version is shown with its own size, and a change based on it is a conflict."""
     async with hoarding(cluster) as (mount, other):
         inode = await other.write_file(ROOT, b"file", SMALL)
         assert await read(mount, "/file") == SMALL
@@ -190,7 +190,7 @@ async def test_the_higher_priority_stays(autojump_clock, cluster):
         assert await refused(read(mount, "/low")) is Code.NOT_CACHED
 
 
-async def test_the_list(autojump_clock, cluster):
+async def test_adding_and_removing_hoard_entries(autojump_clock, cluster):
     async with hoarding(cluster) as (mount, _):
         hoard = mount.hoard
         hoard.add("/b/../a//", 5, recursive=False)
@@ -210,8 +210,8 @@ def fields(entry):
     return entry.path, entry.priority, entry.recursive
 
 
-async def test_what_is_known_has_a_limit(autojump_clock, cluster, monkeypatch):
-    """What is hoarded or changed here stays."""
+async def test_the_number_of_cached_inodes_is_limited(autojump_clock, cluster, monkeypatch):
+    """Hoarded and locally changed inodes are retained."""
     async with hoarding(cluster) as (mount, other):
         for number in range(10):
             made = await other.mkdir(ROOT, b"%d" % number, 0o755, ME)
@@ -236,7 +236,7 @@ FILES = 6
 
 
 async def hoard_files(mount, other):
-    """Hoard /kept with some files; its inode."""
+    """Hoard /kept with some files, and return its inode number."""
     kept = (await other.mkdir(ROOT, b"kept", 0o755, ME)).attributes.inode
     for number in range(FILES):
         await other.write_file(kept, b"%d" % number, LARGE)
@@ -415,7 +415,7 @@ async def test_offline_status_has_the_age_of_the_last_comparison(autojump_clock,
     async with hoarding(cluster, disk=disk) as (mount, other):
         await hoard_files(mount, other)
         check = (await mount.hoard.status()).check
-        mount.wire.go(silent=True)  # not noticed yet
+        mount.wire.go(silent=True)  # the outage is not detected yet
         await other.write_file(ROOT, b"new", b"")
         found = await mount.hoard.status()
         assert (found.check, found.is_current, found.missing) == (check, False, [])

@@ -1,4 +1,4 @@
-"""Session semantics against a model that says in the plainest way what they are."""
+"""Session semantics, compared with a minimal model."""
 
 import os
 
@@ -28,7 +28,7 @@ STEPS = st.one_of(
 
 
 class Copy:
-    """What the processes of one mount share."""
+    """The cached version that the processes of one mount share."""
 
     def __init__(self, content, version):
         self.content = content
@@ -47,7 +47,7 @@ class Session:
 
 
 class Run:
-    """Two mounts and the model, which has one published content and a copy of it at each mount."""
+    """Two mounts and the model: one published version, and a cached version on each mount."""
 
     def __init__(self, mounts, inode):
         self.mounts = mounts
@@ -96,7 +96,7 @@ class Run:
         await self.mounts[session.at].fsync(session.handle, False)
 
     async def close(self, place):
-        """Publishes what was written through it; and of what others did, the last close does."""
+        """Publish if this handle wrote; the last close also publishes other handles' writes."""
         session = self.session(place)
         self.sessions.remove(session)
         await self.mounts[session.at].flush(session.handle)
@@ -124,7 +124,7 @@ class Run:
 
 
 async def has_alone(mount):
-    """Who changes a directory again and again has it alone soon, and makes files there first."""
+    """Change the root until the mount holds its write lease, so that creations are written back."""
     while not mount.vfs.attributes.has_write_lease(ROOT):
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(ROOT, b"first")

@@ -1,4 +1,4 @@
-"""Session semantics: what an open file is, when others see what was written, what costs nothing."""
+"""Session semantics: what an open file contains, when writes become visible, and request counts."""
 
 import os
 import random
@@ -76,7 +76,7 @@ async def test_a_close_publishes_all_at_once(autojump_clock, cluster, on):
 
 
 async def test_what_was_synced_is_published_when_there_is_space(autojump_clock, cluster, on):
-    """close(2) tells that the disk is full. Nothing that fsync(2) has promised is lost."""
+    """close(2) reports that the disk is full. No data that fsync(2) acknowledged is lost."""
     full = TideError(Code.NO_SPACE, "the disk of the metaserver")
     async with on("afs", "afs", write_back=False) as (first, second):
         inode, handle = await new_file(first, b"synced")
@@ -93,7 +93,7 @@ async def test_what_was_synced_is_published_when_there_is_space(autojump_clock, 
         assert not first.vfs.unwritten_bytes
 
 
-async def test_a_small_file_is_one_entry_beside_its_create(autojump_clock, cluster, on):
+async def test_a_small_file_costs_one_create_and_one_publish(autojump_clock, cluster, on):
     async with on("afs") as mount:
         await put(mount, b"x" * 4096)
         assert names(cluster) == ["Create", "Publish"]
@@ -144,7 +144,7 @@ async def test_processes_of_one_mount_share_what_they_write(autojump_clock, clus
             await close(mount, handle)
 
 
-async def test_who_writes_to_an_old_version_publishes_that(autojump_clock, cluster, on):
+async def test_a_write_to_an_old_version_publishes_that_version(autojump_clock, cluster, on):
     async with on("afs", "afs") as (first, second):
         await put(first, b"old.")
         mine = await open_file(first)
@@ -181,7 +181,7 @@ async def test_large_files(autojump_clock, cluster, on, small):
 
 
 async def second_half(mount, data):
-    """Replace it by this."""
+    """Replace everything after the first 300 KiB of the file with ``data``."""
     handle = await open_file(mount)
     inode = (await mount.lookup(ROOT, b"file")).attributes.inode
     await mount.setattr(inode, NewAttributes(size=300 * KIB), handle)
@@ -203,8 +203,8 @@ async def test_large_files_in_a_volume(autojump_clock, cluster, on):
         await close(second, handle)
 
 
-async def test_nobody_ever_sees_a_part(autojump_clock, cluster, on, small):
-    """While one publishes again and again, another one opens."""
+async def test_no_reader_sees_a_partial_version(autojump_clock, cluster, on, small):
+    """One mount publishes repeatedly while other mounts open the file."""
     with small():
         async with on("afs", "afs", "strict") as (writer, reader, strict):
             await put(writer, b"\0" * 300 * KIB)
@@ -228,7 +228,7 @@ async def test_nobody_ever_sees_a_part(autojump_clock, cluster, on, small):
 
 
 async def test_a_file_that_changes_all_the_time(autojump_clock, cluster, on, small):
-    """In the end, who changes it waits until it was fetched."""
+    """Eventually the writer is blocked until the fetch completes."""
     with small():
         async with on("uncached", "afs") as (writer, reader):
             inode, handle = await new_file(writer, b"x" * 700 * KIB)
@@ -247,7 +247,7 @@ async def test_a_file_that_changes_all_the_time(autojump_clock, cluster, on, sma
             await close(reader, opened.handle)
 
 
-async def test_who_cannot_get_a_part_does_not_fetch_the_rest(autojump_clock, cluster, on):
+async def test_a_failed_fetch_of_one_part_stops_the_rest(autojump_clock, cluster, on):
     async with on("nfs", "afs") as (first, second):
         inode = await put(first, bytes(MIB))  # in a chunk: a file that is all hole needs no fetch
         await first.setattr(inode, NewAttributes(size=40 * MIB), None)
@@ -267,9 +267,11 @@ async def test_who_cannot_get_a_part_does_not_fetch_the_rest(autojump_clock, clu
         assert sorted(fetched) == [at * MIB for at in range(4)], "what was under way by then"
 
 
-async def test_what_a_shell_does(autojump_clock, cluster, on):
-    """It opens with O_TRUNC, closes a second descriptor, then somebody writes: nobody sees the file
-    empty meanwhile. What is left empty is published in the end."""
+async def test_shell_redirection(autojump_clock, cluster, on):
+    """A shell opens with O_TRUNC and closes a duplicate descriptor before the command writes.
+
+    No other client sees the file empty in between. A file that stays empty is published at the end.
+    """
     async with on("afs", "afs") as (first, second):
         await put(first, b"old")
         handle = await open_file(first, flags=os.O_WRONLY | os.O_TRUNC)
@@ -346,7 +348,7 @@ async def test_what_was_synced_is_published_after_a_crash(autojump_clock, cluste
                 await mount.write(handle, 0, b"not")
             assert await_nothing(cluster, b"first")
             disk.crash(SimulatedRandomness("crash"))
-            mount.containers.all_changed = list  # it is dead: it publishes nothing
+            mount.containers.all_changed = list  # a crashed mount publishes nothing
         nursery.cancel_scope.cancel()
     async with on("nfs") as other:
         await put_again(other, b"another's", b"changed")
@@ -374,7 +376,7 @@ async def test_fsync_may_publish(autojump_clock, cluster, on):
         await close(mount, handle)
 
 
-async def test_appends_of_all_are_kept(autojump_clock, cluster, on):
+async def test_appends_of_all_clients_are_preserved(autojump_clock, cluster, on):
     async with on("afs", "afs", "nfs") as mounts:
         await put(mounts[0], b"")
         handles = [await open_file(mount, flags=os.O_WRONLY | os.O_APPEND) for mount in mounts]
@@ -395,10 +397,10 @@ async def test_appends_of_all_are_kept(autojump_clock, cluster, on):
 @pytest.mark.parametrize("start", [b"", b"begun anew"])
 @pytest.mark.parametrize("length", [20, 3_000])
 @pytest.mark.parametrize("mode", ["nfs", "uncached", "strict", "afs", "the same mount"])
-async def test_a_log_that_is_replaced_here_begins_anew(
+async def test_appends_continue_at_the_new_end_of_a_replaced_log(
     autojump_clock, cluster, on, mode, length, start
 ):
-    """Whoever appends to it, by ``: > log`` or ``echo begun anew > log``."""
+    """The log is replaced by ``: > log`` or ``echo begun anew > log``, whichever mount appends."""
     is_same = mode == "the same mount"
     async with on("nfs" if is_same else mode, "afs") as (another, other):
         writer = other if is_same else another
@@ -536,7 +538,7 @@ async def test_emptying_an_empty_file_sets_its_times(autojump_clock, cluster, on
                 assert after.ctime_ns >= before.ctime_ns + 10**9
 
 
-async def test_a_file_that_is_made_is_not_emptied(autojump_clock, cluster, on):
+async def test_a_newly_created_file_is_not_truncated(autojump_clock, cluster, on):
     async with on("afs") as mount:
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
         _, opened = await mount.create(ROOT, b"file", 0o644, flags, ME)
@@ -559,7 +561,7 @@ async def test_holes(autojump_clock, cluster, on):
         assert await read_file(second) == b"a\0\0def\0\0\0\0"
 
 
-async def test_what_cannot_be_published_is_told_once(autojump_clock, cluster, on):
+async def test_a_failed_publish_is_reported_once(autojump_clock, cluster, on):
     async with on("afs") as mount:
         inode, handle = await new_file(mount, b"lost")
         full = TideError(Code.NO_SPACE, "no room")
@@ -572,7 +574,7 @@ async def test_what_cannot_be_published_is_told_once(autojump_clock, cluster, on
         assert await read_file(mount) == b""
 
 
-async def test_an_unlinked_file_works_on(autojump_clock, cluster, on):
+async def test_an_unlinked_file_remains_usable(autojump_clock, cluster, on):
     async with on("afs", "afs") as (first, second):
         await put(first, b"here")
         mine, theirs = await open_file(first), await open_file(second)

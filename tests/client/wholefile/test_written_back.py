@@ -1,4 +1,4 @@
-"""Session semantics where a mount has a directory for itself: closes that ask nobody."""
+"""Session semantics under a directory write lease: closes that send no requests."""
 
 import os
 from contextlib import suppress
@@ -26,7 +26,7 @@ def calls(cluster):
 
 
 async def has_alone(mount):
-    """Who changes a directory again and again has it alone soon."""
+    """Acquire a write lease on the root by changing the directory repeatedly."""
     while not mount.vfs.attributes.has_write_lease(ROOT):
         await mount.mknod(ROOT, b"first", Kind.FILE, 0o644, 0, ME)
         await mount.unlink(ROOT, b"first")
@@ -38,7 +38,7 @@ async def has_alone(mount):
 
 
 def make(mount, data, *, flags=RW, **new):
-    """A file, written and closed; its inode."""
+    """Create, write and close a file, and return its inode number."""
     known, opened = mount.known_to_answer("create", ROOT, b"file", 0o644, flags | os.O_CREAT, ME)
     inode = known.attributes.inode
     assert mount.known_to_answer("write", opened.handle, 0, data) == len(data)
@@ -57,7 +57,7 @@ def read(mount, inode):
 
 
 @pytest.mark.parametrize("data", [SMALL, LARGE], ids=["small", "large"])
-async def test_a_close_asks_nobody(autojump_clock, cluster, on, data):
+async def test_a_close_sends_no_request(autojump_clock, cluster, on, data):
     async with on("afs", "afs", write_back=True) as (mount, other):
         await has_alone(mount)
         inode = make(mount, data, mtime_ns=5)
@@ -69,7 +69,7 @@ async def test_a_close_asks_nobody(autojump_clock, cluster, on, data):
         assert cluster.content(inode) == data
         assert cluster.state.attributes(inode).mtime_ns == 5
         assert cluster.state.attributes(inode) == shown
-        await mount.getattr(inode, None)  # which is promised anew
+        await mount.getattr(inode, None)  # acquires a new lease
         assert read(mount, inode) == data
 
 
@@ -89,7 +89,7 @@ async def test_what_is_appended_afterwards_is_seen(autojump_clock, cluster, on):
             await mount.unlink(ROOT, b"file")
 
 
-async def test_what_is_synced_has_its_name(autojump_clock, cluster, on):
+async def test_a_synced_file_has_its_name_on_the_servers(autojump_clock, cluster, on):
     async with on("afs", write_back=True) as mount:
         await has_alone(mount)
         known, opened = await mount.create(ROOT, b"file", 0o644, RW, ME)
@@ -101,7 +101,7 @@ async def test_what_is_synced_has_its_name(autojump_clock, cluster, on):
 
 
 async def test_what_is_synced_is_published_after_a_crash(autojump_clock, cluster, on):
-    """Also when it takes the place of bytes of which no server knew."""
+    """This also applies if the synced data replaces data that was never written back."""
     disk = CrashDisk(SimulatedRandomness("cache"))
     async with on("afs", write_back=True, disk=disk) as mount:
         await has_alone(mount)
@@ -116,7 +116,7 @@ async def test_what_is_synced_is_published_after_a_crash(autojump_clock, cluster
 
 
 async def test_a_cached_file_is_named_when_the_servers_have_it(autojump_clock, cluster, on):
-    """Else another mount could come to the same data version with other bytes."""
+    """Otherwise another mount could reach the same data version with different contents."""
     disk = CrashDisk(SimulatedRandomness("cache"))
     async with on("afs", write_back=True, disk=disk) as mount:
         await has_alone(mount)
@@ -129,8 +129,8 @@ async def test_a_cached_file_is_named_when_the_servers_have_it(autojump_clock, c
         assert read(mount, inode) == SMALL
 
 
-async def test_what_is_refused_is_not_read_from_the_cache(autojump_clock, cluster, on):
-    """Somebody else comes to the data version that it would have had."""
+async def test_refused_data_is_not_read_from_the_cache(autojump_clock, cluster, on):
+    """Another client reaches the data version that the refused data would have had."""
     async with on("afs", "afs", write_back=True) as (mount, other):
         await has_alone(mount)
         inode = make(mount, SMALL)
