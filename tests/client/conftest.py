@@ -1,7 +1,7 @@
-"""A cluster without network for the vfs: the real state machine, chunks in dicts, faults on demand.
+"""An in-process cluster for the vfs: the real state machine, chunks in dicts, injected faults.
 
-Every call takes a moment before and after it is carried out, so that replies overtake each other.
-Time is trio's, which tests let run on by itself.
+Every call is delayed before and after it is executed, so that replies are reordered. The clock is
+trio's, which tests advance automatically.
 """
 
 import sys
@@ -72,7 +72,7 @@ class TrioClock:
 
 
 class FakeCluster:
-    """Shared by all mounts of a test."""
+    """The cluster that all mounts of a test share."""
 
     def __init__(self, seed=0):
         self.weather = Weather(seed)
@@ -91,8 +91,8 @@ class FakeCluster:
         self.place = ServerAddress(1, "here", ["unix:/nowhere"])
         self.sessions = 0
         self.metas = {}  # session -> FakeMeta
-        self.contested = Counter()  # inodes of which promises are being recalled
-        self.leases = {}  # inode -> {FakeMeta: whether it has it alone}
+        self.contested = Counter()  # inodes whose leases are being recalled
+        self.leases = {}  # inode -> {FakeMeta: whether it holds a write lease}
         self.clock_ns = START_NS
         self.apply(RaiseVersion(NEWEST))
         self.apply(FormatCluster("test", 1, 0o755, 0, 0))
@@ -161,8 +161,11 @@ class FakeCluster:
         self.apply(GrantChunk(known.handle, version, known.cut))
 
     def reserve(self, session, inode, index):
-        """Each session has chunks of its own: two that make a small file large at once carry the
-        same bytes over, and the later one's must not fall into a chunk that was committed."""
+        """Reserve a chunk handle for one session.
+
+        Sessions never share a reservation. Two sessions that grow an inline file concurrently both
+        copy the inline data to a chunk, and the later copy must not land in a committed chunk.
+        """
         key = (session, inode, index)
         handle = self.reserved.get(key)
         if handle is None:
@@ -173,7 +176,7 @@ class FakeCluster:
         return handle
 
     def crash_machine(self):
-        """The chunkserver's machine loses what was not synced, and no grant is good any more."""
+        """Crash the chunkserver's machine: unsynced data is lost and all grants become invalid."""
         for chunk in self.chunks.values():
             if chunk.data != chunk.synced:
                 chunk.lost = max(chunk.version, chunk.lost)
@@ -182,7 +185,7 @@ class FakeCluster:
         self.granted.clear()
 
     def content(self, inode):
-        """What a new reader would see, asked without any client."""
+        """Return the contents that a new reader would see, without using a client."""
         attributes, inline = self.state.content(inode)
         data = bytearray(attributes.size)
         if inline is not None:
@@ -200,18 +203,18 @@ class FakeCluster:
 
 
 def needs_session(request):
-    """Whether the servers refuse it when the session is over."""
+    """Return whether the servers refuse the request after its session has ended."""
     return isinstance(request, meta.Change | locks.GetSessionLocks) or (
         isinstance(request, meta.GetLayout) and request.write
     )
 
 
 class FakeMeta:
-    """MetaServers of one mount. ``leased``: it is promised what it is told."""
+    """The ``MetaServers`` of one mount. With ``leased``, replies grant leases."""
 
     def __init__(self, cluster, *, leased=False):
         self.leased = leased
-        self.contested = 0  # so many replies promise nothing, as if somebody changed it just then
+        self.contested = 0  # number of replies that grant no lease, as during a concurrent change
         self.counters = Counters()
         self.cluster = cluster
         self.session = cluster.open_session()
@@ -219,7 +222,7 @@ class FakeMeta:
         self.held = {}
         self.reservations = set()
         self.events = None
-        self.deaf = False  # notices are lost
+        self.deaf = False  # drop notifications
         self.may_write = set()  # chunks that were granted
         self.lease_until_ns = 1 << 62
         self.is_linked = True
@@ -249,7 +252,7 @@ class FakeMeta:
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def expire_session(self):
-        """The session expires, but we do not know yet."""
+        """Expire the session without notifying the client."""
         cluster = self.cluster
         cluster.metas.pop(self.session, None)
         cluster.apply(EndSession(self.session, expired=True))
@@ -258,7 +261,7 @@ class FakeMeta:
         self.may_write.clear()
 
     def lose_session(self):
-        """The session expired, and there is a new one."""
+        """Expire the session, notify the client and open a new session."""
         cluster = self.cluster
         if self.session in cluster.metas:
             self.expire_session()
@@ -317,7 +320,7 @@ class FakeMeta:
             reply, content = self.answer(request, b"".join(payload))
         if self.leased and not changes and reply_set(reply):
             reply = self.lease(request, reply)
-        # With promises the order of replies and recalls counts: this stands for one connection.
+        # With leases, replies and recalls must stay in order, as on a single connection.
         if self.leased:
             await trio.lowlevel.checkpoint()
         else:
@@ -331,7 +334,8 @@ class FakeMeta:
             raise TideError(Code.WOULD_BLOCK, "held")
 
     async def recall_others(self, inodes, *, alone):
-        """``alone``: from who has it alone, only. Whether anybody had."""
+        """Recall other clients' leases, only write leases if ``alone``. Return whether any
+        existed."""
         recalled = False
         for inode in inodes:
             for other, has_alone in list(self.cluster.leases.get(inode, {}).items()):
@@ -402,7 +406,7 @@ class FakeMeta:
         return Nodes([inode.attributes() for inode in found if inode is not None])
 
     def free(self, inodes, _scoped):
-        """Those that nobody else is promised."""
+        """Return the attributes of the inodes on which no other client holds a lease."""
         leases, state = self.cluster.leases, self.cluster.state
         found = [one for one in inodes if not leases.get(one, {}).keys() - {self}]
         return self.confirmed([one for one in found if not state.is_limited(one)])
@@ -416,7 +420,7 @@ class FakeMeta:
         return reply, b"" if inline is None or same else inline
 
     def contents(self, request):
-        """Of files that nobody else has alone."""
+        """Return the inline data of the files on which no other client holds a write lease."""
         leases, state = self.cluster.leases, self.cluster.state
         found, payload = Contents([], []), b""
         for inode in request.inodes:
@@ -482,7 +486,7 @@ class FakeMeta:
 
 
 class Kernel:
-    """Notes what it is told to forget."""
+    """A fake kernel that records invalidations."""
 
     leases = None
     reads_files = False
@@ -504,12 +508,12 @@ class Kernel:
 
 
 async def settled(answer):
-    """What a driver does with an answer."""
+    """Await the result if it is awaitable, as a driver does."""
     return await answer if hasattr(answer, "__await__") else answer
 
 
 def show_parts(vfs):
-    """Tests look into these, by short names."""
+    """Expose internal components to tests under short attribute names."""
     core, metadata = vfs.core, vfs.core.metadata
     vars(vfs).update(
         attributes=metadata.attributes,
@@ -529,10 +533,10 @@ def show_parts(vfs):
 
 
 class Mount:
-    """One vfs on the cluster, with the driver's part played by the test."""
+    """One vfs on the cluster. The test acts as the driver."""
 
     def __init__(self, cluster, mode, nursery, containers=None, *, write_back=False, **options):
-        """``write_back``: changes may be made here first, which most tests do not expect."""
+        """``write_back`` enables the write-back log, which most tests do not expect."""
         options["write_back"] = write_back
         self.cluster = cluster
         self.meta = FakeMeta(cluster, leased=MODES[mode].leases)
@@ -556,7 +560,7 @@ class Mount:
         return call
 
     def known_to_answer(self, name, *arguments):
-        """The answer of a method that must not need to wait."""
+        """Call a vfs method and assert that it returns without blocking."""
         answer = getattr(self.vfs, name)(*arguments)
         assert not hasattr(answer, "__await__"), f"{name} had to go out"
         return answer
@@ -564,8 +568,10 @@ class Mount:
 
 @asynccontextmanager
 async def mounted(cluster, *modes, disk=None, **options):
-    """Mounts in these modes, closed in good order; then the state is checked. ``disk``: where one
-    of them keeps files, if its mode does."""
+    """Yield mounts in the given modes, then close them cleanly and check the state.
+
+    ``disk`` holds the file cache of a mount whose mode has one.
+    """
     async with trio.open_nursery() as nursery:
         mounts = []
         for mode in modes:
@@ -596,7 +602,7 @@ SMALL = {
 
 @contextmanager
 def small_limits():
-    """Files of some hundred KiB cross all borders: of chunks, of blocks, of what may be dirty."""
+    """Lower the limits so that a few hundred KiB exceed the chunk, block and dirty data sizes."""
     with pytest.MonkeyPatch.context() as patch:
         for name, module in list(sys.modules.items()):
             if name.startswith(("tidefs.client.", "tidefs.metaserver.")):
@@ -614,7 +620,7 @@ def small():
 
 @pytest.fixture
 def new_cluster():
-    """What makes a cluster, for tests that need many."""
+    """The cluster factory, for tests that need several clusters."""
     return FakeCluster
 
 
@@ -631,5 +637,5 @@ def mount_on():
 
 @pytest.fixture
 def on(cluster):
-    """``mount_on`` for the one cluster of the test."""
+    """``mount_on``, bound to the test's cluster."""
     return partial(mounted, cluster)

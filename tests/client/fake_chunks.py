@@ -1,4 +1,4 @@
-"""The only chunkserver in tests of the vfs: chunks in a dict, and what goes wrong on the way."""
+"""The single chunkserver of the vfs tests: chunks in a dict, with injected faults."""
 
 import random
 from functools import partial
@@ -23,12 +23,12 @@ class Chunk:
 
 
 class Weather:
-    """How long things take, and what goes wrong."""
+    """Simulated latencies and injected failures."""
 
     def __init__(self, seed=0):
         self.random = random.Random(seed)
         self.slowest_s = 0.01
-        self.write_failures = []  # errors for the next writes, None: let it pass
+        self.write_failures = []  # errors for the next writes; None means success
         self.sync_failures = []
         self.clone_failures = []
         self.read_failures = []
@@ -40,7 +40,7 @@ class Weather:
 
 
 class FakeChunks:
-    """ChunkServers of one mount. A payload is checked when it arrives: it must not have changed."""
+    """The ``ChunkServers`` of one mount. Asserts that a payload does not change in flight."""
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -64,7 +64,7 @@ class FakeChunks:
         return [piece, bytes(length - len(piece))]
 
     def start_read(self, place, offset, length, version):
-        """Sometimes something has to be waited for first."""
+        """Randomly decline the fast path, as when the read would have to wait first."""
         if self.cluster.weather.random.random() < 0.3:
             return None
         answer = Future(lambda: None)
@@ -80,7 +80,7 @@ class FakeChunks:
         return answer
 
     def start_write(self, place, offset, buffers, fence, also, done):
-        """Sometimes something has to be waited for first."""
+        """Randomly decline the fast path, as when the write would have to wait first."""
         if self.cluster.weather.random.random() < 0.3:
             return False
 

@@ -30,16 +30,16 @@ from tidefs.tests.sim.wire import split
 CLUSTER = "0123456789abcdef"
 
 SILENCE = "silence"
-"""An answer that never comes."""
+"""The server never replies."""
 CUT = "cut"
-"""The connection is closed instead of an answer."""
+"""The server closes the connection instead of replying."""
 
 Answer = Message | tuple[Message, bytes] | TideError | str
 Rule = Callable[[Request[Any]], Answer | None]
 
 
 class Group:
-    """What the metaservers of a world agree on, or each for itself: see ``FakeMeta.view``."""
+    """The state of the Raft group, shared or private to one member: see ``FakeMeta.view``."""
 
     def __init__(self, term: int = 0, leader: int = 0, commit_index: int = 0) -> None:
         self.term = term
@@ -48,18 +48,18 @@ class Group:
         self.places: list[ServerAddress] = []
 
     def elect(self, meta: "FakeMeta | None") -> None:
-        """It leads, in a new term; None: nobody knows who does."""
+        """Make ``meta`` the leader in a new term. None means that no leader is known."""
         self.term += 1
         self.leader = meta.server if meta is not None else 0
 
     def consist_of(self, *metas: "FakeMeta") -> None:
-        """These are the members from now on."""
+        """Set the members of the group."""
         self.commit_index += 1
         self.places = [meta.place for meta in metas]
 
 
 class World:
-    """One simulated network, in fair weather unless the test says otherwise."""
+    """One simulated network, without faults unless the test injects them."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self.postman = Postman()
@@ -74,7 +74,7 @@ class World:
 
 
 class Fake:
-    """One server. Rules are asked in turn for an answer, the last one added first."""
+    """One server. Its rules are tried in turn for a reply, most recently added first."""
 
     def __init__(
         self, world: World, host: str, role: str, server: int, cluster: str = CLUSTER
@@ -90,7 +90,7 @@ class Fake:
         self._identity = Identity(cluster, role, server)
         self._network: HostNetwork | None = None
         self.refuses: TideError | None = None
-        """What everybody gets who connects, if that is not None."""
+        """If set, the error with which every connection is refused."""
         self._peers: list[Peer] = []
         self._scope = trio.CancelScope()
 
@@ -117,7 +117,7 @@ class Fake:
         self._peers.append(peer)
 
     def stop(self) -> None:
-        """As kill -9."""
+        """Stop the server as ``kill -9`` does."""
         self._scope.cancel()
         assert self._network is not None
         self._network.kill(machine=False)
@@ -158,7 +158,7 @@ class Fake:
         return None
 
     def of(self, kind: type[Request[Any]]) -> list[Any]:
-        """The requests of one kind that came."""
+        """Return the received requests of one type."""
         return [request for request in self.requests if isinstance(request, kind)]
 
     def mutations_of(self, kind: type[Request[Any]]) -> list[Mutation | None]:
@@ -167,9 +167,9 @@ class Fake:
 
 
 class FakeMeta(Fake):
-    """A metaserver that knows about sessions and answers the rest by its rules.
+    """A metaserver that implements sessions and answers other requests by its rules.
 
-    The first one that is started leads, until another one is elected.
+    The first metaserver to start is the leader until another is elected.
     """
 
     def __init__(
@@ -184,11 +184,11 @@ class FakeMeta(Fake):
         server = server or int.from_bytes(host.encode()[:7])
         super().__init__(world, host, METASERVER, server, cluster)
         self.view = world.group if view is None else view
-        """What it knows of the group: a world of its own when it is cut off."""
+        """This member's view of the group; a private one when the member is partitioned."""
         self.silent = False
-        """It stands still: no answer to anything, and its connections stay open."""
+        """Whether the server is stalled: it sends no replies, but its connections stay open."""
         self.asked = 0
-        """How often it was asked who it is."""
+        """The number of ``GetMember`` requests that were answered."""
         self.sessions: dict[bytes, int] = {}
         self.alive: set[int] = set()
         self.slots = 4
@@ -208,7 +208,7 @@ class FakeMeta(Fake):
         incoming.reply(self.status())
 
     def tell_members(self) -> None:
-        """As a leader does when they have changed."""
+        """Notify the clients of the membership, as a leader does after a change."""
         for peer in self._peers:
             peer.notify(MembersAre(self.status()))
 
@@ -257,6 +257,6 @@ def always(kind: type[Request[Any]], answer: Answer) -> Rule:
 
 
 async def until(condition: Callable[[], object]) -> None:
-    """Wait, in virtual time, for what a server has seen."""
+    """Wait, in virtual time, until the condition is true."""
     while not condition():  # noqa: ASYNC110 - the servers are not told who waits
         await trio.sleep(0.01)

@@ -1,4 +1,4 @@
-"""What only the garbage collector could free: objects that hold each other in a circle."""
+"""Detection of reference cycles, which only the garbage collector can free."""
 
 import gc
 from collections.abc import Callable, Iterator
@@ -8,7 +8,7 @@ from typing import Any
 
 @contextmanager
 def garbage() -> Iterator[Callable[..., list[Any]]]:
-    """Afterwards, what it gives tells which objects of some classes were left inside."""
+    """Yield a function that, after the block, lists the cyclic garbage of the given classes."""
     found: list[Any] = []
     gc.collect()
     gc.disable()

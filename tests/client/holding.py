@@ -1,4 +1,4 @@
-"""A metaserver that holds its answers back, and who waits for them: for tests of flights."""
+"""A metaserver that withholds replies, and helpers that await them, for in-flight tests."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -33,7 +33,7 @@ UNNAMED = CreateUnnamed(1, 0o600, 0, 0, 0, True)
 
 
 class Holding(FakeMeta):
-    """Answers what it is told to hold only when the test says so."""
+    """Withholds the replies to the request types in ``holds`` until the test sends them."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -60,7 +60,7 @@ class Holding(FakeMeta):
 
 @asynccontextmanager
 async def linked(timeout_ms: int | None = None) -> AsyncIterator[tuple[Holding, MetaClient]]:
-    """A server, and a client that has its session there."""
+    """Yield a server and a client that has a session with it."""
     async with trio.open_nursery() as nursery:
         world = World(nursery)
         meta = await Holding(world).start()
@@ -75,7 +75,7 @@ async def linked(timeout_ms: int | None = None) -> AsyncIterator[tuple[Holding, 
 
 
 class Heard:
-    """What flights were told."""
+    """Collects the results of in-flight requests."""
 
     def __init__(self):
         self.all = []

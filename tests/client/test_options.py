@@ -44,7 +44,7 @@ NEVER = AccessTimes.NEVER
         ),
     ],
 )
-def test_what_is_understood(texts, expected):
+def test_valid_options(texts, expected):
     assert parse_options(texts) == MountOptions()._replace(**expected)
 
 
@@ -81,7 +81,7 @@ def test_the_mode_may_be_given_twice_if_it_is_the_same():
         ("soft,timeout=5s,timeout=6s", ["timeout", "5s"]),
     ],
 )
-def test_what_is_refused_in_words(text, said):
+def test_invalid_options_are_refused_with_an_explanation(text, said):
     with pytest.raises(TideError) as failed:
         parse_options([text])
     assert failed.value.code is Code.INVALID
