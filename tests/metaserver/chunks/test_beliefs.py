@@ -1,5 +1,8 @@
-"""Several sessions read, change and claim a few inodes at random, and come back on new connections:
-nobody ever believes what is not so, though questions, changes and recalls of all of them cross."""
+"""Randomised test of cache coherence between sessions.
+
+Several sessions read, change and acquire write leases on a few inodes, and reconnect. No session
+ever caches stale data, although their reads, changes and recalls interleave.
+"""
 
 import random
 
@@ -17,24 +20,24 @@ from ..live import Metaserver
 
 NAMES = [b"a", b"b", b"c", b"d"]
 PASSING = [b"e", b"f"]
-"""Names that come and go."""
+"""Names that are created and removed during the test."""
 STEPS = 150
 AT_ONCE = 6
 
 
 class Believer(LeaseHolder):
-    """Learns of replies as they come in, in the order of the connection."""
+    """A lease holder that processes replies in the order in which they arrive."""
 
     def __init__(self, server):
         super().__init__(server)
         self.others = []
         self.alone = {}
-        """Inodes that are held alone, and their ``change``."""
+        """The ``change`` of each inode on which this session holds a write lease."""
         self.is_back = trio.Event()
         self.is_back.set()
 
     async def come_back(self):
-        """On a new connection. Until the server may know of it, all is believed still."""
+        """Resume on a new connection. The cache stays valid until the server may have noticed."""
         self.is_back = trio.Event()
         self.peer.close("for another one")
         self.alone.clear()
@@ -53,14 +56,14 @@ class Believer(LeaseHolder):
         incoming.reply(Done())
 
     def check_others(self, attributes):
-        """Of what was changed by this session: whoever believes anything, believes this."""
+        """Check that no other session caches a version older than this session's change."""
         for other in self.others:
             believed = other.believed.get(attributes.inode, attributes.change)
             assert believed >= attributes.change, "a promise was broken"
 
 
 class Asker:
-    """One of the things that a session does at the same time."""
+    """One of the concurrent request streams of a session."""
 
     def __init__(self, who, slot, seed, inodes):
         self.who = who
@@ -110,7 +113,7 @@ class Asker:
         await self.ask(Claim(self.random.choice(self.inodes)))
 
     async def ask(self, request, mutation=None):
-        """Until it is answered, on whatever connection."""
+        """Send a request until it is answered, across reconnections."""
         while not await self.request_once(request, mutation):
             await self.who.is_back.wait()
 
@@ -132,7 +135,7 @@ class Asker:
         return outcome[0]
 
     def take(self, request, reply):
-        """Look at an answer as it comes in; whether it is one."""
+        """Check a reply on arrival. Return False if the connection was lost instead."""
         if isinstance(reply, TideError):
             if reply.code not in (Code.NO_ENTRY, Code.EXISTS, Code.DISCONNECTED):
                 raise reply
@@ -140,10 +143,11 @@ class Asker:
         found = told(reply)
         if isinstance(request, meta.Change):
             for attributes in found:
-                # A Create may have found a file, which somebody changes who has not heard yet.
+                # A Create may return an existing file that another session is changing and has no
+                # reply for yet.
                 if not isinstance(request, meta.Create):
                     self.who.check_others(attributes)
-                # Its own promise goes on, with what it knows now.
+                # The session's own lease continues, with the new attributes.
                 if attributes.inode in self.who.believed:
                     before = self.who.believed[attributes.inode]
                     self.who.believed[attributes.inode] = max(before, attributes.change)
@@ -166,7 +170,7 @@ def told(reply):
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_nobody_believes_what_is_not_so(tmp_path, nursery, seed):
+async def test_no_session_caches_stale_data(tmp_path, nursery, seed):
     server = await Metaserver(tmp_path, nursery).start()
     sessions = [await Believer.begin(server) for _ in range(4)]
     inodes = [1, *[await sessions[0].create(name.decode()) for name in NAMES]]

@@ -1,4 +1,4 @@
-"""The keys of capabilities: who gets them, and when those that were given out end."""
+"""Capability keys: which chunkservers receive them, and when capabilities expire."""
 
 from types import SimpleNamespace
 
@@ -16,7 +16,7 @@ END_S = 1_000
 
 
 class State:
-    """As far as the keys depend on it."""
+    """The part of the state on which the keys depend."""
 
     def __init__(self):
         self.secured = True
@@ -33,7 +33,7 @@ class State:
 
 
 class Chunkservers:
-    """They note the keys that they are told."""
+    """Fake chunkservers that record the keys they receive."""
 
     def __init__(self):
         self.told = []
@@ -79,7 +79,7 @@ async def test_a_capability_outlives_one_change_of_keys(make, autojump_clock):
     assert is_valid(*capabilities.issue([PLACE], Right.READ), capabilities.keys)
 
 
-async def test_all_end_when_a_machine_loses_access(make, autojump_clock):
+async def test_all_capabilities_expire_when_a_machine_loses_access(make, autojump_clock):
     state = State()
     capabilities, servers, _ = make(state)
     (given,) = capabilities.issue([PLACE], Right.READ_WRITE)
@@ -91,7 +91,7 @@ async def test_all_end_when_a_machine_loses_access(make, autojump_clock):
     assert told.servers == []
 
 
-async def test_the_end_of_an_access_is_noticed(make, autojump_clock):
+async def test_expiry_of_an_access_is_detected(make, autojump_clock):
     state = State()
     capabilities, servers, clock = make(state)
     until_s = clock.wall_ns() // 10**9 + END_S
@@ -103,7 +103,7 @@ async def test_the_end_of_an_access_is_noticed(make, autojump_clock):
     assert servers.told[-1].servers == [7]
 
 
-async def test_a_chunkserver_that_does_not_take_them_has_to_register_again(make, autojump_clock):
+async def test_chunkserver_that_does_not_accept_keys_must_register_again(make, autojump_clock):
     capabilities, servers, _ = make(State())
     servers.outcome = TideError(Code.TIMED_OUT, "")
     capabilities.access_changed()
@@ -111,7 +111,7 @@ async def test_a_chunkserver_that_does_not_take_them_has_to_register_again(make,
     assert servers.closed
 
 
-async def test_there_are_none_while_everybody_may_use_the_cluster(make, autojump_clock):
+async def test_unsecured_cluster_has_no_capabilities(make, autojump_clock):
     state = State()
     state.secured = False
     capabilities, servers, _ = make(state)

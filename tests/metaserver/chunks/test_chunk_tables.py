@@ -1,4 +1,4 @@
-"""The leader's tables about chunks, and its plans: pure, so tried without a server."""
+"""The leader's chunk tables and planning functions, which are pure and need no server."""
 
 import random
 
@@ -16,7 +16,7 @@ from tidefs.metaserver.state.records import ChunkRecord
 # --- handles -------------------------------------------------------------------------------------
 
 
-def test_handles_are_asked_for_before_they_run_out():
+def test_handles_are_requested_before_they_run_out():
     asked = []
     supply = HandleAllocator(lambda: asked.append(True), low=3)
     supply.add(100, 5)
@@ -30,7 +30,7 @@ def test_handles_are_asked_for_before_they_run_out():
     assert [supply.take() for _ in range(2)] == [104, 200]
 
 
-def test_versions_rise_within_a_term_and_with_it():
+def test_versions_increase_within_and_across_terms():
     early, late = VersionCounter(3), VersionCounter(4)
     versions = [early.next(), early.next(), late.next(), late.next()]
     assert versions == sorted(set(versions))
@@ -53,7 +53,7 @@ def test_each_session_has_reservations_of_its_own():
     assert len(reservations) == 0
 
 
-def test_what_one_has_committed_nobody_has_reserved_any_more():
+def test_commit_drops_all_reservations_of_the_chunk_index():
     reservations = Reservations()
     reservations.reserve(1, 10, 0, 500)
     reservations.reserve(1, 10, 1, 501)
@@ -73,7 +73,7 @@ def candidates(count, hosts=None, free=10 * GIB):
     return [Candidate(n, f"h{n % (hosts or count)}", 20 * GIB, free) for n in range(1, count + 1)]
 
 
-def test_copies_go_to_distinct_hosts_first():
+def test_replicas_are_placed_on_distinct_hosts_first():
     chance = random.Random(1)
     for _ in range(50):
         chosen = place(candidates(6, hosts=3), 4, chance.randrange)
@@ -94,14 +94,14 @@ def test_a_small_disk_is_full_when_a_twentieth_is_left():
     assert not Candidate(1, "h", 0, 0).has_space
 
 
-def test_more_space_draws_more_chunks():
+def test_servers_with_more_space_receive_more_chunks():
     two = [Candidate(1, "a", 90 * GIB, 80 * GIB), Candidate(2, "b", 90 * GIB, 20 * GIB)]
     chance = random.Random(1)
     first = [place(two, 1, chance.randrange)[0] for _ in range(1_000)]
     assert 700 < first.count(1) < 900
 
 
-def test_the_same_luck_gives_the_same_place():
+def test_same_seed_gives_same_placement():
     def draw(order):
         return place(order, 3, random.Random(5).randrange)
 
@@ -119,7 +119,7 @@ def known(*numbers):
     return servers
 
 
-def test_a_report_replaces_the_list_but_not_what_came_meanwhile():
+def test_report_replaces_the_list_but_retains_concurrent_updates():
     servers = known(1)
     servers.holds(1, 10, Replica(5, True))
     servers.holds(1, 11, Replica(5, True))
@@ -131,7 +131,7 @@ def test_a_report_replaces_the_list_but_not_what_came_meanwhile():
     assert [h for h in (10, 11, 12) if servers.holders(h)] == [10, 12]
 
 
-def test_the_best_copies_that_are_up_are_good():
+def test_best_available_replicas_count_as_good():
     servers = known(1, 2, 3)
     for number, version, clean in [(1, 5, True), (2, 4, True), (3, 6, False)]:
         servers.holds(number, 10, Replica(version, clean))
@@ -143,7 +143,7 @@ def test_the_best_copies_that_are_up_are_good():
     assert servers.intact(10, 5) == []
 
 
-def test_who_says_nothing_is_silent():
+def test_server_without_heartbeat_or_report_is_silent():
     servers = known(1, 2)
     servers.heartbeat(1, 0, 0, 90)
     assert servers.silent(150) == [2]
@@ -171,19 +171,19 @@ def holding(versions):
     return servers
 
 
-def test_a_chunk_with_all_its_copies_needs_nothing():
+def test_fully_replicated_chunk_needs_no_repair():
     servers = holding({1: 5, 2: 5, 3: 6})
     assert need_of(10, 5, servers.holders(10), 3, nobody) is None
 
 
-def test_copies_that_are_stale_or_damaged_are_of_no_use():
+def test_stale_and_damaged_replicas_are_unusable():
     servers = holding({1: 5, 2: 4, 3: 5})
     servers.damaged(3, 10, Damage(5, 0))
     need = need_of(10, 5, servers.holders(10), 3, nobody)
     assert (need.available, need.missing, need.unusable, need.holders) == (1, 2, (2, 3), (1,))
 
 
-def test_damaged_copies_are_put_together_where_there_are_no_others():
+def test_damaged_replicas_are_combined_if_no_intact_replica_exists():
     servers = holding({1: 5, 2: 5, 3: 5, 4: 4})
     for number in (1, 2, 3):
         servers.damaged(number, 10, Damage(5, number))
@@ -195,7 +195,7 @@ def test_damaged_copies_are_put_together_where_there_are_no_others():
     assert need_of(10, 5, servers.holders(10), 3, nobody).available == 0, "a stale one is no help"
 
 
-def test_who_is_only_restarted_is_waited_for():
+def test_repair_waits_for_a_restarting_server():
     servers = holding({1: 5, 2: 5, 3: 5})
     servers.disconnected(3, 0)
     assert need_of(10, 5, servers.holders(10), 3, everybody) is None
@@ -203,7 +203,7 @@ def test_who_is_only_restarted_is_waited_for():
     assert (need.available, need.missing, need.unusable) == (2, 1, ())
 
 
-def test_who_has_not_told_all_it_holds_may_have_a_copy():
+def test_server_with_incomplete_report_may_hold_a_replica():
     servers = holding({1: 5, 2: 5})
 
     def register(number):
@@ -227,7 +227,7 @@ def orders_for(needs, servers, running=None, total=4, each=2):
     return next_copies(needs, servers, running or {}, total, each, random.Random(1).randrange)
 
 
-def test_the_chunk_with_fewest_copies_comes_first():
+def test_chunk_with_fewest_replicas_is_repaired_first():
     servers = holding({1: 5, 2: 5})
     two = need_of(10, 5, servers.holders(10), 3, nobody)
     one = two._replace(available=1, missing=2, handle=11, holders=(1,))
@@ -237,7 +237,7 @@ def test_the_chunk_with_fewest_copies_comes_first():
     assert all(order.target in (3, 4) for order in orders if order.handle == 10)
 
 
-def test_copies_under_way_bound_new_ones():
+def test_copies_in_progress_limit_new_copies():
     servers = holding({1: 5, 2: 5})
     need = need_of(10, 5, servers.holders(10), 3, nobody)
     assert orders_for([need], candidates(3), {3: 2}) == []
@@ -245,7 +245,7 @@ def test_copies_under_way_bound_new_ones():
     assert orders_for([need], candidates(3), {3: 1}) == [CopyOrder(10, 3, False)]
 
 
-def test_a_useless_copy_is_replaced_when_there_is_no_other_place():
+def test_unusable_replica_is_replaced_if_no_other_server_is_available():
     servers = holding({1: 5, 2: 5, 3: 4})
     need = need_of(10, 5, servers.holders(10), 3, nobody)
     assert orders_for([need], candidates(3)) == [CopyOrder(10, 3, True)]
@@ -261,7 +261,7 @@ def known_of(servers, record=None, *, reserved=False, granted=(), wanted=3):
     )
 
 
-def test_what_nobody_knows_is_garbage_after_a_while():
+def test_unknown_chunk_is_garbage_after_the_grace_period():
     servers = holding({1: 5})
     reclaimer = GarbageCollector(grace_ns=100)
 
@@ -279,7 +279,7 @@ RECORD = ChunkRecord(1, 0, 5, -1, 0)
 
 
 def garbage_of(servers, **options):
-    """The servers that may delete their copy."""
+    """Return the servers that may delete their replica."""
     known = known_of(servers, RECORD, **options)
     return [
         server.server
@@ -288,14 +288,14 @@ def garbage_of(servers, **options):
     ]
 
 
-def test_copies_of_no_use_are_garbage_when_there_are_enough_others():
+def test_unusable_replicas_are_garbage_if_enough_others_exist():
     servers = holding({1: 4, 2: 5, 3: 5, 4: 5})
     servers.damaged(4, 10, Damage(5, 0))
     assert garbage_of(servers, wanted=3) == []
     assert garbage_of(servers, wanted=2) == [1, 4]
 
 
-def test_of_too_many_copies_the_one_on_the_fullest_server_goes():
+def test_surplus_replica_on_the_fullest_server_is_deleted():
     servers = holding({1: 5, 2: 5, 3: 5, 4: 5})
     servers.heartbeat(3, 20 * GIB, 1 * GIB, 0)
     assert garbage_of(servers, wanted=4) == []

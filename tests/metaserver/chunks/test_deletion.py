@@ -1,4 +1,4 @@
-"""Chunkservers are told to delete chunks in pieces, so that nobody else waits for all of them."""
+"""Chunks are deleted in batches, so that a large deletion does not block other tasks."""
 
 from itertools import pairwise
 from types import SimpleNamespace
@@ -49,8 +49,10 @@ def place():
 
 
 async def most_between_looks(work):
-    """By how much ``work`` changes at most from one turn to the next one but one. (In a turn trio
-    runs the tasks in any order.) Until nothing happens any more."""
+    """Return the largest change of ``work()`` between two polls, polling until it is stable.
+
+    Two scheduler rounds can lie between polls, because trio runs the tasks of a round in any order.
+    """
     seen = [work()]
     while len(seen) < 5 or seen[-1] != seen[-5]:
         await trio.lowlevel.checkpoint()
@@ -58,7 +60,7 @@ async def most_between_looks(work):
     return max(abs(after - before) for before, after in pairwise(seen))
 
 
-async def test_one_piece_is_sent_in_each_turn(place, nursery):
+async def test_one_batch_is_sent_per_scheduler_round(place, nursery):
     nursery.start_soon(place.deletion.run)
     place.deletion.delete(MANY)
     assert await most_between_looks(lambda: len(place.peers[1].posted)) <= 2
@@ -67,7 +69,7 @@ async def test_one_piece_is_sent_in_each_turn(place, nursery):
         assert [handle for handle, _ in told] == list(MANY)
 
 
-async def test_one_answer_is_noted_in_each_turn(place, nursery):
+async def test_one_reply_is_processed_per_scheduler_round(place, nursery):
     nursery.start_soon(place.deletion.run)
     place.deletion.delete(MANY)
     await trio.testing.wait_all_tasks_blocked()
@@ -77,7 +79,7 @@ async def test_one_answer_is_noted_in_each_turn(place, nursery):
     assert place.held() == [0, 0]
 
 
-async def test_what_a_server_did_not_delete_is_still_there(place, nursery):
+async def test_replicas_remain_recorded_if_their_deletion_fails(place, nursery):
     nursery.start_soon(place.deletion.run)
     place.deletion.delete(MANY)
     await trio.testing.wait_all_tasks_blocked()
@@ -95,7 +97,7 @@ async def test_nothing_is_sent_after_the_term(place, nursery):
     assert not place.peers[1].posted
 
 
-def test_garbage_goes_at_once_and_only_up_to_its_version(place):
+def test_garbage_is_deleted_at_once_and_only_up_to_its_version(place):
     place.deletion.delete_on(1, [(handle, 5 - handle % 2) for handle in MANY])
     assert len(place.peers[1].posted) == 4
     place.peers[1].answer(Done())

@@ -1,4 +1,4 @@
-"""Sets of handles, beside Python's own."""
+"""``HandleSet``, compared with Python's ``set``."""
 
 import random
 
@@ -6,11 +6,11 @@ from tidefs.metaserver.chunks.handle_sets import HandleSet
 
 
 def some(chance):
-    """Handles near each other, and far away."""
+    """Return a mix of dense and sparse handles."""
     return [chance.choice((chance.randrange(3_000), chance.randrange(1 << 62))) for _ in range(50)]
 
 
-def test_it_holds_what_a_set_holds():
+def test_handle_set_matches_builtin_set():
     chance = random.Random(1)
     for _ in range(50):
         found, wanted = HandleSet(), set()
@@ -29,7 +29,7 @@ def test_it_holds_what_a_set_holds():
         assert (found.first() or None) == (found.first() if wanted else None)
 
 
-def test_whole_sets_are_joined_and_compared():
+def test_union_and_difference():
     chance = random.Random(2)
     for _ in range(50):
         one, two = some(chance), some(chance)
@@ -44,7 +44,7 @@ def test_whole_sets_are_joined_and_compared():
         assert (set(joined), len(joined)) == ({*one, *two}, len({*one, *two}))
 
 
-def test_they_are_taken_some_at_a_time():
+def test_take_removes_handles_in_batches():
     handles = set(some(random.Random(3)))
     found, taken = HandleSet(handles), []
     while part := found.take(7):
@@ -59,7 +59,7 @@ def test_they_are_taken_some_at_a_time():
     assert (len(found), list(found)) == (0, [])
 
 
-def test_a_part_of_a_set():
+def test_between_returns_a_range_of_handles():
     chance = random.Random(4)
     for _ in range(100):
         handles = set(some(chance))

@@ -1,4 +1,4 @@
-"""The table of replicas, beside a plain one."""
+"""The replica table, compared with a plain dictionary."""
 
 import random
 
@@ -21,7 +21,7 @@ def known():
 
 
 def check(servers, wanted):
-    """``wanted`` has the replicas by (server, handle)."""
+    """Compare the table with ``wanted``, which maps (server, handle) to a replica."""
     for handle in HANDLES:
         holders = [server for server in SERVERS if (server, handle) in wanted]
         assert [found.server for found in servers.holders(handle)] == holders
@@ -34,7 +34,7 @@ def check(servers, wanted):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_is_reported_is_known(seed):
+def test_single_updates_are_recorded(seed):
     chance, servers, wanted = random.Random(seed), known(), {}
     for _ in range(200):
         server, handle = chance.choice(SERVERS), chance.choice(HANDLES)
@@ -49,7 +49,7 @@ def test_whatever_is_reported_is_known(seed):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_comes_in_a_list_is_known(seed):
+def test_batch_reports_are_recorded(seed):
     chance, servers, wanted = random.Random(seed), known(), {}
     for _ in range(60):
         server = chance.choice(SERVERS)
@@ -90,7 +90,7 @@ def changes(servers):
     return sorted(servers.changed.take(100))
 
 
-def test_what_may_have_too_few_or_too_many_copies_is_noted():
+def test_chunks_whose_replica_count_may_be_wrong_are_marked():
     servers = known()
     for server in (1, 2):
         servers.holds(server, 60, Replica(5, clean=True))
@@ -114,7 +114,7 @@ def test_what_may_have_too_few_or_too_many_copies_is_noted():
     assert changes(servers) == [60, 61]
 
 
-def test_each_server_is_told_of_what_it_has():
+def test_handles_are_grouped_by_available_holder():
     servers = known()
     for server, handle in ((1, 60), (2, 60), (1, 61), (3, 61), (4, 62)):
         servers.holds(server, handle, Replica(5, clean=True))
@@ -122,7 +122,7 @@ def test_each_server_is_told_of_what_it_has():
     assert servers.held_by_each([60, 61, 63]) == {1: [60, 61], 2: [60]}
 
 
-def test_a_chunk_with_all_its_copies_is_recognised():
+def test_fully_replicated_chunk_is_recognised():
     servers = known()
     for server in (1, 2, 3):
         servers.holds(server, 60, Replica(5, clean=True))

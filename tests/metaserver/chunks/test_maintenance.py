@@ -1,4 +1,4 @@
-"""What the leader looks at, and when: with its tables only, on a virtual clock."""
+"""Which chunks the leader checks, and when. The tests use its tables and a virtual clock."""
 
 import pytest
 import trio
@@ -26,7 +26,7 @@ MINUTE = 60
 
 
 class LoneDriver:
-    """Of a leader that is alone."""
+    """The driver of the leader of a single-member group."""
 
     async def confirm(self):
         await trio.lowlevel.checkpoint()
@@ -36,7 +36,7 @@ class LoneDriver:
 
 
 class Leader:
-    """Its parts for chunks, with a file and three chunkservers that have all of it."""
+    """A leader's chunk components, with one file that is replicated on three chunkservers."""
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -81,7 +81,7 @@ async def leader(cluster, nursery):
 
 
 def looked_at(leader, monkeypatch):
-    """The handles that are looked up from now on."""
+    """Return a list that records the handles of all further lookups."""
     found, look_up = [], leader.cluster.state.tables.chunks.record
 
     def record(handle):
@@ -92,7 +92,7 @@ def looked_at(leader, monkeypatch):
     return found
 
 
-async def test_what_does_not_change_is_not_looked_at(autojump_clock, leader, monkeypatch):
+async def test_unchanged_chunks_are_not_checked(autojump_clock, leader, monkeypatch):
     seen = looked_at(leader, monkeypatch)
     monkeypatch.setattr(leader.cluster.state.tables.chunks, "some", pytest.fail)
     await trio.sleep(10 * MINUTE)
@@ -112,7 +112,7 @@ async def test_a_lost_server_is_noticed_soon_and_its_return_as_well(autojump_clo
     assert leader.maintenance.summary == (0, 0, 0, [])
 
 
-async def test_chunks_that_cannot_have_more_copies_are_left_alone(
+async def test_chunks_that_cannot_gain_replicas_are_not_rechecked(
     autojump_clock, leader, monkeypatch
 ):
     leader.lose(2)
@@ -123,13 +123,13 @@ async def test_chunks_that_cannot_have_more_copies_are_left_alone(
     assert leader.maintenance.summary.chunks == CHUNKS
 
 
-async def test_a_volume_that_wants_another_number_of_copies_is_looked_at(autojump_clock, leader):
+async def test_volume_is_checked_when_its_replica_count_changes(autojump_clock, leader):
     leader.cluster.do(SetVolume(1, Settings(copies=4)))
     await trio.sleep(11)
     assert leader.maintenance.summary.chunks == CHUNKS
 
 
-async def test_now_and_then_all_chunks_are_looked_at(autojump_clock, leader, monkeypatch):
+async def test_all_chunks_are_scanned_periodically(autojump_clock, leader, monkeypatch):
     monkeypatch.setattr(maintenance, "FULL_SCAN_INTERVAL_MS", 20 * MINUTE * 1000)
     leader.chunks.servers.drops(2, 7)
     leader.chunks.servers.changed.clear()
@@ -152,7 +152,7 @@ def tried(under_replicated, servers=3):
     return found
 
 
-def test_the_chunks_with_fewest_copies_are_next_and_each_only_once():
+def test_chunks_with_fewest_replicas_are_tried_first_and_only_once():
     under_replicated = UnderReplicatedChunks()
     for handle, copies in ((10, 2), (11, 1), (12, 0), (13, 2), (11, 1)):
         under_replicated.put(lack(handle, copies), inode=5)

@@ -1,4 +1,4 @@
-"""Where copies belong: apart from each other, off servers that are to be emptied, and evenly."""
+"""Replica placement: across failure domains, off draining servers, and balanced."""
 
 import random
 
@@ -16,7 +16,7 @@ SPACE = 100 * GIB
 
 
 def servers(*racks, used=None, hosts=None):
-    """One for each rack, by number from 1 on; an empty one has no label."""
+    """Register one server per item of ``racks``, numbered from 1. An empty item means no label."""
     known = Chunkservers(dead_ns=100, domain_label="rack")
     for number, rack in enumerate(racks, start=1):
         labels = ("disk=ssd", f"rack={rack}") if rack else ()
@@ -42,13 +42,13 @@ def moved(known, *holders):
         yield move and (move.source, move.target)
 
 
-def test_domains_count_before_hosts_and_an_unknown_one_is_shared_with_nobody():
+def test_domains_rank_before_hosts_and_unknown_domains_are_distinct():
     a, b, none = Site("a", "h1"), Site("b", "h1"), Site("", "h1")
     assert spread_of([a, b]) > spread_of([a, Site("a", "h2")]) > spread_of([a, a])
     assert spread_of([none, none]) == spread_of([a, b])
 
 
-def test_new_copies_go_to_different_racks():
+def test_new_replicas_are_placed_in_different_racks():
     known = servers("a", "a", "a", "b", "b", "c")
     for seed in range(50):
         chosen = place(candidates(known), 3, random.Random(seed).randrange)
@@ -57,24 +57,24 @@ def test_new_copies_go_to_different_racks():
         assert known.get(more[0]).domain != "a"
 
 
-def test_copies_that_share_a_rack_are_moved_apart():
+def test_replicas_that_share_a_rack_are_moved_apart():
     known = servers("a", "a", "b", "c")
     assert rank_of(some(known, 1, 2, 3)) == 2
     assert rank_of(some(known, 1, 3, 4)) is None
     assert {*moved(known, 1, 2, 3)} == {(1, 4)}
 
 
-def test_they_stay_when_there_is_no_other_rack():
+def test_replicas_stay_if_there_is_no_other_rack():
     known = servers("a", "a", "b", "b")
     assert {*moved(known, 1, 2, 3)} == {None}
 
 
-def test_without_labels_nothing_is_out_of_place():
+def test_no_replica_is_misplaced_without_labels():
     known = servers("", "", "", "", hosts=["x"] * 4)
     assert rank_of(some(known, 1, 2, 3)) is None
 
 
-def test_a_server_that_is_to_be_emptied_loses_its_copies_first():
+def test_replicas_on_a_draining_server_are_moved_first():
     known = servers("a", "a", "b", "c")
     known.drain([3])
     assert rank_of(some(known, 1, 3, 4)) == 0
@@ -82,7 +82,7 @@ def test_a_server_that_is_to_be_emptied_loses_its_copies_first():
     assert 3 not in place(candidates(known), 4, random.Random(1).randrange)
 
 
-def test_the_copy_that_separates_least_is_superfluous_and_then_the_one_on_the_fullest():
+def test_surplus_replica_is_chosen_by_spread_then_by_disk_usage():
     known = servers("a", "b", "b", "c", used=[90, 10, 20, 50])
     assert choose_surplus(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 3
     assert choose_surplus(some(known, 1, 2, 4), some(known, 1, 2, 4)).server == 1
@@ -90,13 +90,13 @@ def test_the_copy_that_separates_least_is_superfluous_and_then_the_one_on_the_fu
     assert choose_surplus(some(known, 1, 2, 3, 4), some(known, 1, 2, 3, 4)).server == 4
 
 
-def test_chunks_move_from_the_fullest_server_to_the_emptiest_until_they_are_nearly_equal():
+def test_chunks_move_from_fuller_servers_to_the_emptiest():
     known = servers("", "", "", used=[50, 47, 20])
     pairs = [(full.server, empty.server) for full, empty in uneven_pairs(known.not_draining())]
     assert pairs == [(1, 3), (2, 3)]
 
 
-def test_levelling_goes_neither_too_far_nor_brings_copies_together():
+def test_balancing_neither_overshoots_nor_reduces_spread():
     known = servers("a", "b", "b", "c", used=[50, 40, 10, 10])
     assert improves_balance(64 * MIB, some(known, 1, 4), *some(known, 1, 3))
     assert not improves_balance(64 * MIB, some(known, 1, 2), *some(known, 1, 3)), (

@@ -1,4 +1,4 @@
-"""Copies that are moved by a living leader: the chunkservers are only what a test says."""
+"""Replica moves by a running leader, with fake chunkservers."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -20,7 +20,7 @@ async def server(tmp_path, nursery):
 
 
 async def in_racks(server, racks, first=11):
-    """A chunkserver in each of these."""
+    """Start one chunkserver per item of ``racks``."""
     return [
         await FakeChunkserver(server, number, "here", (f"rack={rack}",)).start()
         for number, rack in enumerate(racks, start=first)
@@ -31,7 +31,7 @@ def racks_of(servers, handle):
     return sorted(one.labels[0][-1] for one in servers if handle in one.chunks)
 
 
-async def test_a_drained_server_is_emptied_and_its_chunks_never_have_fewer_copies(server):
+async def test_drain_empties_a_server_without_reducing_the_replica_count(server):
     servers = await in_racks(server, "aabbcc")
     client, _, place = await written_file(server, servers)
     (leaving,) = [one for one in servers if one.number == place.replicas[0].server]
@@ -60,7 +60,7 @@ async def test_a_drained_server_is_emptied_and_its_chunks_never_have_fewer_copie
     assert not any(one.draining for one in (await client.call(ListChunkservers())).servers)
 
 
-async def test_the_next_leader_goes_on_draining(server):
+async def test_next_leader_continues_draining(server):
     servers = await in_racks(server, "abcd")
     client, _, place = await written_file(server, servers)
     leaving = next(one for one in servers if one.number in numbers(place))
@@ -76,13 +76,13 @@ async def test_the_next_leader_goes_on_draining(server):
 
 
 async def returned(server, one):
-    """The same chunkserver, with its label."""
+    """Reconnect a chunkserver with the same chunks and labels."""
     found = FakeChunkserver(server, one.number, one.place.host, one.labels)
     found.chunks = one.chunks
     return await found.start()
 
 
-async def test_copies_move_apart_when_another_rack_comes(server):
+async def test_replicas_move_apart_when_a_rack_is_added(server):
     servers = await in_racks(server, "aab")
     _, _, place = await written_file(server, servers)
     assert racks_of(servers, place.handle) == ["a", "a", "b"]
@@ -100,7 +100,7 @@ async def test_chunks_move_to_a_server_with_more_space(server):
     await until(lambda: len(racks_of(servers, place.handle)) == 3)
 
 
-async def test_a_drain_that_cannot_end_is_refused_in_words(server):
+async def test_drain_that_cannot_finish_is_refused_with_a_reason(server):
     servers = await in_racks(server, "abcd")
     client, _, _ = await written_file(server, servers)
     both = [servers[0].number, servers[1].number]
@@ -130,7 +130,7 @@ async def test_a_drain_without_space_is_refused(server):
     await eventually(is_refused)
 
 
-async def test_only_what_is_needless_is_forgotten(server):
+async def test_only_unneeded_chunkservers_can_be_forgotten(server):
     servers = await in_racks(server, "abcd")
     client, inode, place = await written_file(server, servers)
     holders = [one for one in servers if one.number in numbers(place)]

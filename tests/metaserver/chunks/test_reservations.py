@@ -1,4 +1,4 @@
-"""Chunks that are handed out and not committed yet: whose they are, and what a restart leaves."""
+"""Reserved, uncommitted chunks: their ownership, and what survives a restart."""
 
 import pytest
 from tidefs.fs.errors import Code
@@ -15,7 +15,7 @@ async def server(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery).start()
 
 
-async def test_two_writers_of_a_missing_chunk_have_one_each_until_one_has_made_it(server):
+async def test_two_writers_have_separate_reservations_until_one_commits(server):
     servers = await chunkservers(server)
     one, two = await server.client(), await server.client()
     inode = await one.create("file")
@@ -33,8 +33,8 @@ async def test_two_writers_of_a_missing_chunk_have_one_each_until_one_has_made_i
     assert (found.handle, found.fresh) == (second.handle, False)
 
 
-async def test_who_comes_too_late_gets_no_chunk_of_before_a_truncation(server):
-    """Handles that are committed for an index only ever rise."""
+async def test_late_writer_gets_no_chunk_reserved_before_a_truncation(server):
+    """The handles committed at a chunk index only increase."""
     servers = await chunkservers(server)
     one, two = await server.client(), await server.client()
     inode = await one.create("file")
@@ -50,7 +50,7 @@ async def test_who_comes_too_late_gets_no_chunk_of_before_a_truncation(server):
     assert again.handle > max(late.handle, place.handle)
 
 
-async def test_reservations_that_are_claimed_again_are_those_that_can_still_be_committed(server):
+async def test_only_committable_reservations_are_reclaimed(server):
     servers = await chunkservers(server)
     one, two, three = [await server.client() for _ in range(3)]
     inode = await one.create("file")
@@ -91,8 +91,8 @@ async def test_a_failed_replica_of_a_chunk_that_is_not_committed_is_left_out(ser
     assert numbers(read) == {11, 12}
 
 
-async def test_a_chunk_that_is_given_back(server):
-    """Its handle is not given out again, for somebody may write to it yet."""
+async def test_released_reservation_is_not_reused(server):
+    """The handle is not issued again, because a client may still write to it."""
     servers = await chunkservers(server)
     one, two = await server.client(), await server.client()
     inode = await one.create("file")
@@ -113,8 +113,8 @@ async def test_a_chunk_that_is_given_back(server):
     assert read.handle == found.handle, "what was committed is not given back"
 
 
-async def test_bytes_from_before_a_chunk_was_begun_anew_are_not_committed(server):
-    """All servers that had it have lost it: the writer must push again."""
+async def test_data_written_before_a_chunk_was_recreated_is_not_committed(server):
+    """All servers that held the chunk have lost it, so the writer must send the data again."""
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -131,7 +131,7 @@ async def test_bytes_from_before_a_chunk_was_begun_anew_are_not_committed(server
     await client.commit(inode, [anew], MIB, base=base)
 
 
-async def test_a_chunk_that_was_truncated_away_is_reserved_anew(server):
+async def test_chunk_dropped_by_truncation_gets_a_new_reservation(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers, size=CHUNK_BYTES)
     await client.change(meta.SetAttributes(inode, size=0))
@@ -141,7 +141,7 @@ async def test_a_chunk_that_was_truncated_away_is_reserved_anew(server):
     assert found.fresh
 
 
-async def test_a_reservation_is_claimed_again_after_a_restart(server):
+async def test_reservation_is_reclaimed_after_a_restart(server):
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -159,7 +159,7 @@ async def test_a_reservation_is_claimed_again_after_a_restart(server):
     assert len(await client.layout(inode)) == 1
 
 
-async def test_a_claimed_chunk_that_nobody_made_is_placed_anew(server):
+async def test_reclaimed_chunk_that_was_never_created_is_placed_again(server):
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -174,7 +174,7 @@ async def test_a_claimed_chunk_that_nobody_made_is_placed_anew(server):
     assert len(found.replicas) == 3
 
 
-async def test_an_outdated_copy_is_replaced_when_a_write_needs_it(tmp_path, nursery):
+async def test_stale_replica_is_replaced_when_a_write_needs_it(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, replicas=2).start()
     servers = await chunkservers(server, 2)
     client = await server.client()
@@ -189,7 +189,7 @@ async def test_an_outdated_copy_is_replaced_when_a_write_needs_it(tmp_path, nurs
     assert any(isinstance(r, CopyChunk) for r in servers[0].asked)
 
 
-async def test_a_copy_that_is_known_to_be_outdated_is_replaced_too(tmp_path, nursery):
+async def test_replica_known_to_be_stale_is_also_replaced(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, replicas=2).start()
     servers = await chunkservers(server, 2)
     client = await server.client()
@@ -206,8 +206,8 @@ async def test_a_copy_that_is_known_to_be_outdated_is_replaced_too(tmp_path, nur
     assert any(isinstance(r, CopyChunk) for r in servers[0].asked)
 
 
-async def test_copies_of_an_earlier_grant_do_not_stand_in_the_way_of_a_fresh_chunk(server):
-    """Its writer never got it committed; all servers missed the last grant."""
+async def test_replicas_of_an_earlier_grant_do_not_block_a_fresh_chunk(server):
+    """The writer never committed the chunk, and all servers missed the last grant."""
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -222,9 +222,7 @@ async def test_copies_of_an_earlier_grant_do_not_stand_in_the_way_of_a_fresh_chu
     assert not any(place.handle in one.chunks for one in servers)
 
 
-async def test_the_copy_on_a_server_that_failed_before_is_the_source_when_it_is_the_last(
-    tmp_path, nursery
-):
+async def test_last_replica_is_the_source_even_if_its_server_failed_earlier(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, replicas=2).start()
     servers = await chunkservers(server, 2)
     client = await server.client()
@@ -238,7 +236,7 @@ async def test_the_copy_on_a_server_that_failed_before_is_the_source_when_it_is_
     assert any(isinstance(r, CopyChunk) for r in servers[1].asked)
 
 
-async def test_handles_are_never_given_out_twice(server):
+async def test_handles_are_never_issued_twice(server):
     await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")

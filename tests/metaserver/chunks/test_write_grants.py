@@ -1,4 +1,4 @@
-"""Layouts and write grants, with chunkservers that are only what the test says."""
+"""Layouts and write grants, with fake chunkservers."""
 
 import pytest
 import trio
@@ -47,7 +47,7 @@ async def test_a_committed_chunk_is_read_where_it_was_written(server):
     assert not any(one.asked for one in servers), "the grant of the reservation is still good"
 
 
-async def test_too_few_servers_is_to_be_tried_again_and_no_space_is_final(server):
+async def test_too_few_servers_is_retryable_and_no_space_is_final(server):
     await chunkservers(server, 1)
     client = await server.client()
     inode = await client.create("file")
@@ -92,7 +92,7 @@ async def test_distinct_hosts_are_preferred(server):
 # --- grants of chunks that exist -----------------------------------------------------------------
 
 
-async def test_a_restarted_metaserver_makes_a_new_grant(server):
+async def test_restarted_metaserver_issues_a_new_grant(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     await server.stop(crash=True)
@@ -110,7 +110,7 @@ async def test_a_restarted_metaserver_makes_a_new_grant(server):
     assert read.version == found.version, "the grant was logged before it was given out"
 
 
-async def test_after_a_restart_a_grant_waits_for_who_was_there_before(server):
+async def test_grant_after_a_restart_waits_for_known_chunkservers(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     await server.stop(crash=True)
@@ -129,8 +129,8 @@ async def test_after_a_restart_a_grant_waits_for_who_was_there_before(server):
     assert found[0].version > place.version
 
 
-async def test_what_a_lost_client_was_told_to_be_safe_is_seen(tmp_path, nursery):
-    """It has overwritten a file, and synced that, and told nobody. Its leader is lost as well."""
+async def test_synced_writes_of_a_lost_client_become_visible(tmp_path, nursery):
+    """The client overwrote and synced a file without reporting it. The leader is lost too."""
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(400)).start()
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
@@ -150,7 +150,7 @@ async def test_what_a_lost_client_was_told_to_be_safe_is_seen(tmp_path, nursery)
     assert found.version > place.version, "what it may still write is refused"
 
 
-async def test_those_who_ask_at_once_share_a_grant(server):
+async def test_concurrent_requests_share_a_grant(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     await client.call(meta.ReportFailure(place.handle, place.version, []))
@@ -183,8 +183,8 @@ async def test_a_failed_replica_is_left_out_of_the_next_grant(server):
     assert await client.layout(inode, write=True) == [found], "a late report changes nothing"
 
 
-async def test_a_write_that_fails_because_the_chunk_is_copied_is_no_fault_of_a_replica(server):
-    """Otherwise that replica would miss the next writes, and have to be copied again, and so on."""
+async def test_write_failure_caused_by_a_copy_is_not_blamed_on_the_replica(server):
+    """Otherwise the replica would miss the next writes and be copied again, endlessly."""
     servers = await chunkservers(server, 4)
     client, inode, place = await written_file(server, servers)
     lost, other = (one for one in servers if one.number in [r.server for r in place.replicas[:2]])
@@ -195,7 +195,7 @@ async def test_a_write_that_fails_because_the_chunk_is_copied_is_no_fault_of_a_r
     assert numbers(granted) == {11, 12, 13, 14} - {lost.number}
 
 
-async def test_nothing_is_written_at_a_version_that_another_server_may_have_taken(server):
+async def test_no_write_uses_a_version_that_an_excluded_server_may_have(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     await client.call(meta.ReportFailure(place.handle, place.version, []))
@@ -206,7 +206,7 @@ async def test_nothing_is_written_at_a_version_that_another_server_may_have_take
     assert servers[0].chunks[place.handle].version == found.version
 
 
-async def test_a_chunk_that_was_never_made_is_placed_anew(server):
+async def test_chunk_that_was_never_created_is_placed_again(server):
     servers = await chunkservers(server, 4)
     client = await server.client()
     inode = await client.create("file")
@@ -220,7 +220,7 @@ async def test_a_chunk_that_was_never_made_is_placed_anew(server):
     assert failed not in numbers(found) or len(servers) == 3
 
 
-async def test_a_server_that_failed_is_taken_when_there_is_no_other(server):
+async def test_failed_server_is_used_if_there_is_no_other(server):
     servers = await chunkservers(server, 2)
     client, inode, place = await written_file(server, servers)
     await client.call(meta.ReportFailure(place.handle, place.version, [12]))
@@ -228,7 +228,7 @@ async def test_a_server_that_failed_is_taken_when_there_is_no_other(server):
     assert numbers(found) == {11, 12}
 
 
-async def test_too_few_replicas_are_copied_first(server):
+async def test_chunk_with_too_few_replicas_is_copied_before_a_grant(server):
     servers = await chunkservers(server, 4)
     client, inode, place = await written_file(server, servers)
     held = [one for one in servers if one.number in numbers(place)]
@@ -247,7 +247,7 @@ async def test_too_few_replicas_are_copied_first(server):
     assert spare.chunks[place.handle].version == found.version
 
 
-async def test_fewer_than_the_minimum_cannot_be_written_but_read(server):
+async def test_chunk_below_the_replica_minimum_is_readable_but_not_writable(server):
     servers = await chunkservers(server)
     client, inode, _place = await written_file(server, servers)
     for one in servers[1:]:
@@ -280,7 +280,7 @@ async def test_a_stale_replica_is_never_read(server):
     assert numbers(read) == {11, 12}
 
 
-async def test_a_truncation_is_cut_before_anything_behind_it_is_read(server):
+async def test_pending_truncation_is_applied_before_data_beyond_it_is_read(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     await client.change(meta.SetAttributes(inode, size=1000))
@@ -299,7 +299,7 @@ async def test_a_truncation_is_cut_before_anything_behind_it_is_read(server):
     assert caught.value.code is Code.LAYOUT_CHANGED
 
 
-async def test_a_cut_that_cannot_be_made_leaves_nothing_to_read(server):
+async def test_failed_truncation_leaves_no_readable_replica(server):
     servers = await chunkservers(server)
     client, inode, _ = await written_file(server, servers)
     await client.change(meta.SetAttributes(inode, size=1000))
@@ -313,7 +313,7 @@ async def test_a_cut_that_cannot_be_made_leaves_nothing_to_read(server):
 # --- repair and garbage --------------------------------------------------------------------------
 
 
-async def test_a_lost_copy_is_made_again_on_another_server(server):
+async def test_lost_replica_is_recreated_on_another_server(server):
     servers = await chunkservers(server, 4)
     client, inode, place = await written_file(server, servers)
     (spare,) = [one for one in servers if one.number not in numbers(place)]
@@ -353,7 +353,7 @@ async def test_nothing_is_copied_while_a_server_is_only_restarted(tmp_path, nurs
     assert not any(isinstance(r, CopyChunk) for one in servers for r in one.asked)
 
 
-async def test_a_damaged_copy_is_replaced_and_told_about(server):
+async def test_damaged_replica_is_replaced_and_reported(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     bad = servers[1]
@@ -375,7 +375,7 @@ async def test_a_damaged_copy_is_replaced_and_told_about(server):
     assert any("has been replaced" in problem for problem in found.problems)
 
 
-async def test_the_only_copy_is_read_though_it_is_damaged(tmp_path, nursery):
+async def test_only_replica_is_read_even_if_damaged(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, replicas=1).start()
     servers = await chunkservers(server, 1)
     client, inode, place = await written_file(server, servers)
@@ -384,7 +384,7 @@ async def test_the_only_copy_is_read_though_it_is_damaged(tmp_path, nursery):
     assert numbers(read) == {11}
 
 
-async def test_an_unclean_copy_is_used_only_when_there_is_no_clean_one(server):
+async def test_unclean_replica_is_used_only_if_there_is_no_clean_one(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     for one in servers[:2]:
@@ -413,7 +413,7 @@ async def test_chunks_of_a_removed_file_are_deleted_at_once(server):
     await until(lambda: all(place.handle not in one.chunks for one in servers))
 
 
-async def test_what_nobody_knows_is_deleted_after_a_while(tmp_path, nursery):
+async def test_unknown_chunk_is_deleted_after_the_grace_period(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, garbage_grace=Duration(1)).start()
     servers = await chunkservers(server)
     client, _, place = await written_file(server, servers)
@@ -447,7 +447,7 @@ async def test_a_silent_chunkserver_is_down(server):
     await eventually(down)
 
 
-async def test_space_is_told_in_bytes_of_one_copy(server):
+async def test_space_is_reported_in_bytes_of_one_replica(server):
     await chunkservers(server, 3)
     client = await server.client()
     space = await client.call(meta.GetSpace())
@@ -458,7 +458,7 @@ async def test_space_is_told_in_bytes_of_one_copy(server):
 
 
 async def lost_chunk(server):
-    """A committed chunk, and servers that all came back without it."""
+    """Commit a chunk, then restart all its servers without it."""
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)
     for one in servers:
@@ -468,7 +468,7 @@ async def lost_chunk(server):
     return client, inode, place, [await again(server, one) for one in servers]
 
 
-async def test_a_lost_chunk_cannot_be_read_and_status_says_so(server):
+async def test_lost_chunk_cannot_be_read_and_status_reports_it(server):
     client, inode, _, _ = await lost_chunk(server)
     error = await refused(Code.DEVICE_ERROR, client.layout(inode))
     assert "its data is lost" in error.detail
@@ -480,7 +480,7 @@ async def test_a_lost_chunk_cannot_be_read_and_status_says_so(server):
     await eventually(told)
 
 
-async def test_a_lost_chunk_is_begun_anew_by_who_writes_it(server):
+async def test_lost_chunk_is_recreated_by_a_writer(server):
     client, inode, place, servers = await lost_chunk(server)
     (found,) = await client.layout(inode, write=True)
     assert (found.handle, found.fresh) == (place.handle, True)
@@ -494,7 +494,7 @@ async def test_a_lost_chunk_is_begun_anew_by_who_writes_it(server):
     assert not (await client.layout(inode, write=True))[0].fresh
 
 
-async def test_a_chunk_is_not_lost_while_somebody_is_away(server):
+async def test_chunk_is_not_lost_while_a_server_is_down(server):
     client, inode, _, servers = await lost_chunk(server)
     servers[0].stop()
 
@@ -508,8 +508,8 @@ async def test_a_chunk_is_not_lost_while_somebody_is_away(server):
     await refused(Code.UNAVAILABLE, client.layout(inode, write=True))
 
 
-async def test_a_chunk_that_was_made_after_the_report_is_found(server):
-    """Its servers registered anew between the grant and the first write."""
+async def test_chunk_created_after_the_report_is_found(server):
+    """The chunk's servers registered again between the grant and the first write."""
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -525,7 +525,7 @@ async def test_a_chunk_that_was_made_after_the_report_is_found(server):
 
 
 async def untold_chunk(server):
-    """A committed chunk of which its servers have not told, as they could not when asked."""
+    """Commit a chunk that its servers have not reported, because the leader's queries failed."""
     servers = await chunkservers(server)
     client = await server.client()
     inode = await client.create("file")
@@ -540,7 +540,7 @@ async def untold_chunk(server):
     return client, inode, servers
 
 
-async def test_a_chunk_that_nobody_told_of_is_found_by_who_writes_it(server):
+async def test_unreported_chunk_is_found_by_a_writer(server):
     client, inode, servers = await untold_chunk(server)
     for one in servers:
         one.failing = set()
@@ -548,7 +548,7 @@ async def test_a_chunk_that_nobody_told_of_is_found_by_who_writes_it(server):
     assert (numbers(found), found.fresh) == ({11, 12, 13}, False)
 
 
-async def test_a_chunk_is_not_lost_while_a_server_does_not_say_so(server):
+async def test_chunk_is_not_lost_until_every_server_confirms_it(server):
     client, inode, servers = await untold_chunk(server)
     servers[0].chunks.clear()
     servers[0].failing = set()
