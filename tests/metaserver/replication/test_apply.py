@@ -1,4 +1,4 @@
-"""Entries are applied in slices that take no long time."""
+"""Entries are applied in short time slices."""
 
 import trio
 from tidefs.fs.codec import pack
@@ -14,7 +14,7 @@ from ..fake_disk import FakeDisk
 
 
 class SlowMachine:
-    """A clock on which each look takes half a slice."""
+    """A clock that advances by half a slice each time it is read."""
 
     def __init__(self):
         self.now_ns = 0

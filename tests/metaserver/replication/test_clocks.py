@@ -1,4 +1,4 @@
-"""Times of files where the clocks of the metaservers disagree."""
+"""File timestamps when the clocks of the metaservers disagree."""
 
 import pytest
 from tidefs.fs.messages import meta, raft
@@ -29,21 +29,21 @@ FAR = 11 * SECOND
         ({1: 0, 2: 0, 9: YEAR}, (0, 0, None)),
     ],
 )
-def test_the_right_time_is_that_of_most(offsets, errors):
-    """Of as many voters as there are errors; 9 is a learner."""
+def test_majority_determines_the_correct_time(offsets, errors):
+    """There is one voter per item of ``errors``. Server 9 is a learner."""
     voters = range(1, len(errors) + 1)
     clocks = Clocks(voters, offsets)
     assert tuple(clocks.error_ns(server) for server in voters) == errors
 
 
-def test_how_far_a_clock_is_off_in_words():
+def test_clock_offset_is_formatted():
     assert ahead_or_behind(12 * YEAR) == "4,380 days ahead of"
     assert ahead_or_behind(-3_600 * SECOND) == "60 minutes behind"
     assert ahead_or_behind(FAR) == "11 seconds ahead of"
 
 
 async def error_of(client, name):
-    """How far a new file's time is from the right one, in seconds."""
+    """Return the error of a new file's timestamp, in seconds."""
     inode = await client.create(name)
     found = await client.call(meta.GetAttributes(inode))
     return round((found.attributes.ctime_ns - SetClock().wall_ns()) / SECOND)
@@ -54,7 +54,7 @@ async def clock_problems(group):
     return [sentence for sentence in found if "clock" in sentence]
 
 
-async def test_whoever_leads_gives_files_the_right_time(tmp_path, nursery, caplog):
+async def test_leader_with_a_wrong_clock_gives_files_the_correct_time(tmp_path, nursery, caplog):
     group = await LiveGroup(tmp_path, nursery, 3).start()
     client = await group.client()
     leader = await group.leader()
@@ -80,8 +80,8 @@ async def test_whoever_leads_gives_files_the_right_time(tmp_path, nursery, caplo
     assert await clock_problems(group) == []
 
 
-async def test_who_is_down_is_remembered_to_have_agreed(tmp_path, nursery):
-    """Of the two that are left one has a wrong clock, and leads."""
+async def test_clock_of_a_stopped_member_still_counts_towards_the_majority(tmp_path, nursery):
+    """One of the two remaining members has a wrong clock and is the leader."""
     group = await LiveGroup(tmp_path, nursery, 3).start()
     client = await group.client()
     before = await group.leader()
@@ -99,7 +99,7 @@ async def _any_problem(group):
 
 
 async def test_clocks_that_all_differ(tmp_path, nursery):
-    """Nobody knows which one is right: the leader's is as good as any."""
+    """The correct clock cannot be determined, so the leader's clock is used."""
     group = await LiveGroup(tmp_path, nursery, 3).start()
     leader = await group.leader()
     leader.clock.ahead_ns = YEAR
@@ -112,7 +112,7 @@ async def test_clocks_that_all_differ(tmp_path, nursery):
     assert await error_of(await group.client(), "a") == YEAR // SECOND
 
 
-async def test_who_is_down_is_seen_on_a_machine_that_has_slept(tmp_path, nursery, monkeypatch):
+async def test_stopped_member_is_detected_after_a_suspend(tmp_path, nursery, monkeypatch):
     monkeypatch.setattr(group_status, "DOWN_AFTER_NS", SECOND // 5)
     group = LiveGroup(tmp_path, nursery, 3)
     for member in group.members.values():

@@ -1,4 +1,4 @@
-"""The driver: persist, then apply, then answer; group commit; a full disk refuses and recovers."""
+"""The driver: persist, apply, then reply; group commit; refusal and recovery on a full disk."""
 
 import pytest
 import trio
@@ -18,7 +18,7 @@ from ..fake_disk import FakeDisk
 async def start(
     nursery: trio.Nursery, disk: FakeDisk, clock: FakeClock | None = None
 ) -> tuple[Driver, State]:
-    """A driver that runs and leads a group of one, and its state."""
+    """Return a running driver that leads a single-member group, and its state."""
     driver = await start_one(disk, clock or FakeClock())
     nursery.start_soon(driver.run)
     await driver.wait_leading()
@@ -26,7 +26,7 @@ async def start(
 
 
 async def recovered(disk: FakeDisk) -> State:
-    """What somebody who starts on this disk, and leads, has for a state."""
+    """Return the state of a driver that starts on this disk and becomes leader."""
     async with trio.open_nursery() as nursery:
         _, state = await start(nursery, disk)
         nursery.cancel_scope.cancel()
@@ -42,7 +42,7 @@ def mkdir(name: str) -> MakeDirectory:
 
 
 class Answers:
-    """What a driver answered, in order."""
+    """Records the replies of a driver, in order."""
 
     def __init__(self):
         self.outcomes: list[tuple[object, int]] = []
@@ -83,7 +83,7 @@ async def test_nothing_is_answered_before_it_is_synced(nursery):
     assert kept.listing(1, 0, 10) == state.listing(1, 0, 10)
 
 
-async def test_all_that_wait_share_a_sync(nursery):
+async def test_waiting_proposals_share_a_sync(nursery):
     disk = FakeDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
@@ -99,7 +99,7 @@ async def test_all_that_wait_share_a_sync(nursery):
     assert len(state.listing(1, 0, 100).entries) == 16
 
 
-async def test_what_arrives_during_a_sync_shares_the_next(nursery):
+async def test_proposals_during_a_sync_share_the_next_sync(nursery):
     disk = FakeDisk()
     driver, _ = await start(nursery, disk)
     await driver.perform(formatted())
@@ -132,7 +132,7 @@ async def test_time_never_goes_back(nursery):
     assert state.lookup(1, b"c").attributes.ctime_ns > second
 
 
-async def test_errors_of_the_state_are_answers(nursery):
+async def test_state_errors_are_returned_as_replies(nursery):
     driver, _ = await start(nursery, FakeDisk())
     await driver.perform(formatted())
     with pytest.raises(TideError) as caught:
@@ -140,7 +140,7 @@ async def test_errors_of_the_state_are_answers(nursery):
     assert caught.value.code is Code.NO_ENTRY
 
 
-async def test_a_log_without_space_fails_what_it_was_asked_and_nothing_else(nursery, caplog):
+async def test_full_log_fails_only_the_pending_proposals(nursery, caplog):
     disk = FakeDisk()
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
@@ -190,7 +190,7 @@ async def test_a_batch_is_bounded_in_bytes(nursery):
     assert not any(isinstance(outcome, TideError) for outcome, _ in answers.outcomes)
 
 
-async def test_an_entry_that_no_other_member_could_be_sent_is_refused(nursery):
+async def test_entry_too_large_to_replicate_is_refused(nursery):
     driver, state = await start(nursery, FakeDisk())
     await driver.perform(formatted())
     answers = Answers()
@@ -204,7 +204,7 @@ async def test_an_entry_that_no_other_member_could_be_sent_is_refused(nursery):
     assert names == {b"before", b"after"}
 
 
-# --- room on the disk ----------------------------------------------------------------------------
+# --- disk space -----------------------------------------------------------------------------------
 
 
 def guarded(driver: Driver, disk: FakeDisk) -> None:
@@ -228,7 +228,7 @@ async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clo
     await driver.perform(Unlink(1, b"file"))
     await driver.perform(RemoveDirectory(1, b"kept"))
     disk.reserved_bytes = 1000 * MIB - 5 * MIB
-    await trio.sleep(0.2)  # it looks only now and then
+    await trio.sleep(0.2)  # the guard checks only periodically
     with pytest.raises(TideError):
         await driver.perform(Unlink(1, b"other"))
     disk.reserved_bytes = 0
@@ -237,7 +237,7 @@ async def test_changes_are_refused_before_the_disk_is_full(nursery, autojump_clo
 
 
 async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
-    """Until then nobody could read the files that it holds."""
+    """Until the session ends, no other client can read the files that it holds."""
     disk = FakeDisk(1000 * MIB)
     driver, state = await start(nursery, disk)
     await driver.perform(formatted())
@@ -249,7 +249,7 @@ async def test_a_session_ends_on_a_full_disk(nursery, autojump_clock):
     assert not state.sessions()
 
 
-def test_a_small_disk_keeps_a_part_of_itself(autojump_clock):
+def test_small_disk_reserves_a_fraction_of_its_size(autojump_clock):
     disk = FakeDisk(100 * MIB)
     disk.reserved_bytes = 94 * MIB
 

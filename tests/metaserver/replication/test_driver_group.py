@@ -1,4 +1,4 @@
-"""Drivers of one group: who answers what when leaders come and go, disks fill up, members lag."""
+"""A group of drivers: replies during leader changes, with full disks and with lagging members."""
 
 import contextlib
 
@@ -37,7 +37,7 @@ class Answers:
         return [getattr(outcome, "code", None) for outcome in self.outcomes]
 
 
-async def test_three_members_hold_the_same(nursery, autojump_clock):
+async def test_three_members_have_the_same_state(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     for number in range(20):
@@ -76,11 +76,11 @@ async def test_only_the_leader_acts_on_effects(nursery, autojump_clock):
     assert active == members.id_of(leader)
 
 
-# --- leaders come and go -------------------------------------------------------------------------
+# --- leader changes -------------------------------------------------------------------------------
 
 
-async def test_a_leader_that_is_cut_off_answers_that_it_does_not_lead(nursery, autojump_clock):
-    """What it could not commit has an unknown fate; the next leader gives the first answer."""
+async def test_partitioned_leader_replies_not_leader(nursery, autojump_clock):
+    """The uncommitted request is in doubt. The next leader gives the first real reply."""
     members = Members(nursery, 3)
     leader = await formatted(members)
     opened = await leader.perform(StartSession(bytes(16), "here", 1))
@@ -108,8 +108,9 @@ async def test_a_leader_that_is_cut_off_answers_that_it_does_not_lead(nursery, a
         await leader.perform(mkdir("more"))
 
 
-async def test_an_answer_that_was_lost_is_given_by_the_next_leader(nursery, autojump_clock):
-    """The entry was committed; whoever asked was told NOT_LEADER, or nothing: the same answer."""
+async def test_lost_reply_is_repeated_by_the_next_leader(nursery, autojump_clock):
+    """The entry was committed, but the caller got NOT_LEADER or no reply. A retry gets the same
+    reply."""
     members = Members(nursery, 3)
     leader = await formatted(members)
     opened = await leader.perform(StartSession(bytes(16), "here", 1))
@@ -124,7 +125,7 @@ async def test_an_answer_that_was_lost_is_given_by_the_next_leader(nursery, auto
     assert answers.outcomes[0] == answers.outcomes[1]
 
 
-async def test_time_goes_on_whoever_leads(nursery, autojump_clock):
+async def test_time_is_monotonic_across_leaders(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     members.clock.wall = 9_000
@@ -185,7 +186,7 @@ async def test_a_voter_that_does_not_answer_does_not_take_over(nursery, autojump
 # --- strong reads --------------------------------------------------------------------------------
 
 
-async def test_the_lease_answers_strong_reads_at_once(nursery, autojump_clock):
+async def test_leader_lease_answers_strong_reads_at_once(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     await until(leader.lease_holds)
@@ -194,7 +195,7 @@ async def test_the_lease_answers_strong_reads_at_once(nursery, autojump_clock):
     assert trio.current_time() == began
 
 
-async def test_a_lease_is_over_after_the_machine_has_slept(nursery, autojump_clock):
+async def test_leader_lease_expires_after_a_suspend(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     await until(leader.lease_holds)
@@ -217,7 +218,7 @@ async def test_followers_confirm_through_the_leader(nursery, autojump_clock):
     assert any(isinstance(one.message, AskReadIndex) for one in members.sent)
 
 
-async def test_many_reads_share_a_question(nursery, autojump_clock):
+async def test_many_reads_share_a_read_index_request(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     follower = members.others(leader)[0]
@@ -230,7 +231,7 @@ async def test_many_reads_share_a_question(nursery, autojump_clock):
     assert len(questions) <= 2
 
 
-async def test_nobody_confirms_without_a_majority(nursery, autojump_clock):
+async def test_no_member_confirms_a_read_without_a_majority(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     follower = members.others(leader)[0]
@@ -268,9 +269,7 @@ async def test_a_read_on_a_leader_that_was_replaced_is_not_answered(nursery, aut
     await until(lambda: outcome)
 
 
-async def test_the_lease_shows_nothing_older_than_what_a_follower_has_shown(
-    nursery, autojump_clock
-):
+async def test_leader_lease_read_is_never_older_than_a_follower_read(nursery, autojump_clock):
     """A follower's read may be answered while the leader has yet to apply what it has committed."""
     members = Members(nursery, 3)
     leader = await formatted(members)
@@ -310,7 +309,7 @@ async def _set_later(event):
     event.set()
 
 
-# --- who lags ------------------------------------------------------------------------------------
+# --- lagging members ------------------------------------------------------------------------------
 
 
 async def test_records_that_are_not_in_memory_come_from_the_log(
@@ -356,8 +355,10 @@ async def test_appends_are_split_by_their_bytes(nursery, autojump_clock):
             assert indexes == list(range(first, first + len(indexes)))
 
 
-async def test_who_has_much_to_apply_still_answers_heartbeats(nursery, autojump_clock, monkeypatch):
-    """It is restarted with a long log and no state: 2,000 entries, in slices of 10."""
+async def test_member_with_an_apply_backlog_still_answers_heartbeats(
+    nursery, autojump_clock, monkeypatch
+):
+    """The member restarts with a long log and no state: 2,000 entries, in slices of 10."""
     monkeypatch.setattr(apply_module, "SLICE_ENTRIES", 10)
     members = Members(nursery, 3)
     leader = await formatted(members)
@@ -393,7 +394,7 @@ async def test_who_has_much_to_apply_still_answers_heartbeats(nursery, autojump_
 
 
 async def test_a_leader_whose_disk_is_full_lets_another_lead(nursery, autojump_clock):
-    """Its records may be on the others' disks: so those it was asked for are of unknown fate."""
+    """The leader's records may be on the followers' disks, so its pending requests are in doubt."""
     members = Members(nursery, 3)
     leader = await formatted(members)
     disk = members.disks[members.id_of(leader)]
@@ -431,7 +432,7 @@ async def test_a_follower_whose_disk_is_full_does_no_harm(nursery, autojump_cloc
 # --- members -------------------------------------------------------------------------------------
 
 
-async def test_members_come_and_go(nursery, autojump_clock):
+async def test_members_are_added_and_removed(nursery, autojump_clock):
     members = Members(nursery, 1)
     leader = await formatted(members)
     await members.start(2, 3)
@@ -450,7 +451,7 @@ async def test_members_come_and_go(nursery, autojump_clock):
     assert not leader.leads()
 
 
-async def test_a_change_of_members_that_cannot_be_is_refused_in_words(nursery, autojump_clock):
+async def test_invalid_membership_change_is_refused(nursery, autojump_clock):
     members = Members(nursery, 1)
     leader = await formatted(members)
     places = [ServerAddress(server, "", []) for server in (1, 2)]
@@ -459,7 +460,7 @@ async def test_a_change_of_members_that_cannot_be_is_refused_in_words(nursery, a
     assert caught.value.code is Code.INVALID
 
 
-async def test_a_change_that_loses_its_leader_says_so(nursery, autojump_clock):
+async def test_membership_change_fails_when_leadership_is_lost(nursery, autojump_clock):
     members = Members(nursery, 3)
     leader = await formatted(members)
     members.isolate(members.id_of(leader))
@@ -468,7 +469,7 @@ async def test_a_change_that_loses_its_leader_says_so(nursery, autojump_clock):
     assert caught.value.code in (Code.NOT_LEADER, Code.INVALID)
 
 
-async def test_what_a_member_is_told_wrongly_is_logged_once(nursery, autojump_clock, caplog):
+async def test_misaddressed_message_is_logged_once(nursery, autojump_clock, caplog):
     members = Members(nursery, 3)
     leader = await formatted(members)
     other = members.others(leader)[0]
@@ -479,8 +480,8 @@ async def test_what_a_member_is_told_wrongly_is_logged_once(nursery, autojump_cl
     assert caplog.text.count("is refused") == 1
 
 
-async def test_what_is_committed_is_answered_before_the_next_sync(nursery, autojump_clock):
-    """The next batch is on its way to the disk when the last one is known to be committed."""
+async def test_committed_entries_are_answered_before_the_next_sync(nursery, autojump_clock):
+    """The next batch is being written when the previous batch is known to be committed."""
     members = Members(nursery, 3)
     leader = await formatted(members)
     await members.settle()

@@ -1,4 +1,4 @@
-"""A leader whose disk is full, or nearly: whoever has room leads instead."""
+"""A leader whose disk is full or nearly full hands over to a member with free space."""
 
 import itertools
 
@@ -22,12 +22,12 @@ async def group(tmp_path, nursery, monkeypatch):
 
 
 def leave(member, free_bytes):
-    """So much room on its disk."""
+    """Leave ``free_bytes`` free on the member's disk."""
     member.disk.reserved_bytes += member.disk.space().free_bytes - free_bytes
 
 
 @pytest.mark.parametrize("free_bytes", [RESERVE_BYTES * 3 // 2, RESERVE_BYTES // 2, 0])
-async def test_a_leader_without_space_hands_over_to_who_has_some(group, free_bytes):
+async def test_leader_without_space_hands_over_to_a_member_with_space(group, free_bytes):
     client = await group.client()
     await client.create("before")
     leader = await group.leader()
@@ -41,7 +41,7 @@ async def test_a_leader_without_space_hands_over_to_who_has_some(group, free_byt
     assert await client.names() == {"before", "after"}
 
 
-async def test_when_nobody_has_space_changes_are_refused_and_reads_are_not(group):
+async def test_changes_are_refused_but_reads_work_if_no_member_has_space(group):
     client = await group.client()
     await client.create("file")
     for member in group.up():
@@ -66,7 +66,7 @@ async def test_when_nobody_has_space_changes_are_refused_and_reads_are_not(group
     await eventually(possible)
 
 
-async def test_each_member_says_how_much_space_it_has(group):
+async def test_each_member_reports_its_free_space(group):
     follower = group.others(await group.leader())[0]
     leave(follower, RESERVE_BYTES - 7)
 
@@ -81,21 +81,21 @@ async def test_each_member_says_how_much_space_it_has(group):
     [
         (200, {2: 500, 3: 900}, 0),  # twice the reserve is enough
         (199, {2: 500, 3: 900}, 3),
-        (199, {2: 199}, 0),  # hardly better: it would come back soon
+        (199, {2: 199}, 0),  # barely better: the leadership would soon return
         (199, {2: 200}, 2),
         (20, {2: 21, 3: 0}, 2),
         (20, {2: 20, 3: -1}, 0),
-        (0, {2: 0}, 0),  # better, but it would refuse as well
+        (0, {2: 0}, 0),  # better, but that member would also refuse changes
         (0, {}, 0),
     ],
 )
-def test_who_has_space(free, others, expected):
+def test_successor_is_chosen_by_free_space(free, others, expected):
     own = DiskSpace(2_000, free)
     assert own.reserve_bytes == 100
     assert choose_successor(own, others) == expected
 
 
-async def test_status_says_that_no_checkpoint_fits(tmp_path, nursery):
+async def test_status_reports_that_no_checkpoint_fits(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 1, checkpoint_entries=20).start()
     client = await group.client()
     for number in range(30):

@@ -1,4 +1,4 @@
-"""Appends get their records: from memory, from the log, in order, in pieces, or not at all."""
+"""How appends get their records: from memory or the log, in order, split, or dropped."""
 
 import pytest
 import trio
@@ -58,7 +58,7 @@ async def settled():
     await trio.testing.wait_all_tasks_blocked()
 
 
-async def test_what_is_in_memory_is_sent_at_once(nursery):
+async def test_records_in_memory_are_sent_at_once(nursery):
     bench = await Bench(nursery).open()
     bench.tail.put([record(index) for index in range(100, LAST + 1)])
     bench.sender.post([append(100, 150), append(151, 160)])
@@ -75,7 +75,7 @@ async def test_other_messages_do_not_wait_for_the_disk(nursery):
 
 
 async def test_appends_to_one_member_keep_their_order(nursery):
-    """Those that are in memory wait behind those that have to be read; other members' do not."""
+    """Appends from memory wait behind appends that need a read, but only for the same member."""
     bench = await Bench(nursery).open()
     bench.tail.put([record(index) for index in range(200, LAST + 1)])
     bench.sender.post([append(100, 199), append(200, 250), append(200, 210, receiver=3)])
@@ -89,7 +89,7 @@ async def test_appends_to_one_member_keep_their_order(nursery):
         assert one.message.count == len(one.records)
 
 
-async def test_what_waits_already_is_not_sent_twice(nursery):
+async def test_queued_append_is_not_sent_twice(nursery):
     bench = await Bench(nursery).open()
     bench.sender.post([append(1, 50), append(51, 100), append(101, 150)])
     await settled()  # the first one is being read
@@ -99,7 +99,7 @@ async def test_what_waits_already_is_not_sent_twice(nursery):
     assert bench.indexes() == list(range(1, 151))
 
 
-async def test_who_goes_back_makes_what_waits_out_of_date(nursery):
+async def test_rewind_discards_queued_appends(nursery):
     bench = await Bench(nursery).open()
     bench.sender.post([append(101, 150), append(151, 200), append(201, 250)])
     await settled()
@@ -121,7 +121,7 @@ async def test_nothing_is_sent_for_a_term_that_is_over(nursery):
     assert {one.message.term for one in bench.sent} == {2}
 
 
-async def test_what_is_not_in_the_log_any_more_is_dropped(nursery):
+async def test_append_of_truncated_records_is_dropped(nursery):
     bench = await Bench(nursery).open()
     await bench.log.truncate_prefix(200)
     bench.gate.set()
@@ -165,7 +165,7 @@ def test_the_tail_is_bounded_in_records_and_bytes(monkeypatch):
     assert not tail.get(100, 100), "larger than all of it"
 
 
-def test_what_is_contradicted_leaves_the_tail():
+def test_conflicting_records_are_removed_from_the_tail():
     tail = LogTail()
     tail.put([record(index) for index in range(1, 11)])
     tail.put([record(6, term=2)])

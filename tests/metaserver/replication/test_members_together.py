@@ -1,4 +1,4 @@
-"""Real members on real connections: consensus, connections and snapshots, with nothing around."""
+"""Real members on real connections: consensus, transport and Raft snapshots, without services."""
 
 import pytest
 import trio
@@ -18,7 +18,7 @@ def small_pieces(monkeypatch):
 
 @pytest.fixture
 async def group(tmp_path, nursery):
-    """Three members; none of them runs."""
+    """Three members that are not started yet."""
     places = [place(n, f"unix:{tmp_path}/{n}.sock") for n in (1, 2, 3)]
     return [Member(one.server, one.addresses[0], places, nursery) for one in places]
 
@@ -30,7 +30,7 @@ async def test_three_members_agree(group):
     assert all(len(member.names) == 50 for member in group)
 
 
-async def test_a_member_that_was_away_gets_what_it_missed(group):
+async def test_member_catches_up_after_downtime(group):
     *two, third = group
     leader = await started(*two)
     await fill(leader, 300)
@@ -43,9 +43,7 @@ async def test_a_member_that_was_away_gets_what_it_missed(group):
     assert third.pieces == 0
 
 
-async def test_a_member_that_fell_behind_the_log_gets_a_snapshot_while_the_work_goes_on(
-    group, nursery
-):
+async def test_member_behind_the_log_gets_a_snapshot_while_writes_continue(group, nursery):
     *two, third = group
     leader = await started(*two)
     await third.start()
@@ -64,7 +62,7 @@ async def test_a_member_that_fell_behind_the_log_gets_a_snapshot_while_the_work_
 
 
 async def test_a_snapshot_survives_restarts_of_the_receiver(group):
-    """It is killed again and again on the way, and every time goes on where it was."""
+    """The receiver is killed repeatedly during the transfer, and resumes each time."""
     *two, third = group
     leader = await started(*two)
     await fill(leader, 150, size_bytes=8000)
@@ -83,7 +81,7 @@ async def test_a_snapshot_survives_restarts_of_the_receiver(group):
     assert third.pieces < total + 8 * (lives + 1)
 
 
-async def test_a_leader_that_dies_in_the_middle_of_a_snapshot_is_followed_by_the_next(group):
+async def test_next_leader_takes_over_a_snapshot_transfer(group):
     *two, third = group
     leader = await started(*two)
     await fill(leader, 150, size_bytes=8000)
@@ -94,7 +92,7 @@ async def test_a_leader_that_dies_in_the_middle_of_a_snapshot_is_followed_by_the
     await until(lambda: third.pieces > 20)
     await leader.stop()
     (other,) = [member for member in two if member is not leader]
-    # A vote needs no snapshot; the first record of the new leader does, to be committed.
+    # Voting needs no snapshot, but committing the new leader's first record does.
     assert await leader_of(other, third) is other
     await agree(other, third)
     await fill(other, 5, "more")
@@ -102,7 +100,7 @@ async def test_a_leader_that_dies_in_the_middle_of_a_snapshot_is_followed_by_the
     await agree(*group)
 
 
-async def test_one_joins_knowing_nobody_and_becomes_a_voter(tmp_path, nursery):
+async def test_member_joins_without_known_peers_and_becomes_a_voter(tmp_path, nursery):
     one = Member(1, f"unix:{tmp_path}/1", [place(1, f"unix:{tmp_path}/1")], nursery)
     joining = [Member(n, f"unix:{tmp_path}/{n}", [], nursery) for n in (2, 3)]
     await started(one)
@@ -125,8 +123,8 @@ async def test_one_joins_knowing_nobody_and_becomes_a_voter(tmp_path, nursery):
     await agree(one, *joining)
 
 
-async def test_the_records_leave_before_the_leader_has_them_on_its_disk(group):
-    """Raft's thesis, section 10.2.1: the disks of leader and followers work at the same time."""
+async def test_records_are_sent_before_the_leader_syncs_them(group):
+    """The Raft thesis, section 10.2.1: the leader and the followers write to disk in parallel."""
     leader = await started(*group)
     await fill(leader, 1)
     await agree(*group)

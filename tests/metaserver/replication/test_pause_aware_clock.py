@@ -1,4 +1,4 @@
-"""A pause of the leader is not the silence of the others."""
+"""A pause of the leader does not count as silence of its peers."""
 
 from tidefs.metaserver.replication.pause_aware_clock import PauseAwareClock
 from tidefs.metaserver.sessions.session_leases import SessionLeases
@@ -17,24 +17,24 @@ class Clock:
         return self._real_ns
 
     def read(self, real_ns: int) -> int:
-        """What it shows when the real one shows ``real_ns``."""
+        """Return the pause-aware time when the real clock shows ``real_ns``."""
         self._real_ns = real_ns
         return self._clock.now_ns()
 
 
-def test_time_that_is_looked_at_often_passes() -> None:
+def test_clock_advances_normally_when_read_often() -> None:
     clock = Clock(100 * S)
     assert [clock.read((100 + n) * S) for n in range(5)] == [(100 + n) * S for n in range(5)]
 
 
-def test_a_pause_counts_for_no_more_than_a_moment() -> None:
+def test_pause_advances_the_clock_by_a_bounded_amount() -> None:
     clock = Clock(0)
     assert clock.read(1 * S) == 1 * S
     assert clock.read(61 * S) == 3 * S
     assert clock.read(62 * S) == 4 * S
 
 
-def test_it_never_goes_back() -> None:
+def test_clock_never_goes_backwards() -> None:
     clock = Clock(10 * S)
     assert clock.read(9 * S) == 10 * S
     assert clock.read(11 * S) == 11 * S

@@ -1,4 +1,4 @@
-"""Questions of strong reads: shared by all that come before one is asked, by nobody after."""
+"""Read index requests are shared by all strong reads that arrive before they are sent."""
 
 import trio
 from tidefs.metaserver.raft.contract import ReadReady
@@ -6,7 +6,7 @@ from tidefs.metaserver.replication.read_index import ReadIndex
 
 
 class Asked:
-    """Stands for the core."""
+    """A stand-in for the Raft core."""
 
     def __init__(self):
         self.tokens = []
@@ -15,7 +15,7 @@ class Asked:
         self.tokens.append(token)
 
 
-async def test_all_that_come_before_it_is_asked_share_a_question():
+async def test_reads_that_arrive_before_the_request_share_it():
     reads, core = ReadIndex(), Asked()
     assert reads.join() is reads.join()
     reads.ask(core, 0)
@@ -23,8 +23,8 @@ async def test_all_that_come_before_it_is_asked_share_a_question():
     assert len(core.tokens) == 1
 
 
-async def test_who_comes_later_asks_again():
-    """A change may have been answered in between, which the first answer does not cover."""
+async def test_later_read_needs_a_new_request():
+    """A change may have been acknowledged in between, which the first reply does not cover."""
     reads, core = ReadIndex(), Asked()
     first = reads.join()
     reads.ask(core, 0)
@@ -51,7 +51,7 @@ async def test_an_answer_waits_until_its_index_is_applied():
         await question.answered.wait()
 
 
-async def test_no_answer_is_told_at_once():
+async def test_failed_request_is_reported_at_once():
     reads, core = ReadIndex(), Asked()
     question = reads.join()
     reads.ask(core, 0)

@@ -1,4 +1,4 @@
-"""When a new member is given its vote: not before it has what was committed when it came."""
+"""A new member becomes a voter only when it has all entries committed before it joined."""
 
 from types import SimpleNamespace
 
@@ -20,7 +20,7 @@ def places(*servers):
 
 
 class FakeCore:
-    """A leader's, of a group of three of which one is lost."""
+    """The core of the leader of a three-member group in which one member is lost."""
 
     def __init__(self, clock):
         self._clock = clock
@@ -52,9 +52,7 @@ class FakeDriver:
 
 
 @pytest.mark.parametrize("grown", [0, NEAR_ENTRIES])
-async def test_who_has_nothing_gets_no_vote_however_short_the_log_is(
-    grown, nursery, autojump_clock
-):
+async def test_empty_member_gets_no_vote_however_short_the_log(grown, nursery, autojump_clock):
     clock = RealClock()
     core = FakeCore(clock)
     members = Reconfiguration(FakeDriver(core), clock, 1)

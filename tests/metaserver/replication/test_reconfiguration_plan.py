@@ -1,4 +1,4 @@
-"""What a change of members comes to, and which are refused in which words."""
+"""Plans for membership changes, and the messages for refused changes."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -35,7 +35,7 @@ def test_grow_shrink_and_replace():
     assert plan.new == [9]
 
 
-def test_the_step_before_lets_nobody_go():
+def test_learner_step_removes_no_member():
     now = group(1, 2, 3, learners=[7])
     step = plan_change(now, [place(9)], [2]).as_learners(now)
     assert step.voters == [1, 2, 3]
@@ -43,7 +43,7 @@ def test_the_step_before_lets_nobody_go():
     assert [p.server for p in step.places] == [1, 2, 3, 7, 9]
 
 
-def test_what_is_done_already_is_nothing_to_do():
+def test_completed_change_needs_no_plan():
     assert plan_change(group(1, 2, 3), [place(2)], []) is None
     assert plan_change(group(1, 3, 9, removed=[2]), [place(9)], [2]) is None
     assert plan_change(group(1, 2, 3), [], []) is None
@@ -81,11 +81,11 @@ def test_a_member_may_move():
         (group(*range(1, 10)), [place(10), place(11)], [], "the maximum is 9"),
     ],
 )
-def test_refusals_say_why(now, add, remove, words):
+def test_refusals_give_the_reason(now, add, remove, words):
     assert words in refused(now, add, remove)
 
 
-def test_a_majority_of_those_that_are_left_must_be_up():
+def test_majority_of_the_remaining_members_must_be_up():
     now = group(1, 2, 3, 4, 5)
     check_majority([1, 2, 3], {1, 2}, now)
     with pytest.raises(TideError) as caught:

@@ -1,4 +1,4 @@
-"""A snapshot comes in while the receiver dies again and again: what arrives is what was sent."""
+"""A Raft snapshot arrives intact although the receiver crashes repeatedly."""
 
 import contextlib
 import random
@@ -25,7 +25,7 @@ OFFER = OfferSnapshot(index=120, term=7, length=len(STATE), checksum=checksum(ST
 
 
 class Leader:
-    """The connection of a leader, and a request on it, whose outcome is kept."""
+    """A fake leader connection that also acts as its request and records the reply."""
 
     name = "the leader"
     remote = Hello(1, 1, CLUSTER, METASERVER, LEADER)
@@ -42,7 +42,7 @@ class Leader:
 
 
 class FakeDriver:
-    """A follower that has nothing yet."""
+    """A follower with an empty state."""
 
     def __init__(self):
         self.core = self
@@ -56,7 +56,7 @@ class FakeDriver:
 
 
 async def one_life(disk, sent):
-    """Start, and take pieces until all is installed."""
+    """Start a receiver and send it pieces until the snapshot is installed."""
     driver, checkpoints = FakeDriver(), Checkpoints(disk, CLUSTER)
     receiver = SnapshotReceiver(disk, checkpoints, driver)
     for checkpoint in await checkpoints.found():
@@ -77,7 +77,7 @@ async def one_life(disk, sent):
 
 
 async def die_somewhere(disk, sent, dice, randomness):
-    """A life that ends in a write, at a wait, or well; for the machine as well, or not."""
+    """Run a receiver until it finishes or dies in a write or a wait, perhaps by power failure."""
     fate = dice.choice(["write", "wait", "wait", "power", "power"])
     if fate == "write":
         disk.die_after_writes(dice.randrange(1, 40), randomness)
@@ -101,7 +101,7 @@ async def die_somewhere(disk, sent, dice, randomness):
 
 
 @pytest.mark.parametrize("seed", range(60))
-async def test_whatever_happens_on_the_way(seed, monkeypatch):
+async def test_snapshot_survives_random_crashes(seed, monkeypatch):
     monkeypatch.setattr(snapshot_receiver, "SNAPSHOT_SYNC_BYTES", 3 * PIECE)
     dice, randomness = random.Random(seed), SimulatedRandomness(f"{seed}")
     disk, sent = CrashDisk(randomness), []
@@ -118,7 +118,7 @@ async def test_whatever_happens_on_the_way(seed, monkeypatch):
     assert sorted({*sent}) == list(range(0, len(STATE), PIECE)), "all of it came from the leader"
 
 
-async def test_a_killed_receiver_asks_for_nothing_twice():
+async def test_killed_receiver_requests_no_piece_twice():
     """The page cache outlives the process."""
     disk, sent = CrashDisk(SimulatedRandomness("kills")), []
     for _ in range(10):
@@ -133,11 +133,11 @@ async def test_a_killed_receiver_asks_for_nothing_twice():
     assert sent == list(range(0, len(STATE), PIECE))
 
 
-async def test_a_disk_that_is_full_on_the_way():
-    """Wherever room ends: it is said, and nothing that came is sent again."""
+async def test_disk_fills_up_during_the_transfer():
+    """Wherever space runs out, the error is reported and no stored piece is sent again."""
     for free_bytes in range(0, 60 * 1024, 1024):
         disk, sent = CrashDisk(SimulatedRandomness("full")), []
-        disk.space = lambda: DiskSpace(1 << 30, 1 << 30)  # others are faster
+        disk.space = lambda: DiskSpace(1 << 30, 1 << 30)  # other programs take the space first
         disk.capacity_bytes = free_bytes
         refused = 0
         for _ in range(3):
@@ -154,7 +154,7 @@ async def test_a_disk_that_is_full_on_the_way():
         assert again <= 3, "only the piece that found no room"
 
 
-async def test_a_disk_that_has_too_little_space_is_not_begun_to_be_filled():
+async def test_transfer_does_not_start_without_enough_space():
     disk, sent = CrashDisk(SimulatedRandomness("small"), capacity_bytes=79_000), []
     with pytest.raises(TideError, match="free space on it"):
         await one_life(disk, sent)
@@ -162,8 +162,8 @@ async def test_a_disk_that_has_too_little_space_is_not_begun_to_be_filled():
 
 
 @pytest.mark.parametrize("sync_bytes", [3 * PIECE, 2 * len(STATE)])
-async def test_what_a_failed_sync_left_is_not_gone_on_with(sync_bytes, monkeypatch):
-    """It reads well, and is on no disk: so the checkpoint would be gone with the next power cut."""
+async def test_transfer_does_not_resume_after_a_failed_sync(sync_bytes, monkeypatch):
+    """The data is readable but not on disk, so a power failure would destroy the checkpoint."""
     monkeypatch.setattr(snapshot_receiver, "SNAPSHOT_SYNC_BYTES", sync_bytes)
     disk, sent = CrashDisk(SimulatedRandomness("fails")), []
     disk.failing.add("incoming/state")

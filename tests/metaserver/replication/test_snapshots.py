@@ -34,7 +34,7 @@ def small_pieces(monkeypatch):
 
 
 class FakeStore:
-    """A store whose copy is ``content``."""
+    """A store whose checkpoint file contains ``content``."""
 
     def __init__(self, disk, content):
         self._disk, self._content = disk, content
@@ -48,7 +48,7 @@ class FakeStore:
 
 
 class FakeDriver:
-    """As much of a follower's driver and core as the receiver looks at."""
+    """The parts of a follower's driver and core that the receiver uses."""
 
     def __init__(self, leader=LEADER, commit_index=0):
         self.core = self
@@ -76,7 +76,7 @@ class Pair:
         self.begin(disk or FakeDisk())
 
     def begin(self, disk, commit_index=0):
-        """The follower starts, with what is on ``disk``."""
+        """Start the follower on ``disk``."""
         self.disk = disk
         self.driver = FakeDriver(commit_index=commit_index)
         self.checkpoints = Checkpoints(disk, CLUSTER)
@@ -119,7 +119,7 @@ class Pair:
 
     @contextlib.asynccontextmanager
     async def sending(self):
-        """The leader does its part."""
+        """Run the leader's snapshot sender."""
         async with trio.open_nursery() as nursery:
             sender = self.sender()
             nursery.start_soon(sender.run)
@@ -147,7 +147,8 @@ async def pair(tmp_path):
 
 
 async def installed(pair):
-    """The one checkpoint that the follower got; it is good, and all there is of it."""
+    """Wait for the follower's only checkpoint, verify it, and check that no partial files
+    remain."""
     await until(lambda: pair.driver.installed)
     (checkpoint,) = pair.driver.installed
     assert await content(pair.disk, checkpoint) == STATE
@@ -177,7 +178,7 @@ async def test_on_a_real_disk(tmp_path):
         await until(lambda: not sender._sending)
 
 
-async def test_the_file_of_a_whole_number_of_pieces_and_a_tiny_one(tmp_path):
+async def test_snapshot_of_whole_pieces_and_tiny_snapshot(tmp_path):
     for state in (bytes(8 * PIECE), b"x"):
         pair = Pair(tmp_path)
         await pair.make_checkpoint(state)
@@ -186,7 +187,7 @@ async def test_the_file_of_a_whole_number_of_pieces_and_a_tiny_one(tmp_path):
             assert await content(pair.disk, pair.driver.installed[0]) == state
 
 
-async def test_who_does_not_need_it_gets_nothing(pair):
+async def test_up_to_date_follower_requests_no_pieces(pair):
     pair.driver.commit_index = 120
     pair.progress = lambda: {FOLLOWER: Progress(0, 1, True, 0)}
     async with pair.living():
@@ -211,8 +212,8 @@ async def test_a_broken_connection_costs_only_what_was_in_flight(pair):
 
 
 @pytest.mark.parametrize("power", [False, True])
-async def test_a_restart_of_the_receiver_goes_on_with_what_is_on_its_disk(pair, power):
-    """Killed, it has all it took; after a power failure, what was synced."""
+async def test_restarted_receiver_resumes_from_its_disk(pair, power):
+    """After a kill, all received pieces remain. After a power failure, the synced pieces remain."""
     stop = trio.Event()
 
     def on_take(incoming):
@@ -234,7 +235,7 @@ async def test_a_restart_of_the_receiver_goes_on_with_what_is_on_its_disk(pair, 
         assert pair.taken[0] == offset
 
 
-async def test_what_rotted_meanwhile_is_asked_for_again(pair):
+async def test_piece_corrupted_on_disk_is_requested_again(pair):
     stop = trio.Event()
 
     def on_take(incoming):
@@ -253,7 +254,7 @@ async def test_what_rotted_meanwhile_is_asked_for_again(pair):
         assert pair.taken[0] == 4 * PIECE
 
 
-async def test_a_bad_piece_is_asked_for_again(pair, caplog):
+async def test_bad_piece_is_requested_again(pair, caplog):
     bad = [3 * PIECE, 7 * PIECE, 8 * PIECE]
 
     def on_take(incoming):
@@ -267,7 +268,9 @@ async def test_a_bad_piece_is_asked_for_again(pair, caplog):
     assert not bad
 
 
-async def test_a_bad_whole_is_thrown_away_said_once_and_begun_anew(pair, caplog, monkeypatch):
+async def test_snapshot_with_a_bad_checksum_is_discarded_logged_once_and_resent(
+    pair, caplog, monkeypatch
+):
     real, wrong = IncomingSnapshot.take, [5]
 
     def take(snapshot, piece, payload):
@@ -285,7 +288,7 @@ async def test_a_bad_whole_is_thrown_away_said_once_and_begun_anew(pair, caplog,
     assert pair.taken.count(0) == 2
 
 
-async def test_a_leader_does_not_send_what_rotted(tmp_path, caplog):
+async def test_leader_does_not_send_a_corrupted_checkpoint(tmp_path, caplog):
     pair = Pair(tmp_path)
     await pair.make_checkpoint()
     await pair.make_checkpoint(b"y" * 5000, index=130)
@@ -295,7 +298,7 @@ async def test_a_leader_does_not_send_what_rotted(tmp_path, caplog):
     assert len([text for text in warnings(caplog) if "130 is not sent" in text]) == 1
 
 
-async def test_a_leader_without_a_checkpoint_that_helps_says_so_once(tmp_path, caplog):
+async def test_leader_without_a_usable_checkpoint_warns_once(tmp_path, caplog):
     pair = Pair(tmp_path)
     await pair.make_checkpoint(index=90)
     async with pair.living(), pair.sending():
@@ -326,8 +329,8 @@ async def test_a_newer_checkpoint_does_not_disturb_a_transfer(pair, breaks):
         assert pair.taken == list(range(0, len(STATE), PIECE))
 
 
-async def test_while_it_is_sent_the_log_behind_it_is_held(pair):
-    """So a member that takes long is not behind the log again when it has it."""
+async def test_log_after_the_snapshot_is_retained_during_the_transfer(pair):
+    """Otherwise a slow member would be behind the log again when the transfer ends."""
     halfway, go_on = trio.Event(), trio.Event()
     handle = pair.receiver.handle
 
@@ -358,7 +361,7 @@ async def after(event, handle, incoming):
         await later
 
 
-async def test_when_the_log_left_it_behind_the_newer_one_is_sent(pair):
+async def test_newer_snapshot_is_sent_if_the_log_is_truncated_past_the_first(pair):
     halfway = trio.Event()
 
     def on_take(incoming):
@@ -376,8 +379,8 @@ async def test_when_the_log_left_it_behind_the_newer_one_is_sent(pair):
         assert await content(pair.disk, pair.driver.installed[0]) == b"z" * 3000
 
 
-async def test_while_it_is_installed_offers_wait(pair, caplog, monkeypatch):
-    """However long that takes, nothing is sent twice, and nothing is called wrong."""
+async def test_offers_wait_during_an_installation(pair, caplog, monkeypatch):
+    """However long the installation takes, nothing is sent twice and no failure is logged."""
     monkeypatch.setattr(snapshot_sender, "SNAPSHOT_PIECE_MS", 20)
     pair.driver.gate = trio.Event()
     async with pair.living(), pair.sending():
@@ -409,7 +412,7 @@ async def test_an_install_that_fails_is_tried_again(pair, caplog):
     assert len([text for text in warnings(caplog) if "the disk is full" in text]) == 1
 
 
-async def test_one_that_rotted_before_it_was_installed_is_sent_again(pair, caplog):
+async def test_snapshot_corrupted_before_installation_is_sent_again(pair, caplog):
     async def fail(checkpoint):
         pair.disk.files[checkpoint.state_path].data[3] ^= 1
         del pair.driver.install
@@ -428,7 +431,7 @@ async def test_a_full_disk_refuses_and_harms_nothing(pair, caplog):
         await until(lambda: "free space on it" in caplog.text)
         assert not pair.disk.exists("incoming")
         pair.disk.capacity_bytes = 12_000
-        pair.disk.space = lambda: FakeDisk().space()  # others take the room meanwhile
+        pair.disk.space = lambda: FakeDisk().space()  # other programs use up the space
         await until(lambda: len(pair.taken) > 20)
         pair.disk.capacity_bytes = 1 << 30
         await installed(pair)
@@ -436,7 +439,7 @@ async def test_a_full_disk_refuses_and_harms_nothing(pair, caplog):
 
 
 class SlowStore(FakeStore):
-    """A store whose copy is begun at once, and ends when ``gate`` opens."""
+    """A store whose copy starts at once and ends when ``gate`` is set."""
 
     def __init__(self, disk, content):
         super().__init__(disk, content)
@@ -447,7 +450,7 @@ class SlowStore(FakeStore):
         await self.gate.wait()
 
 
-async def test_a_checkpoint_of_its_own_and_one_that_came_do_not_mix(nursery):
+async def test_local_and_received_checkpoints_do_not_mix(nursery):
     disk = FakeDisk()
     checkpoints = Checkpoints(disk, CLUSTER)
     disk.open("came/state", create=True).write(0, [STATE])
@@ -465,11 +468,11 @@ async def test_a_checkpoint_of_its_own_and_one_that_came_do_not_mix(nursery):
         await checkpoints.verify(checkpoint)
 
 
-# --- who may send one, and what ---------------------------------------------------------------
+# --- validation of senders and pieces -------------------------------------------------------------
 
 
 async def asked(pair, *requests, payload=b"abc"):
-    """The codes of the errors that the requests get on one connection, or their replies."""
+    """Send the requests on one connection. Return the offset or error code of each reply."""
     outcomes = []
     peer = await pair.leader.group.reach(FOLLOWER)
     for request in requests:
@@ -511,7 +514,7 @@ async def test_pieces_that_do_not_belong_are_refused(pair):
     assert not pair.driver.installed
 
 
-async def test_another_offer_replaces_the_one_before(pair):
+async def test_new_offer_replaces_the_previous_offer(pair):
     other = OfferSnapshot(index=121, term=7, length=10, checksum=6)
     first = SnapshotPiece(index=120, offset=0, checksum=checksum(b"abc"))
     async with pair.living():
@@ -519,7 +522,7 @@ async def test_another_offer_replaces_the_one_before(pair):
         assert (await unfinished(pair.disk)).offer == other
 
 
-async def test_tidying_at_the_start(pair):
+async def test_obsolete_partial_snapshot_is_discarded_at_startup(pair):
     async with pair.living():
         first = SnapshotPiece(index=120, offset=0, checksum=checksum(b"abc"))
         assert await asked(pair, OFFER, first) == [0, 3]
@@ -534,7 +537,7 @@ async def test_tidying_at_the_start(pair):
 
 @pytest.mark.parametrize("name", ["offer", "state", "pieces"])
 @pytest.mark.parametrize("damage", ["gone", "empty", "flipped"])
-async def test_whatever_a_crash_left_is_never_believed_too_much(tmp_path, name, damage):
+async def test_only_verified_data_is_resumed_after_a_crash(tmp_path, name, damage):
     disk = FakeDisk()
     offer = OfferSnapshot(index=120, term=7, length=30, checksum=5)
     snapshot = await IncomingSnapshot.begin(disk, offer)

@@ -1,4 +1,4 @@
-"""The connections between members: made, kept, made again; who is refused on them, and how."""
+"""Connections between members: setup, reconnection, and refusal of peers and messages."""
 
 import contextlib
 import logging
@@ -50,7 +50,7 @@ async def connected(*members):
         await until(lambda member=member: len(member.group.connected()) == len(members) - 1)
 
 
-async def test_three_members_find_each_other_and_talk(tmp_path, caplog):
+async def test_three_members_connect_and_exchange_messages(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     members = members_of(tmp_path, 3)
     async with living(*members):
@@ -64,7 +64,7 @@ async def test_three_members_find_each_other_and_talk(tmp_path, caplog):
         assert {(e.receiver, e.message) for e in member.heard} == {(member.server, PULSE)}
 
 
-async def test_an_append_brings_its_records(tmp_path):
+async def test_append_carries_its_records(tmp_path):
     one, two = members_of(tmp_path, 2)
     sent = [*records(b"abc", b"", bytes(70_000)), Record(3, 11, b"conf", Kind.MEMBERS)]
     async with living(one, two):
@@ -76,7 +76,7 @@ async def test_an_append_brings_its_records(tmp_path):
     assert not two.heard[1].records
 
 
-async def test_what_is_sent_together_arrives_in_order(tmp_path):
+async def test_messages_sent_together_arrive_in_order(tmp_path):
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
@@ -85,7 +85,7 @@ async def test_what_is_sent_together_arrives_in_order(tmp_path):
     assert [message.round for message in two.messages()] == list(range(50))
 
 
-async def test_what_is_sent_together_shares_a_system_call(tmp_path, monkeypatch):
+async def test_messages_sent_together_share_a_system_call(tmp_path, monkeypatch):
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
@@ -97,7 +97,7 @@ async def test_what_is_sent_together_shares_a_system_call(tmp_path, monkeypatch)
         await until(lambda: len(two.heard) == 5)
 
 
-async def test_sending_to_who_is_not_there_drops(tmp_path):
+async def test_messages_to_an_unconnected_member_are_dropped(tmp_path):
     one, two, three = members_of(tmp_path, 3)
     async with living(one, two):
         await until(lambda: one.group.connected() == [2])
@@ -108,9 +108,7 @@ async def test_sending_to_who_is_not_there_drops(tmp_path):
             assert not three.heard
 
 
-async def test_a_member_that_comes_back_is_found_again_and_both_times_it_is_said_once(
-    tmp_path, caplog
-):
+async def test_restarted_member_is_reconnected_and_each_loss_is_logged_once(tmp_path, caplog):
     caplog.set_level(logging.INFO)
     one, two = members_of(tmp_path, 2)
     async with one.living():
@@ -129,7 +127,7 @@ async def test_a_member_that_comes_back_is_found_again_and_both_times_it_is_said
     assert caplog.text.count("connected to metaserver 0000000000000002 again") >= 1
 
 
-async def test_a_configuration_makes_and_ends_links(tmp_path):
+async def test_configuration_opens_and_closes_links(tmp_path):
     one, two, three = members_of(tmp_path, 3)
     one.directory._configured.pop(3)
     two.directory._configured.pop(3)
@@ -143,7 +141,7 @@ async def test_a_configuration_makes_and_ends_links(tmp_path):
         await until(lambda: one.group.connected() == [3])
 
 
-async def test_addresses_of_the_file_come_before_those_of_the_log(tmp_path):
+async def test_configured_addresses_precede_those_in_the_log(tmp_path):
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         one.group.learn(
@@ -153,8 +151,8 @@ async def test_addresses_of_the_file_come_before_those_of_the_log(tmp_path):
         await until(lambda: one.group.connected() == [2])
 
 
-async def test_a_member_that_knows_nobody_is_heard_on_the_connection_made_to_it(tmp_path):
-    """It joins: only the leader knows where it is."""
+async def test_member_without_known_peers_replies_on_the_incoming_connection(tmp_path):
+    """The member is joining, and only the leader has an address for the connection."""
     leader = TestMember(1, f"unix:{tmp_path}/1", [place(2, f"unix:{tmp_path}/2")])
     joining = TestMember(2, f"unix:{tmp_path}/2")
     async with living(leader, joining):
@@ -168,8 +166,8 @@ async def test_a_member_that_knows_nobody_is_heard_on_the_connection_made_to_it(
         assert joining.group.connected() == []
 
 
-async def test_a_link_that_is_silent_is_made_anew(tmp_path, monkeypatch):
-    """As when packets vanish: no end of the stream tells that it is over."""
+async def test_silent_link_is_reconnected(tmp_path, monkeypatch):
+    """As with packet loss, no end of stream signals that the connection is broken."""
     monkeypatch.setattr(group_module, "LINK_TIMEOUT_MS", 100)
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
@@ -203,7 +201,7 @@ async def test_sending_never_blocks_and_memory_is_bounded(tmp_path):
         await until(lambda: two.messages()[-1] == PULSE)
 
 
-async def test_an_append_that_fits_no_frame_is_named_once(tmp_path, caplog):
+async def test_oversized_append_is_logged_once(tmp_path, caplog):
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
@@ -216,11 +214,11 @@ async def test_an_append_that_fits_no_frame_is_named_once(tmp_path, caplog):
     assert "the limit is 4194304 bytes" in warning
 
 
-# --- who is refused --------------------------------------------------------------------------
+# --- refused peers --------------------------------------------------------------------------------
 
 
 async def greeted_by(member, identity, run=5):
-    """A connection to ``member`` that has greeted."""
+    """Return a connection to ``member`` on which the greeting is complete."""
     peer = await connect(
         member.ports, member.address, identity.hello(), no_requests, member.nursery
     )
@@ -250,17 +248,19 @@ async def refused(member, identity, code, run=5):
         (Identity("sea", "metaserver", 1), Code.INVALID, "two members have the same id"),
     ],
 )
-async def test_strangers_are_refused_in_words_and_once(tmp_path, caplog, identity, code, words):
+async def test_foreign_peers_are_refused_with_a_reason_and_logged_once(
+    tmp_path, caplog, identity, code, words
+):
     (one,) = members_of(tmp_path, 1)
     async with one.living():
         for _ in range(3):
             assert words in await refused(one, identity, code)
         assert one.group._accepted.peer(identity.server) is None
-    if identity.cluster != "lake":  # that one does not get beyond the handshake
+    if identity.cluster != "lake":  # a peer of another cluster fails in the handshake
         assert len([text for text in warnings(caplog) if words in text]) == 1
 
 
-async def test_a_removed_member_is_told_so(tmp_path, caplog):
+async def test_removed_member_is_notified_of_its_removal(tmp_path, caplog):
     one, two, three = members_of(tmp_path, 3)
     async with living(one, two):
         for member in (one, two):
@@ -272,12 +272,13 @@ async def test_a_removed_member_is_told_so(tmp_path, caplog):
             three.group.send([Envelope(3, 1, PULSE)])
         assert not one.heard
     said = [text for text in warnings(caplog) if "was removed from the group" in text]
-    assert len([text for text in said if "is refused" in text]) == 2  # by one and by two
-    assert len([text for text in said if "no connection to" in text]) == 2  # three, of both
+    assert len([text for text in said if "is refused" in text]) == 2  # by members 1 and 2
+    # by member 3, for each peer
+    assert len([text for text in said if "no connection to" in text]) == 2
 
 
-async def test_a_member_removed_while_it_talks_is_heard_to_the_end(tmp_path):
-    """A leader that removes itself must still learn that its followers know it."""
+async def test_removed_member_can_still_use_its_open_connection(tmp_path):
+    """A leader that removes itself must still receive its followers' acknowledgements."""
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
@@ -291,7 +292,7 @@ async def test_a_member_removed_while_it_talks_is_heard_to_the_end(tmp_path):
         await until(lambda: two.heard)
 
 
-async def test_two_living_processes_with_one_id(tmp_path, caplog):
+async def test_two_running_processes_with_the_same_id(tmp_path, caplog):
     one, two = members_of(tmp_path, 2)
     copy = TestMember(2, f"unix:{tmp_path}/copy", [one.place])
     async with living(one, two):
@@ -299,7 +300,7 @@ async def test_two_living_processes_with_one_id(tmp_path, caplog):
         async with copy.living():
             await until(lambda: "two processes claim to be" in caplog.text)
             peers = len(one.peers)
-            await until(lambda: len(one.peers) > peers + 3)  # it goes on trying
+            await until(lambda: len(one.peers) > peers + 3)  # the duplicate keeps retrying
             assert copy.group.connected() == []
             copy.group.send([Envelope(2, 1, RequestVote(99, 0, 0, False, False))])
             two.group.send([Envelope(2, 1, PULSE)])
@@ -310,8 +311,8 @@ async def test_two_living_processes_with_one_id(tmp_path, caplog):
         assert "Stop the one whose directory is the copy" in said[0]
 
 
-async def test_who_was_killed_may_come_back_at_once(tmp_path, caplog):
-    """Its old connections are closed: there are no two of it."""
+async def test_killed_member_can_reconnect_at_once(tmp_path, caplog):
+    """The member's old connections are closed, so it is not taken for a duplicate."""
     one, two = members_of(tmp_path, 2)
     async with one.living():
         for _ in range(3):
@@ -321,8 +322,8 @@ async def test_who_was_killed_may_come_back_at_once(tmp_path, caplog):
     assert "two processes" not in caplog.text
 
 
-async def test_who_is_silent_gives_way_to_another_process(tmp_path, monkeypatch, caplog):
-    """A machine that lost its power closes nothing; what starts there again is no copy."""
+async def test_silent_member_is_replaced_by_a_new_process(tmp_path, monkeypatch, caplog):
+    """A power failure closes no connections, and the restarted process is not a duplicate."""
     (one,) = members_of(tmp_path, 1)
     two = Identity("sea", "metaserver", 2)
     now_ns = 10**12
@@ -339,7 +340,7 @@ async def test_who_is_silent_gives_way_to_another_process(tmp_path, monkeypatch,
     assert "two processes" not in caplog.text
 
 
-async def test_who_is_heard_of_after_another_one_came_is_alive(tmp_path, monkeypatch):
+async def test_member_that_sends_after_a_second_process_connects_is_alive(tmp_path, monkeypatch):
     (one,) = members_of(tmp_path, 1)
     two = Identity("sea", "metaserver", 2)
     now_ns = 10**12
@@ -354,7 +355,7 @@ async def test_who_is_heard_of_after_another_one_came_is_alive(tmp_path, monkeyp
         assert not first.closed
 
 
-async def test_somebody_else_answers_at_the_address_of_a_member(tmp_path, caplog):
+async def test_wrong_server_answers_at_the_address_of_a_member(tmp_path, caplog):
     one, two = members_of(tmp_path, 2)
     one.directory._configured[3] = place(3, two.address)
     one.directory._configured[4] = place(4, one.address)
@@ -365,8 +366,8 @@ async def test_somebody_else_answers_at_the_address_of_a_member(tmp_path, caplog
         assert one.group.connected() == [2]
 
 
-async def test_the_refusal_of_one_address_is_said_though_another_one_is_dead(tmp_path, caplog):
-    """It is what a person must know: a dead address behind it says nothing."""
+async def test_refusal_by_one_address_is_reported_although_another_is_dead(tmp_path, caplog):
+    """The operator needs the refusal. The error of a later, dead address is not informative."""
     foreign = TestMember(2, f"unix:{tmp_path}/2.sock", cluster="another")
     both = place(2, foreign.address, f"unix:{tmp_path}/nobody.sock")
     first = TestMember(1, f"unix:{tmp_path}/1.sock", [both])
@@ -378,7 +379,7 @@ async def test_the_refusal_of_one_address_is_said_though_another_one_is_dead(tmp
     assert any("belongs to cluster" in text for text in warnings(caplog))
 
 
-async def test_who_has_not_greeted_is_not_believed(tmp_path, caplog):
+async def test_messages_before_the_greeting_are_dropped(tmp_path, caplog):
     (one,) = members_of(tmp_path, 1)
     async with one.living():
         peer = await connect(
@@ -399,7 +400,7 @@ async def test_who_has_not_greeted_is_not_believed(tmp_path, caplog):
     assert "sent a message before its greeting" in warning
 
 
-# --- what is refused -------------------------------------------------------------------------
+# --- refused messages -----------------------------------------------------------------------------
 
 OUTLINE = (3, 0, 3)
 
@@ -415,7 +416,7 @@ OUTLINE = (3, 0, 3)
         (Append(3, 7, 2, 6, 1, [(3, 9, 3)]), b"abc", "the unknown kind 9"),
     ],
 )
-async def test_what_makes_no_sense_is_refused_in_words_and_hurts_nobody(
+async def test_inconsistent_append_is_logged_and_does_no_harm(
     tmp_path, caplog, message, payload, words
 ):
     (one,) = members_of(tmp_path, 1)
@@ -432,7 +433,7 @@ async def test_what_makes_no_sense_is_refused_in_words_and_hurts_nobody(
     assert "metaserver 0000000000000002" in warning
 
 
-async def test_a_notice_of_another_shape_is_refused(tmp_path, caplog):
+async def test_malformed_notice_is_refused(tmp_path, caplog):
     (one,) = members_of(tmp_path, 1)
     async with one.living():
         peer = await greeted_by(one, Identity("sea", "metaserver", 2))
@@ -448,7 +449,7 @@ async def test_a_notice_of_another_shape_is_refused(tmp_path, caplog):
 
 
 async def test_requests_on_a_link_are_refused(tmp_path):
-    """Who was connected to asks nothing on that connection; notices are all it says."""
+    """The accepting side of a link may send only notices, not requests."""
     one, two = members_of(tmp_path, 2)
     async with living(one, two):
         await connected(one, two)
