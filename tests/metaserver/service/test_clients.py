@@ -31,11 +31,11 @@ async def wait_ended(admin, session):
 
 @pytest.fixture
 async def server(tmp_path, nursery):
-    """No lease ends within a test."""
+    """A server whose session leases do not expire during a test."""
     return await Metaserver(tmp_path, nursery, session_lease=Duration(3_600_000)).start()
 
 
-async def test_sessions_are_listed_in_pages_with_what_they_hold(server):
+async def test_sessions_are_listed_in_pages_with_their_resources(server):
     ann, bob, admin = await LeaseHolder.begin(server), await server.client(), await server.connect()
     inode = await ann.create("file")
     await ann.call(meta.Open(inode, 0))
@@ -49,7 +49,7 @@ async def test_sessions_are_listed_in_pages_with_what_they_hold(server):
     assert (await admin.call(ListClients(2**64 - 1, 0))).sessions == []
 
 
-async def test_locks_are_released_when_the_client_has_given_up_the_session(server, caplog):
+async def test_locks_are_released_when_the_client_abandons_the_session(server, caplog):
     caplog.set_level(logging.INFO)
     ann, bob, admin = await LeaseHolder.begin(server), await server.client(), await server.connect()
     inode = await ann.create("file")
@@ -71,7 +71,7 @@ async def test_locks_are_released_when_the_client_has_given_up_the_session(serve
     await admin.call(EvictClient(ann.session))
 
 
-async def test_a_client_that_does_not_confirm_ends_with_its_lease(tmp_path, nursery):
+async def test_unconfirmed_eviction_takes_effect_when_the_session_lease_expires(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(300)).start()
     admin, ann = await server.connect(), await server.client()
     await admin.call(EvictClient(ann.session))

@@ -1,4 +1,4 @@
-"""What inodes are called: looked for among all names, a piece at a time."""
+"""Finding the names of inodes by scanning all directory entries in batches."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -7,7 +7,7 @@ from tidefs.fs.messages.names import FindNames, FoundName
 
 
 def search(cluster, inodes, count_max, directory=0, name=b""):
-    """All pieces; and how many there were."""
+    """Return the results of all batches, and the number of batches."""
     found, pieces = [], 0
     while True:
         piece = cluster.state.find_names(FindNames(inodes, directory, name, count_max))
@@ -34,7 +34,7 @@ def test_every_name_is_found_in_pieces_of_any_size(cluster, count_max, pieces):
     assert asked == pieces
 
 
-def test_a_search_begins_where_it_is_told(cluster):
+def test_search_starts_at_the_given_position(cluster):
     directory = cluster.directory(b"folder")
     inner = cluster.directory(b"inner", directory)
     cluster.file(b"a", inner)
@@ -47,7 +47,7 @@ def test_an_empty_file_system(cluster):
     assert search(cluster, [1], 10) == ([], 1)
 
 
-def test_nonsense_is_refused(cluster):
+def test_invalid_position_is_refused(cluster):
     for directory, name in ((-1, b""), (1 << 64, b""), (1, b"x" * 256)):
         with pytest.raises(TideError) as failed:
             cluster.state.find_names(FindNames([1], directory, name, 1))

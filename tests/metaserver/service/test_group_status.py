@@ -1,4 +1,4 @@
-"""The group in the status: who is what, and the sentences about it."""
+"""The group in the status: the states of the members, and the alerts about them."""
 
 from tidefs.metaserver.raft.contract import Progress
 from tidefs.metaserver.replication.clocks import Clocks
@@ -12,7 +12,7 @@ DAY_S = 86_400
 
 
 def view(configuration, progress, *, led_since_s=500, ahead_s=()):
-    """``ahead_s``: how far the clocks are of those who told it."""
+    """``ahead_s`` holds the clock offset of each member that has reported its time."""
     clocks = Clocks(configuration.voters, {n: s * SECOND for n, s in dict(ahead_s).items()})
     led_since_ns = NOW - led_since_s * SECOND
     return GroupView(1, configuration, progress, 100_000, led_since_ns, NOW, clocks)
@@ -26,7 +26,7 @@ def member(match=100_000, *, silent_s=0, needs_snapshot=False):
     return Progress(match, match + 1, needs_snapshot, NOW - silent_s * SECOND)
 
 
-def test_all_is_well():
+def test_healthy_group_has_no_problems():
     found = view(group(1, 2, 3), {2: member(), 3: member()})
     assert [found.state_of(server) for server in found.members()] == [
         "leader",
@@ -56,28 +56,28 @@ def test_one_of_five_is_down():
     assert "for 500 s" in problems(found)[0]
 
 
-def test_a_new_leader_gives_everybody_time():
+def test_new_leader_gives_members_time_to_respond():
     silent = Progress(0, 1, False, 0)
     found = view(group(1, 2, 3), {2: silent, 3: silent}, led_since_s=1)
     assert found.state_of(2) == "follower"
     assert problems(found) == []
 
 
-def test_who_is_behind():
+def test_lagging_members_are_reported():
     others = {2: member(100_000 - FAR_BEHIND_ENTRIES - 1), 3: member(0, needs_snapshot=True)}
     behind, snapshot = problems(view(group(1, 2, 3), others))
     assert f"{FAR_BEHIND_ENTRIES + 1} entries behind" in behind
     assert "being sent a checkpoint" in snapshot
 
 
-def test_a_learner_is_told_of():
+def test_learner_is_reported():
     found = view(group(1, 2, 3, learners=[9]), {n: member() for n in (2, 3, 9)})
     assert found.state_of(9) == "learner"
     (sentence,) = problems(found)
     assert "0000000000000009 on host9 has the log and no vote" in sentence
 
 
-def test_whose_clock_is_wrong():
+def test_wrong_clock_is_reported():
     others = {2: member(), 3: member()}
     found = view(group(1, 2, 3), others, ahead_s={1: 0, 2: 3 * DAY_S, 3: 5})
     assert problems(found) == [
@@ -88,7 +88,7 @@ def test_whose_clock_is_wrong():
     assert "0000000000000001 on host1 is 2 hours behind the others': set it" in sentence
 
 
-def test_the_clock_of_who_is_down_is_not_spoken_of():
+def test_clock_of_a_member_that_is_down_is_not_reported():
     others = {2: member(), 3: member(silent_s=30)}
     found = view(group(1, 2, 3), others, ahead_s={1: 0, 2: 0, 3: DAY_S})
     assert not [sentence for sentence in problems(found) if "clock" in sentence]

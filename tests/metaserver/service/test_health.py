@@ -182,10 +182,10 @@ async def test_a_server_that_lost_power_returns_at_another_address(tmp_path, nur
     await eventually(lambda: is_accepted(moved))
 
 
-async def test_the_real_server_takes_its_id_back_after_a_failover(tmp_path, nursery):
+async def test_real_server_regains_its_id_after_a_failover(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, **PATIENT).start()
     real = await FakeChunkserver(server, 11).start()
-    await server.client()  # its entry follows the admission
+    await server.client()  # the session's entry follows the admission in the log
     await server.stop()
     await server.start()
     clone = await clone_of(server, real).start()

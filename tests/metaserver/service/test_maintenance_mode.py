@@ -36,7 +36,7 @@ async def server(tmp_path, nursery):
 
 
 async def passes(ask, duration_ms):
-    """Wait until the leader has counted this time off the longest window."""
+    """Wait until the remaining time of the longest window has dropped by ``duration_ms``."""
 
     async def remaining_ms():
         return max(one.remaining_ms for one in (await ask(ListMaintenance())).servers)
@@ -49,7 +49,7 @@ async def passes(ask, duration_ms):
     await eventually(has_passed)
 
 
-async def test_no_replica_is_made_until_the_window_expires_also_after_a_failover(server):
+async def test_no_repair_until_the_window_expires_even_after_a_failover(server):
     servers = await chunkservers(server, 4)
     client, _, place = await written_file(server, servers)
     (spare,) = [one for one in servers if one.number not in numbers(place)]

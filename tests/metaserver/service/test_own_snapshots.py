@@ -1,4 +1,4 @@
-"""Requests of owners and schedules at a living leader: permissions, limits, and problems."""
+"""Owners' snapshot requests and schedules on a running leader: permissions, limits, problems."""
 
 import itertools
 import os
@@ -57,7 +57,7 @@ async def problems(client):
 
 
 class SetClock(PatientClock):
-    """A time of day that a test sets."""
+    """A wall clock that the test sets."""
 
     now_ns = 1_772_368_200 * 10**9  # 2026-03-01 12:30 UTC
 
@@ -115,7 +115,7 @@ async def test_limited_machines_stay_within_their_access(server):  # noqa: F811
     assert len(await names(laptop, inode)) == 2
 
 
-async def test_a_limited_machine_chooses_no_floor_and_no_nonce_of_a_schedule(server):  # noqa: F811
+async def test_limited_machine_cannot_choose_a_floor_or_a_schedule_nonce(server):  # noqa: F811
     inode = await directory(server.owner, USER)
     laptop = await server.reach("one user")
     for name in (b"daily-2020-01-01Z", b"sixteen-bytes-ok"):
@@ -195,7 +195,7 @@ async def test_the_root_of_a_volume_has_one_limit_for_all_users(server, monkeypa
 # --- schedules
 
 
-async def test_a_change_of_one_number_leaves_the_other_and_says_what_it_deletes(timed):
+async def test_changing_one_count_retains_the_other_and_reports_deletions(timed):
     client = await timed.client()
     inode = await directory(client, USER)
     for _ in range(4):
@@ -250,7 +250,7 @@ async def test_a_schedule_that_cannot_run_is_a_problem_until_it_runs(timed):
     assert await names(client, inode) == [b"hourly-2026-03-01T13Z"]
 
 
-async def test_a_schedule_that_waits_for_long_is_a_problem(timed, monkeypatch):
+async def test_stalled_schedule_is_a_problem(timed, monkeypatch):
     monkeypatch.setattr(snapshot_schedule, "STALLED_AFTER_S", 0)
     monkeypatch.setattr(snapshot_owners, "FIRST_RUN_TIMEOUT_S", 0)
     client, chunkserver = await timed.client(), await FakeChunkserver(timed, 11).start()

@@ -1,4 +1,4 @@
-"""A limited machine needs a path to each inode that it does not use already."""
+"""A limited machine needs an accessible path to each inode that it is not already using."""
 
 import pytest
 from msgspec.structs import replace
@@ -25,7 +25,7 @@ MISSING = Code.STALE_HANDLE
 
 
 class Tree:
-    """``/top/inner/file`` and ``/beside/outside``, which belong to root and are open to all."""
+    """``/top/inner/file`` and ``/beside/outside``, owned by root and accessible to all users."""
 
     def __init__(self, metaserver):
         self.server = metaserver
@@ -89,7 +89,7 @@ def made(request, inode=0):
     return modlog.BatchedChange(request.METHOD, list(to_wire(request)), 1, 0, inode)
 
 
-async def test_a_closed_directory_closes_everything_below(tree):
+async def test_unsearchable_directory_hides_everything_below(tree):
     user = await tree.machine()
     requests = [
         *(read(tree.file), truncate(tree.file), meta.Open(tree.file, 0)),
@@ -111,7 +111,7 @@ async def test_each_step_of_a_compound_needs_a_path(tree):
     assert (len(reply.outcomes), reply.code) == (1, MISSING)
 
 
-async def test_an_access_list_of_an_ancestor_counts(tree):
+async def test_acl_of_an_ancestor_is_enforced(tree):
     user = await tree.machine()
     others = [AclEntry(tag, 7) for tag in (Tag.GROUP_OBJ, Tag.MASK, Tag.OTHER)]
     all_but_anna = (AclEntry(Tag.USER_OBJ, 7), AclEntry(Tag.USER, 6, ANNA), *others)
@@ -151,7 +151,7 @@ async def test_an_open_file_needs_no_path_until_it_is_closed(tree):
     assert await error(user, read(tree.file)) is MISSING
 
 
-async def test_a_file_without_a_name_is_only_for_sessions_that_have_it_open(tree):
+async def test_orphan_is_accessible_only_to_sessions_that_have_it_open(tree):
     user = await tree.machine()
     await user.call(meta.Open(tree.file, 0))
     await tree.owner.call(meta.Open(tree.outside, 0))
@@ -162,7 +162,7 @@ async def test_a_file_without_a_name_is_only_for_sessions_that_have_it_open(tree
     assert await error(user, read(tree.outside)) is MISSING
 
 
-async def test_a_new_leader_believes_in_open_orphans_only(tree):
+async def test_new_leader_accepts_reported_opens_only_for_orphans(tree):
     user = await tree.machine()
     unnamed = await user.change(meta.CreateUnnamed(tree.inner, 0o600, ANNA, ANNA, 0, False))
     await tree.chmod(tree.top, 0o700)
@@ -225,7 +225,7 @@ async def test_a_batch_gives_no_lease_on_the_future_files_of_others(tree):
     assert await error(user, read(future)) is MISSING
 
 
-async def test_a_change_is_repeated_after_its_path_was_closed(tree):
+async def test_change_can_be_retried_after_its_path_becomes_inaccessible(tree):
     user = await tree.machine()
     first = await user.change(create(tree.inner), sequence=1)
     await tree.chmod(tree.top, 0o700)
@@ -302,7 +302,8 @@ async def test_the_trash_is_outside_even_of_the_root_of_a_volume(tree):
 
 
 @pytest.mark.parametrize("scoped", [False, True])
-async def test_a_limited_machine_gets_no_free_claims(tree, scoped):
-    """They would let it write back changes, and it gets no chunks for an inode of its log."""
+async def test_limited_machine_gets_no_uncontended_write_leases(tree, scoped):
+    """Write leases would allow write-back, but the machine gets no chunks for an inode of its
+    log."""
     user = await tree.machine(kind=LeaseHolder)
     assert (await user.call(ClaimFree([tree.file], scoped))).attributes == []

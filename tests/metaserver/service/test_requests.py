@@ -37,7 +37,7 @@ async def refused(code: Code, awaitable) -> TideError:
 # --- the name space ------------------------------------------------------------------------------
 
 
-async def test_what_was_made_is_found(server):
+async def test_created_entries_can_be_read(server):
     client = await server.client()
     inode = await client.create("file")
     found = await client.call(meta.Lookup(1, b"file"))
@@ -55,7 +55,7 @@ async def test_what_was_made_is_found(server):
     assert (await client.call(meta.GetAttributes(link))).attributes.kind is Kind.SYMLINK
 
 
-async def test_inline_bytes_come_with_the_open(server):
+async def test_inline_data_is_returned_by_open(server):
     client = await server.client()
     inode = await client.create("file")
     commit = meta.Commit(inode, 5, None, [meta.Patch(0, 5)], [], 0, True)
@@ -82,7 +82,7 @@ async def test_acknowledged_changes_survive_a_crash(server):
 # --- exactly once --------------------------------------------------------------------------------
 
 
-async def test_a_repetition_gets_the_first_answer(server):
+async def test_retry_gets_the_first_reply(server):
     client = await server.client()
     inode = await client.create("file")
     again = await client.change(
@@ -98,7 +98,7 @@ async def test_a_repetition_gets_the_first_answer(server):
     assert again.attributes.inode == inode
 
 
-async def test_a_repetition_in_flight_is_not_done_twice(server):
+async def test_retry_in_flight_is_not_applied_twice(server):
     client = await server.client()
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
@@ -126,7 +126,7 @@ async def test_an_older_sequence_is_stale(server):
     await refused(Code.STALE_SEQUENCE, client.change(unlink("a"), sequence=1))
 
 
-async def test_a_late_repetition_of_what_was_refused_is_not_carried_out(server):
+async def test_late_retry_of_a_refused_change_is_not_applied(server):
     client = await server.client()
     await refused(Code.NO_ENTRY, client.change(unlink("file"), sequence=1))
     other = await server.client()
@@ -136,7 +136,7 @@ async def test_a_late_repetition_of_what_was_refused_is_not_carried_out(server):
     await refused(Code.STALE_SEQUENCE, client.change(unlink("file"), sequence=1))
 
 
-async def test_what_was_refused_leaves_no_entry(server):
+async def test_refused_change_adds_no_log_entry(server):
     client = await server.client()
     before = (await client.call(meta.GetStatus())).applied_index
     await refused(Code.NO_ENTRY, client.change(unlink("file")))
@@ -152,7 +152,7 @@ async def test_a_change_that_would_not_fit_a_frame_to_the_other_members_is_refus
     assert (await client.call(meta.GetStatus())).applied_index == before
 
 
-async def test_changes_need_a_session_that_lives(server):
+async def test_changes_need_a_live_session(server):
     client = await server.client()
     await refused(Code.MALFORMED, client.peer.call(unlink("a")))
     mutation = Mutation(999, 0, 1)
@@ -170,7 +170,7 @@ async def test_the_same_nonce_is_the_same_session(server):
     assert opened.session == client.session
 
 
-async def test_a_silent_session_expires_and_lets_go(tmp_path, nursery):
+async def test_silent_session_expires_and_releases_its_files(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(200)).start()
     silent, other = await server.client(), await server.client()
     inode = await silent.create("file")
@@ -215,7 +215,7 @@ async def test_an_unlinked_file_lives_until_it_is_closed(server):
     await _gone(client, inode)
 
 
-async def test_an_unlinked_file_that_nobody_has_open_goes_at_once(server):
+async def test_unlinked_file_that_is_not_open_is_deleted_at_once(server):
     client = await server.client()
     inode = await client.create("file")
     await client.change(unlink("file"))
@@ -267,7 +267,7 @@ async def test_an_unlinked_open_file_survives_a_restart_of_the_server(server):
     await _gone(client, inode)
 
 
-async def test_what_a_resumed_session_has_closed_goes(server):
+async def test_orphan_closed_by_a_resumed_session_is_deleted(server):
     client = await server.client()
     inode = await client.create("file", opened=True)
     await client.change(unlink("file"))
@@ -299,7 +299,7 @@ async def test_opening_needs_a_session(server):
 # --- compounds -----------------------------------------------------------------------------------
 
 
-async def test_a_compound_goes_on_with_what_the_step_before_found(server):
+async def test_compound_step_uses_the_inode_of_the_previous_step(server):
     client = await server.client()
     inode = await client.create("file")
     commit = meta.Commit(inode, 5, None, [meta.Patch(0, 5)], [], 0, True)
@@ -331,7 +331,7 @@ async def test_a_change_in_a_compound_happens_once(server):
     assert first.outcomes[1].fields[0][0] == first.outcomes[0].fields[0][0]
 
 
-async def test_a_compound_that_is_none_is_refused(server):
+async def test_invalid_compound_is_refused(server):
     client = await server.client()
     await refused(Code.INVALID, client.call(meta.Compound([])))
     two = [step(unlink("a")), step(unlink("b"))]
@@ -347,7 +347,7 @@ async def test_a_compound_that_is_none_is_refused(server):
 # --- the cluster ---------------------------------------------------------------------------------
 
 
-async def test_status_says_who_is_there(server):
+async def test_status_lists_servers_and_sessions(server):
     client = await server.client()
     found = await client.call(meta.GetStatus())
     assert (found.cluster, found.sessions, found.inodes) == ("cluster", 1, 1)

@@ -1,4 +1,4 @@
-"""A staging file outlives its session, for the machine that has written it and for no other."""
+"""A staging file outlives its session, but only for the machine that wrote it."""
 
 from tidefs.fs.errors import Code
 from tidefs.fs.limits import UPLOADS_RETAINED_MAX
@@ -29,7 +29,7 @@ async def next_session(client):
     return client
 
 
-async def test_only_its_machine_gets_it_back(tree):  # noqa: F811
+async def test_only_the_writing_machine_can_resume_an_upload(tree):  # noqa: F811
     user = await tree.machine()
     inode = await staged(user, tree.inner)
     await user.call(meta.KeepUpload(inode))
@@ -45,14 +45,14 @@ async def test_only_its_machine_gets_it_back(tree):  # noqa: F811
     await _gone(tree.owner, inode)
 
 
-async def test_a_file_that_a_session_only_claims_to_have_open_is_not_kept(tree):  # noqa: F811
+async def test_file_that_a_session_falsely_reports_as_open_is_not_retained(tree):  # noqa: F811
     inode = await staged(tree.owner, tree.beside)
     limited = await tree.limited_to(tree.top)
     await limited.resume([inode])
     assert await error(limited, meta.KeepUpload(inode)) is Code.STALE_HANDLE
 
 
-def test_a_machine_with_too_many_loses_its_own_oldest():
+def test_machine_with_too_many_uploads_loses_its_own_oldest():
     uploads = RetainedUploads()
     uploads.retain(1, 5_000, 0)
     lost = [uploads.retain(2, inode, 0) for inode in range(UPLOADS_RETAINED_MAX + 1)]

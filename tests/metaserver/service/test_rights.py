@@ -1,7 +1,7 @@
-"""Who may ask a metaserver what: the table in ``docs/reference/access-control.md``, row by row.
+"""Access control of a metaserver: each row of the table in ``docs/reference/access-control.md``.
 
-Each message of the protocol is sent by each of the columns. TLS is left out: who the other side is
-comes with the connection.
+The caller of each column sends every message of the protocol. The tests use no TLS: the connection
+supplies the identity of the peer.
 """
 
 from contextlib import suppress
@@ -41,7 +41,7 @@ REFUSALS = {
 
 
 class Guarded(Metaserver):
-    """One that only machines with access may use."""
+    """A metaserver of a secured cluster."""
 
     def __init__(self, directory, nursery):
         super().__init__(directory, nursery)
@@ -51,7 +51,7 @@ class Guarded(Metaserver):
         return super().ports()._replace(network=self.network)
 
     async def reach(self, column):
-        """A connection, with a session if such a one can have any."""
+        """Connect as the caller of ``column``, with a session if it is a limited machine."""
         self.network.principal = principal = SPEAKERS[column]
         caller = Client(self)
         if column in LIMITED:
@@ -83,7 +83,7 @@ async def server(tmp_path, nursery):
                 await made.owner.change(access.AddAccess(msgspec.structs.replace(one, volume=its)))
             invited = access.Access(6, "invited", token=sha256(SECRET).digest())
             await made.owner.change(access.AddAccess(invited))
-        except TideError:  # the leader has not taken the authority over yet
+        except TideError:  # the leader has not imported the authority yet
             return False
         return True
 
@@ -94,7 +94,7 @@ async def server(tmp_path, nursery):
 
 
 async def tree(owner, name):
-    """A directory and a file of root, which others may only see."""
+    """Create a directory and a file of root, whose names are all that other users may see."""
     directory = meta.MakeDirectory(1, name, 0o755, 0, 0)
     directory = (await owner.change(directory)).attributes.inode
     file = await owner.create("file", parent=directory)
@@ -103,7 +103,7 @@ async def tree(owner, name):
 
 
 def request(kind, directory, file, session):
-    """One that names these inodes and that session."""
+    """Build a request of this kind that refers to the given inodes and session."""
     made = sample(kind)
     values = {
         **dict.fromkeys(("inode", "source"), file),
@@ -161,16 +161,16 @@ async def test_the_table_is_right(server, column, caplog):
 
 
 async def outcome_of_notice(caller, wanted, caplog):
-    """Who sent one that is not allowed gets no answer; the log of the server has it."""
+    """Detect a refused notice in the server's log, because notices get no reply."""
     caplog.clear()
     caller.peer.notify(wanted)
     with suppress(TideError):
-        await caller.peer.call(raft.GetMember())  # it is read after the notice
+        await caller.peer.call(raft.GetMember())  # the server reads this after the notice
     return "no" if f"{type(wanted).__name__} is dropped" in caplog.text else "yes"
 
 
 async def outcome(caller, wanted):
-    """``yes``: it is let through, whatever becomes of it."""
+    """Return ``yes`` if the request passes access control, even if it then fails."""
     mutation = Mutation(caller.session, 1, 1) if isinstance(wanted, meta.Change) else None
     try:
         reply = await caller.peer.call(wanted, mutation=mutation)
@@ -201,7 +201,7 @@ async def test_a_limited_machine_may_close_a_session_that_has_ended(server):
 
 
 async def test_a_change_that_ends_a_permission_can_be_repeated(server):
-    """Its answer may have been lost."""
+    """The first reply may have been lost."""
     directory, _ = await tree(server.owner, b"open")
     await server.owner.change(meta.SetAttributes(directory, mode=0o777))
     caller = await server.reach("one user")
@@ -211,7 +211,7 @@ async def test_a_change_that_ends_a_permission_can_be_repeated(server):
     assert await caller.peer.call(change, mutation=mutation) == first
 
 
-async def test_no_chunk_is_given_for_a_file_that_others_have_not_sent(server):
+async def test_no_chunk_is_granted_for_an_unsent_file_of_another_client(server):
     begun = await server.owner.change(modlog.BeginLog(0))
     caller = await server.reach("one user")
     assert await outcome(caller, meta.GetLayout(begun.first, 0, 1, True)) == "no"

@@ -1,4 +1,4 @@
-"""Who answers what, and after which proof: the handler of a member's connections."""
+"""The request router of a member: which component answers, and after which leadership check."""
 
 import types
 
@@ -35,7 +35,7 @@ class FakeDriver:
 
 
 class FakeTerm:
-    """Serves by noting it."""
+    """A term that only records the requests it serves."""
 
     def __init__(self):
         self.number = 7
@@ -106,7 +106,7 @@ def test_with_a_lease_the_leader_answers_at_once(router, driver):
     assert not driver.confirmed
 
 
-async def test_without_one_it_proves_first_that_it_leads(router, driver):
+async def test_without_a_lease_the_leader_first_confirms_its_leadership(router, driver):
     term, driver.lease = FakeTerm(), False
     router.begin_term(term)
     later = router.handle(FakeIncoming(GET))
@@ -116,7 +116,7 @@ async def test_without_one_it_proves_first_that_it_leads(router, driver):
     assert term.handled == [GET]
 
 
-async def test_who_was_deposed_meanwhile_does_not_answer(router, driver):
+async def test_leader_deposed_during_confirmation_does_not_answer(router, driver):
     term, driver.lease = FakeTerm(), False
     router.begin_term(term)
 
@@ -146,7 +146,9 @@ async def test_the_next_term_does_not_answer_for_the_one_before(router, driver):
     assert not term.handled
 
 
-async def test_a_follower_confirms_and_reads_the_state_of_then(router, driver, new_cluster):
+async def test_follower_reads_the_state_that_is_current_after_confirmation(
+    router, driver, new_cluster
+):
     driver.core.role = Role.FOLLOWER
     newer = new_cluster()
     newer.apply(meta.MakeDirectory(1, b"new", 0o755, 1, 2))
@@ -172,7 +174,9 @@ async def test_a_follower_confirms_and_reads_the_state_of_then(router, driver, n
 @pytest.mark.parametrize(
     "request_", [meta.GetStatus(), raft.ChangeMembers([], []), meta.KeepAlive(1)], ids=repr
 )
-def test_the_rest_is_refused_in_words(router, driver, role, leader, code, words, request_):
+def test_other_requests_are_refused_with_a_reason(
+    router, driver, role, leader, code, words, request_
+):
     driver.core.role, driver.core.leader = role, leader
     with pytest.raises(TideError) as caught:
         router.handle(FakeIncoming(request_))
@@ -180,7 +184,7 @@ def test_the_rest_is_refused_in_words(router, driver, role, leader, code, words,
     assert words in caught.value.detail
 
 
-def test_notices_go_to_consensus_whoever_leads(router, driver):
+def test_notices_go_to_consensus_in_any_role(router, driver):
     notice = raft.Heartbeat(1, 0, 1)
     router.handle(FakeIncoming(notice, "metaserver"))
     assert driver.delivered == ("envelope", notice)

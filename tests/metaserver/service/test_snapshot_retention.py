@@ -1,4 +1,4 @@
-"""Which snapshots a schedule makes, and which it removes."""
+"""Which snapshots a schedule creates, and which it removes."""
 
 from datetime import UTC, datetime
 
@@ -11,13 +11,13 @@ YEAR_H = 365 * 24
 NOON_NS = int(datetime(2026, 3, 1, 12, 30, tzinfo=UTC).timestamp()) * 10**9
 
 
-def test_the_first_ones_are_made_at_once():
+def test_first_snapshots_are_created_at_once():
     found = due(Schedule(5, 2, 1), [b"mine"], NOON_NS)
     assert found == ([b"hourly-2026-03-01T12Z", b"daily-2026-03-01Z"], [])
     assert due(Schedule(5, 2, 1), found.to_create, NOON_NS + HOUR_NS // 3) == ([], [])
 
 
-def test_the_oldest_ones_go_and_others_stay():
+def test_oldest_scheduled_snapshots_are_removed_and_others_stay():
     names, schedule = [b"mine", b"hourly"], Schedule(5, 3, 2)
     for hour in range(60):
         to_create, removed = due(schedule, names, NOON_NS + hour * HOUR_NS)
@@ -29,7 +29,7 @@ def test_the_oldest_ones_go_and_others_stay():
     ]
 
 
-def test_nothing_is_made_up_for_after_a_pause():
+def test_missed_snapshots_are_not_created_after_a_pause():
     names = due(Schedule(5, 24, 0), [], NOON_NS).to_create
     assert due(Schedule(5, 24, 0), names, NOON_NS + 10 * HOUR_NS).to_create == [
         b"hourly-2026-03-01T22Z"

@@ -1,4 +1,4 @@
-"""What a living leader does about chunks for a snapshot: chunkservers are what a test says."""
+"""How a running leader prepares chunks for a snapshot, with fake chunkservers."""
 
 import pytest
 import trio.testing
@@ -26,7 +26,7 @@ def cuts(one):
 
 
 @pytest.mark.parametrize("is_new_leader", [False, True])
-async def test_bytes_that_were_cut_off_are_dropped_before(server, servers, is_new_leader):
+async def test_pending_truncations_are_applied_before_a_snapshot(server, servers, is_new_leader):
     client, inode, _ = await written_file(server, servers)
     for size in (1_000, MIB):
         await client.change(meta.SetAttributes(inode, size=size))
@@ -39,7 +39,7 @@ async def test_bytes_that_were_cut_off_are_dropped_before(server, servers, is_ne
     assert all(1_000 in cuts(one) for one in servers)
 
 
-async def test_bytes_behind_the_end_are_no_reason_to_wait(server, servers):
+async def test_truncated_data_beyond_the_end_does_not_delay_a_snapshot(server, servers):
     client, inode, _ = await written_file(server, servers)
     for size in (1_000, MIB, 500):
         await client.change(meta.SetAttributes(inode, size=size))
@@ -48,7 +48,7 @@ async def test_bytes_behind_the_end_are_no_reason_to_wait(server, servers):
     await client.call(CreateSnapshot(1, b"one"))
 
 
-async def test_none_is_made_that_would_show_bytes_that_were_cut_off(server, servers):
+async def test_snapshot_that_would_expose_truncated_data_is_refused(server, servers):
     client, inode, _ = await written_file(server, servers)
     for size in (1_000, MIB):
         await client.change(meta.SetAttributes(inode, size=size))
@@ -58,8 +58,8 @@ async def test_none_is_made_that_would_show_bytes_that_were_cut_off(server, serv
     assert f"inode {inode}" in error.detail
 
 
-async def test_no_chunk_is_granted_until_the_last_of_two_is_made(server, servers, nursery):
-    """A grant above the floor of the second one would let a client write into it."""
+async def test_no_chunk_is_granted_until_both_snapshots_are_created(server, servers, nursery):
+    """A grant above the second snapshot's write floor would let a client modify that snapshot."""
     client = await server.client()
     inode = await client.create("file")
     held, made, places = [], [], []
@@ -83,7 +83,7 @@ async def test_no_chunk_is_granted_until_the_last_of_two_is_made(server, servers
     await until(lambda: made)
     nursery.start_soon(ask_for_layout)
     await trio.testing.wait_all_tasks_blocked()
-    await client.create("after")  # a request behind it is answered
+    await client.create("after")  # a later request is answered
     assert not places
     held[1].reply(Done())
     await until(lambda: places)

@@ -1,4 +1,4 @@
-"""A member checks its state beside its work, for one command at a time."""
+"""A member checks its state in the background, for one command at a time."""
 
 import threading
 from contextlib import asynccontextmanager
@@ -22,7 +22,7 @@ from ..live import eventually, until
 
 @asynccontextmanager
 async def checked(directory):
-    """A driver that leads, and its checks."""
+    """Yield a leading driver and its ``StateChecks``."""
     stores = LmdbStores(RealDisk(str(directory)), str(directory), "cluster")
     driver = await start_one(FakeDisk(), FakeClock(), stores=stores)
     checks = StateChecks(driver)
@@ -37,7 +37,7 @@ async def checked(directory):
 
 
 async def result(checks, run):
-    """What a command gets together."""
+    """Poll as a command does. Return the last reply and all findings."""
     found, is_over = [], False
     while not is_over:
         reply = await checks.answer(CheckState(run, len(found)))
@@ -46,7 +46,7 @@ async def result(checks, run):
     return reply, found
 
 
-async def test_it_sees_one_moment(tmp_path):
+async def test_check_sees_a_consistent_state(tmp_path):
     async with checked(tmp_path) as (driver, checks):
         reply, found = await result(checks, 1)
         assert (found, reply.is_complete) == ([], True)
@@ -64,8 +64,8 @@ async def test_it_sees_one_moment(tmp_path):
         assert caught.value.code is Code.INVALID, "twice would be wrong again"
 
 
-async def test_the_members_work_goes_on(tmp_path, monkeypatch):
-    """Also when nobody asks for the result any more."""
+async def test_member_keeps_working_during_a_check(tmp_path, monkeypatch):
+    """This also holds when the command stops polling for the result."""
     monkeypatch.setattr(state_check, "REPLY_WITHIN_S", 0.05)
     monkeypatch.setattr(state_check, "ABANDONED_S", 0.5)
     begun = threading.Event()

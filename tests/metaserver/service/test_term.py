@@ -26,7 +26,7 @@ from ..live import CLUSTER, TIMEOUT_S, Metaserver, eventually, until
 
 
 class FakeDriver:
-    """Leads ``leading`` (0: no term), with a lease or without."""
+    """Leads in term ``leading`` (0 for none), with or without a leader lease."""
 
     def __init__(self, state):
         self.state = state
@@ -89,7 +89,7 @@ def test_nothing_is_deleted_without_a_lease_or_in_another_term(cluster):
     assert len(peer.posted) == 1
 
 
-async def test_what_is_under_way_ends_with_the_term(cluster):
+async def test_requests_in_progress_end_with_the_term(cluster):
     driver = FakeDriver(cluster.state)
     term = Term(CONFIG, ports(), driver, FakeView(), 7)
     begun = trio.Event()
@@ -113,7 +113,7 @@ async def test_what_is_under_way_ends_with_the_term(cluster):
     assert refused == [Code.NOT_LEADER] * 2, "nor does it begin anything later"
 
 
-async def test_who_is_deposed_at_the_very_beginning_never_serves(cluster):
+async def test_leader_deposed_at_the_start_of_its_term_never_serves(cluster):
     driver = FakeDriver(cluster.state)
     driver.depose()
     driver.leading = 7
@@ -145,7 +145,7 @@ async def test_other_failures_end_the_process(cluster):
 # --- with real members -------------------------------------------------------------------------
 
 
-async def test_chunkservers_are_told_the_term_and_each_start_has_a_higher_one(tmp_path, nursery):
+async def test_chunkservers_receive_the_term_and_each_start_increases_it(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery).start()
     terms = []
     for _ in range(2):
@@ -198,7 +198,7 @@ async def test_connections_end_with_the_term_but_not_those_of_members(tmp_path, 
     await group.agree()
 
 
-async def test_sessions_survive_and_what_was_answered_is_not_done_again(tmp_path, nursery):
+async def test_sessions_survive_a_failover_and_changes_are_not_applied_twice(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3).start()
     client = await group.client()
     first = await client.create("file")

@@ -1,4 +1,4 @@
-"""Which hours of the trash the leader purges, and when."""
+"""Which hourly trash directories the leader purges, and when."""
 
 from types import SimpleNamespace
 
@@ -16,7 +16,7 @@ YEAR_NS = 365 * DAY_S * 10**9
 
 
 class Leading:
-    """A state, and the keeper of its leader."""
+    """A state, and the trash purger of its leader."""
 
     def __init__(self, cluster, nursery):
         self.cluster = cluster
@@ -45,7 +45,7 @@ class Leading:
         self._sweep()
 
     def files(self):
-        """How many the trash of each volume has."""
+        """Return the number of files in the trash of each volume."""
         return [self.cluster.state.tables.trash.of(one).inodes for one in (1, self.other)]
 
 
@@ -89,7 +89,7 @@ async def test_a_full_volume_loses_its_own_oldest_hours(leading, autojump_clock)
     assert leading.files() == [3, 1]
 
 
-async def test_a_full_disk_takes_the_space_of_the_largest_trash(leading, autojump_clock):
+async def test_full_disk_purges_the_largest_trash(leading, autojump_clock):
     leading.delete(1, 10), leading.delete(leading.other, 1_000)
     leading.servers.append(SimpleNamespace(free_bytes=0, total_bytes=100))
     assert leading.keeper.frees_space
