@@ -1,4 +1,4 @@
-"""The caching mode of a directory, in the state: an attribute that is told with all others."""
+"""The consistency mode of a directory, which is returned with its other attributes."""
 
 from tidefs.fs.attributes import MODE_XATTR
 from tidefs.fs.errors import Code
@@ -16,7 +16,7 @@ def mode_of(cluster, directory):
     return cluster.state.attributes(directory).caching
 
 
-def test_it_is_told_with_the_attributes_and_not_kept_with_the_others(cluster):
+def test_mode_is_returned_with_the_attributes_and_not_stored_as_an_xattr(cluster):
     outer = cluster.directory(b"outer")
     inner, file = cluster.directory(b"inner", outer), cluster.file(b"file", outer)
     told = cluster.do(give(outer, b"strict")).attributes
@@ -28,7 +28,7 @@ def test_it_is_told_with_the_attributes_and_not_kept_with_the_others(cluster):
     assert cluster.do(RemoveXattr(outer, MODE_XATTR)).attributes.caching == ""
 
 
-def test_what_cannot_be(cluster):
+def test_invalid_mode_changes_are_refused(cluster):
     directory, file = cluster.directory(), cluster.file()
     assert cluster.refused(give(file, b"strict")) is Code.NOT_A_DIRECTORY
     for wrong in (b"", b"no mode", b"x" * 65, b"\xff"):
@@ -58,8 +58,8 @@ def test_the_mode_of_a_volume_is_that_of_its_root(cluster):
         assert mode_of(cluster, number) == ""
 
 
-def test_who_knows_the_name_hears_of_it(cluster):
-    """For it leads to something else from then on."""
+def test_mode_change_includes_the_parent_in_its_write_set(cluster):
+    """The directory entry resolves to a different object after the change."""
     outer = cluster.directory(b"outer")
     inner = cluster.directory(b"inner", outer)
     assert set(write_set(cluster.state, give(inner, b"nfs"))) == {inner, outer}

@@ -1,4 +1,4 @@
-"""What a change waits for, and what it touches once it need not wait any more: without a server."""
+"""What a change waits for, and which inodes it then affects. The tests use no server."""
 
 import pytest
 import trio
@@ -14,7 +14,7 @@ EXCHANGE = meta.Rename(1, b"a", 1, b"b", meta.RenameFlags.EXCHANGE)
 
 
 class FakeRecalls:
-    """Nobody is told; whoever waits, waits until a test ends what is out."""
+    """Sends no recalls. A waiter blocks until the test completes a pending recall."""
 
     async def wait_complete(self, recalls):
         over = trio.Event()
@@ -45,7 +45,7 @@ def create(name, *, exclusive):
     return meta.Create(1, name, Kind.FILE, 0o644, 0, 0, 0, exclusive, False)
 
 
-async def test_who_follows_a_name_waits_for_what_moves_it(cluster, coherence, files):
+async def test_change_that_resolves_a_name_waits_for_its_rename(cluster, coherence, files):
     first = coherence.begin(ANN, EXCHANGE)
     assert coherence.is_free(first)
     coherence.proposed(first)
@@ -73,7 +73,7 @@ async def test_who_follows_a_name_waits_for_what_moves_it(cluster, coherence, fi
     assert coherence.is_free(coherence.begin(ANN, meta.Unlink(1, b"b")))
 
 
-async def test_what_moved_before_it_began_to_wait_counts(cluster, coherence, files, leases):
+async def test_rename_before_the_wait_is_taken_into_account(cluster, coherence, files, leases):
     leases.lease(ANN, (1,))
     change = coherence.begin(BOB, meta.Unlink(1, b"a"))
     assert not coherence.is_free(change)
@@ -87,7 +87,7 @@ async def test_what_moved_before_it_began_to_wait_counts(cluster, coherence, fil
     assert leases.lease(ANN, (files[b"b"],))
 
 
-async def test_what_is_found_later_is_recalled_as_well(cluster, coherence, files, leases):
+async def test_inode_found_during_the_wait_is_also_recalled(cluster, coherence, files, leases):
     leases.lease(ANN, (1,))
     change = coherence.begin(BOB, meta.Unlink(1, b"a"))
     async with trio.open_nursery() as nursery:
@@ -102,7 +102,7 @@ async def test_what_is_found_later_is_recalled_as_well(cluster, coherence, files
     assert leases.count == 0
 
 
-def test_a_change_that_is_disowned_is_nobodys(coherence, files, leases):
+def test_detached_change_belongs_to_no_session(coherence, files, leases):
     change = coherence.begin(ANN, meta.SetAttributes(files[b"a"], mode=0o600))
     assert leases.lease(ANN, (files[b"a"],))
     coherence.detach(change)
@@ -112,7 +112,7 @@ def test_a_change_that_is_disowned_is_nobodys(coherence, files, leases):
     assert leases.lease(ANN, (files[b"a"],))
 
 
-async def test_who_empties_a_directory_waits_for_others_twice(cluster, coherence, leases):
+async def test_emptying_a_directory_waits_for_only_two_recalls(cluster, coherence, leases):
     inodes = [cluster.file(b"%02d" % number) for number in range(20)]
     leases.lease(ANN, inodes)
     waits = 0
@@ -130,7 +130,7 @@ async def test_who_empties_a_directory_waits_for_others_twice(cluster, coherence
     assert waits == 2
 
 
-async def test_what_others_write_is_not_recalled_ahead(cluster, coherence, leases):
+async def test_write_leases_are_not_recalled_in_advance(cluster, coherence, leases):
     inodes = [cluster.file(b"%d" % number) for number in range(4)]
     leases.lease(ANN, inodes[:3])
     leases.grant_write_lease(ANN, inodes[3])

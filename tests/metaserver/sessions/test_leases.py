@@ -1,4 +1,4 @@
-"""The table of promises: by example, and beside a naive one."""
+"""The lease table: example tests, and a comparison with a naive model."""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -37,7 +37,7 @@ def test_marks_are_counted():
     assert not marks
 
 
-def test_to_nobody_everybody_is_another():
+def test_all_marks_are_foreign_to_a_caller_without_a_session():
     marks = CountedMarks()
     marks.add(A, [1])
     assert marks.by_others(NO_SESSION, 1)
@@ -46,10 +46,10 @@ def test_to_nobody_everybody_is_another():
     assert marks.by_others(A, 1)
 
 
-# --- promises ------------------------------------------------------------------------------------
+# --- leases ---------------------------------------------------------------------------------------
 
 
-def test_what_is_taken_out_is_in_the_way_until_it_is_over():
+def test_recalled_lease_conflicts_until_the_recall_completes():
     table = Leases()
     assert table.lease(A, (1, 2))
     assert table.lease(B, (1,))
@@ -70,7 +70,7 @@ def test_what_is_taken_out_is_in_the_way_until_it_is_over():
     assert (table.count, table.pending_count) == (2, 0)
 
 
-def test_what_is_promised_behind_a_recall_is_a_new_promise():
+def test_lease_granted_after_a_recall_is_a_new_lease():
     table = Leases()
     table.lease(A, (1,))
     (first,) = table.recall(B, (1,))
@@ -80,7 +80,7 @@ def test_what_is_promised_behind_a_recall_is_a_new_promise():
     assert taken(table.recall(B, (1,))) == {A: (1,)}
 
 
-def test_nobody_is_promised_what_another_changes_or_claims():
+def test_no_lease_during_a_change_or_write_lease_request_of_another_session():
     table = Leases()
     for marks in (table.changing, table.awaiting_write_lease):
         marks.add(A, [1])
@@ -91,7 +91,7 @@ def test_nobody_is_promised_what_another_changes_or_claims():
     assert table.lease(B, (2, 1))
 
 
-def test_what_is_held_alone_is_held_alone():
+def test_write_lease_is_exclusive():
     table = Leases()
     table.lease(A, (1, 2))
     assert not table.has_exclusive
@@ -111,7 +111,7 @@ def test_what_is_held_alone_is_held_alone():
     assert not table.has_exclusive
 
 
-def test_shared_ones_that_are_out_keep_nobody_from_reading():
+def test_pending_recall_of_a_shared_lease_does_not_block_reads():
     table = Leases()
     table.lease(A, (1, 2))
     table.grant_write_lease(A, 1)
@@ -120,7 +120,7 @@ def test_shared_ones_that_are_out_keep_nobody_from_reading():
     assert not table.is_exclusive_elsewhere(B, (2,))
 
 
-def test_a_session_takes_all_with_it():
+def test_end_of_a_session_removes_its_leases_and_recalls():
     table = Leases()
     table.lease(A, (1, 2, 3))
     table.grant_write_lease(A, 3)
@@ -137,7 +137,7 @@ def test_a_session_takes_all_with_it():
     assert table.count == 0
 
 
-def test_what_is_gone_is_forgotten():
+def test_leases_of_deleted_inodes_are_forgotten():
     table = Leases()
     table.lease(A, (1, 2))
     table.lease(B, (1,))
@@ -145,7 +145,7 @@ def test_what_is_gone_is_forgotten():
     assert (table.count, table.holders(1), table.holders(2)) == (1, [], [A])
 
 
-def test_the_oldest_ones_make_space():
+def test_oldest_leases_are_recalled_to_free_space():
     table = Leases(most=3 * GENERATION)
     for session in (A, B, C):
         table.lease(session, range(session * 1000, session * 1000 + GENERATION))
@@ -160,7 +160,7 @@ def test_the_oldest_ones_make_space():
     assert [len(found[session]) for session in (B, C, A)] == [GENERATION - 1, GENERATION, 1]
 
 
-# --- beside a naive one --------------------------------------------------------------------------
+# --- comparison with a naive model ----------------------------------------------------------------
 
 SESSIONS = st.sampled_from([A, B, C])
 INODES = st.lists(st.integers(1, 4), min_size=1, max_size=3).map(tuple)
@@ -168,7 +168,7 @@ INODE = st.integers(1, 4)
 
 
 class Machine(RuleBasedStateMachine):
-    """The naive table is a list of (session, inode) that are held, and one of what is out."""
+    """The model is a list of held (session, inode) leases and a list of pending recalls."""
 
     def __init__(self):
         super().__init__()
@@ -289,5 +289,5 @@ class Machine(RuleBasedStateMachine):
                 assert self.table.conflicts(session, (inode,)) == in_the_way
 
 
-def test_the_table_is_as_a_naive_one():
+def test_table_matches_the_naive_model():
     run_state_machine_as_test(Machine, settings=settings(stateful_step_count=40))

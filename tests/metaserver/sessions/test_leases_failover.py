@@ -1,4 +1,4 @@
-"""What a new leader does not know that its predecessor promised."""
+"""A new leader does not know which leases its predecessor granted."""
 
 import functools
 
@@ -28,7 +28,7 @@ async def restart(server):
     await server.start()
 
 
-async def test_nothing_changes_before_who_was_promised_something_is_back(server, nursery):
+async def test_changes_wait_until_lease_holders_resume(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -45,7 +45,7 @@ async def test_nothing_changes_before_who_was_promised_something_is_back(server,
     assert ann.recalled == [[inode]]
 
 
-async def test_who_is_the_only_one_that_is_missing_may_change(server, nursery):
+async def test_only_missing_session_may_make_changes(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     await restart(server)
@@ -61,7 +61,7 @@ async def test_who_is_the_only_one_that_is_missing_may_change(server, nursery):
     await another.over()
 
 
-async def test_nothing_is_promised_that_somebody_may_have_alone(server):
+async def test_no_lease_is_granted_while_a_write_lease_may_exist(server):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     assert await ann.claim(inode)
@@ -73,7 +73,7 @@ async def test_nothing_is_promised_that_somebody_may_have_alone(server):
     await bob.leased(inode)
 
 
-async def test_a_claim_waits_as_well(server, nursery):
+async def test_write_lease_request_also_waits(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     await restart(server)
@@ -84,7 +84,7 @@ async def test_a_claim_waits_as_well(server, nursery):
     assert (await claim.over()).leased
 
 
-async def test_who_never_comes_back_ends(tmp_path, nursery):
+async def test_session_that_never_resumes_expires(tmp_path, nursery):
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(400)).start()
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
@@ -96,7 +96,7 @@ async def test_who_never_comes_back_ends(tmp_path, nursery):
     assert trio.current_time() - began > 0.1
 
 
-async def test_who_leaves_is_not_waited_for(server):
+async def test_closed_session_is_not_waited_for(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
     await restart(server)
@@ -105,8 +105,8 @@ async def test_who_leaves_is_not_waited_for(server):
     await bob.change(mode(inode, 0o600))
 
 
-async def test_who_has_just_opened_its_session_is_back_when_it_opens_it_again(server):
-    """It never heard that it has one, so it does not resume it."""
+async def test_reopening_a_session_counts_as_resuming_it(server):
+    """The client never received the reply to OpenSession, so it does not resume the session."""
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await restart(server)
@@ -117,7 +117,7 @@ async def test_who_has_just_opened_its_session_is_back_when_it_opens_it_again(se
     await bob.change(mode(inode, 0o600))
 
 
-async def test_what_wants_no_promises_is_not_waited_for(server):
+async def test_session_without_leases_is_not_waited_for(server):
     ann, bob = await server.client(), await server.client()
     inode = await ann.create("file")
     await restart(server)
@@ -129,7 +129,7 @@ async def test_what_wants_no_promises_is_not_waited_for(server):
 
 
 class GroupPromisee(GroupClient):
-    """Wants promises; it comes back only when it is called."""
+    """A client that requests leases, and resumes its session only on its next call."""
 
     def __init__(self, group):
         super().__init__(group)
@@ -152,7 +152,7 @@ class GroupPromisee(GroupClient):
             incoming.reply(Done())
 
 
-async def test_promises_survive_their_leader_by_being_waited_for(tmp_path, nursery):
+async def test_next_leader_waits_for_lease_holders(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3).start()
     bob, ann = await group.client(), GroupPromisee(group)
     await ann.open_session()
@@ -171,7 +171,7 @@ async def test_promises_survive_their_leader_by_being_waited_for(tmp_path, nurse
     await group.agree()
 
 
-async def test_who_does_not_lead_promises_nothing(tmp_path, nursery):
+async def test_follower_grants_no_leases(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3).start()
     ann = GroupPromisee(group)
     await ann.open_session()
@@ -183,11 +183,11 @@ async def test_who_does_not_lead_promises_nothing(tmp_path, nursery):
         peer.close("asked")
 
 
-# --- claims that last -----------------------------------------------------------------------------
+# --- reclaiming write leases ----------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("leader_dies", [False, True])
-async def test_a_claim_that_is_named_lasts(server, nursery, leader_dies):
+async def test_reclaimed_write_lease_stays_valid(server, nursery, leader_dies):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode, other = await bob.create("file"), await bob.create("other")
     assert await ann.claim(inode)
@@ -212,7 +212,7 @@ async def test_a_claim_that_is_named_lasts(server, nursery, leader_dies):
     assert ann.recalled == [[inode]]
 
 
-async def test_a_claim_that_was_given_up_does_not_come_back(server):
+async def test_released_write_lease_cannot_be_reclaimed(server):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     assert await ann.claim(inode)

@@ -1,4 +1,4 @@
-"""Chunkservers that take a while to tell all that they hold."""
+"""Chunkservers that are slow to report all their chunks."""
 
 import trio
 from tidefs.fs.messages import chunk
@@ -7,8 +7,8 @@ from tidefs.tests.metaserver.live import FakeChunkserver, Metaserver
 from tidefs.tests.metaserver.placing import again, chunkservers, written_file
 
 
-async def test_after_a_failover_a_grant_waits_for_who_has_not_told_all_it_holds(tmp_path, nursery):
-    """It would be left out, and all that was written meanwhile copied to it anew."""
+async def test_grant_after_a_failover_waits_for_incomplete_reports(tmp_path, nursery):
+    """Otherwise the slow server would be excluded, and all new data would be copied to it later."""
     server = await Metaserver(tmp_path, nursery, repair_after=Duration(60_000)).start()
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)

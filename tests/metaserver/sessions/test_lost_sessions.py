@@ -1,4 +1,4 @@
-"""A session that is lost with much in its hands does not cost the leader its term."""
+"""Losing a session with many write leases does not cost the leader its term."""
 
 from types import SimpleNamespace
 
@@ -8,7 +8,7 @@ from tidefs.metaserver.sessions.session_manager import SessionManager
 INODES = 5_000
 
 
-async def test_others_run_while_it_is_looked_up_what_it_had_alone(nursery):
+async def test_other_tasks_run_while_the_write_leases_are_scanned(nursery):
     turns = []
 
     async def count():

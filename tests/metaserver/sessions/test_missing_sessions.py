@@ -1,4 +1,4 @@
-"""What goes on after a failover while a session is missing, and what waits for it."""
+"""Which requests proceed after a failover while a session is missing, and which wait."""
 
 import pytest
 from tidefs.fs.attributes import Kind
@@ -24,7 +24,8 @@ async def directory(client, name):
 
 
 async def missing_and_living(server):
-    """Ann has promises and changes that nobody knows. Bob has a directory for himself."""
+    """Ann is missing and may have leases and unsent changes. Bob has a write lease on a
+    directory."""
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     await ann.change(BeginLog(0))
     mine = await directory(bob, "bob")
@@ -34,7 +35,7 @@ async def missing_and_living(server):
     return ann, bob, mine
 
 
-async def test_who_holds_all_of_it_goes_on(server, nursery):
+async def test_holder_of_all_needed_write_leases_proceeds(server, nursery):
     ann, bob, mine = await missing_and_living(server)
     request = meta.Create(mine, b"new", Kind.FILE, 0o644, 0, 0, 0, True, False)
     made = await bob.change(request)
@@ -51,7 +52,7 @@ async def test_who_holds_all_of_it_goes_on(server, nursery):
     await others.over()
 
 
-async def test_what_the_missing_one_may_know_is_neither_changed_nor_told(server, nursery):
+async def test_inodes_the_missing_session_may_hold_are_neither_changed_nor_read(server, nursery):
     ann, bob, _ = await missing_and_living(server)
     waiting = [
         Task(nursery, bob.call, meta.GetAttributes(1)),
@@ -65,7 +66,7 @@ async def test_what_the_missing_one_may_know_is_neither_changed_nor_told(server,
         await task.over()
 
 
-async def test_a_name_in_ones_own_directory_may_lead_to_what_another_one_has(server, nursery):
+async def test_entry_in_a_held_directory_may_refer_to_an_inode_of_another_session(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     await ann.change(BeginLog(0))
     mine = await directory(bob, "bob")
@@ -96,7 +97,7 @@ async def test_settings_of_a_volume_wait_though_its_root_is_held(server, nursery
     await change.over()
 
 
-async def test_what_is_new_is_recalled_from_who_has_it(server, nursery):
+async def test_new_inode_is_recalled_from_its_holder(server, nursery):
     _, bob, mine = await missing_and_living(server)
     inode = await bob.create("new", parent=mine)
     assert await bob.claim(inode)

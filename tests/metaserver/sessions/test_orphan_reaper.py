@@ -1,4 +1,4 @@
-"""Deleted files go when nobody has them open: at once, or a part at a time when they are large."""
+"""Deleted files are reaped when no session has them open: at once, or in batches if large."""
 
 import pytest
 import trio
@@ -19,7 +19,7 @@ CHUNKS = 2 * CHUNKS_DROPPED_MAX + 100
 
 
 def fill(cluster, inode, count):
-    """Give a file so many chunks; their handles."""
+    """Add ``count`` chunks to a file and return their handles."""
     first = cluster.do(ReserveHandles(count)).first
     written = [NewChunk(index, first + index, 1) for index in range(count)]
     base = cluster.state.attributes(inode).data_version
@@ -31,7 +31,7 @@ def dropped(cluster):
     return [handle for effect in cluster.effects for handle in effect.handles]
 
 
-def test_large_files_go_a_part_at_a_time(cluster):
+def test_large_files_are_reaped_in_batches(cluster):
     handles = fill(cluster, large := cluster.file(b"large"), CHUNKS)
     handles += fill(cluster, small := cluster.file(b"small"), 1)
     cluster.do(Unlink(1, b"large"))
@@ -48,7 +48,7 @@ def test_large_files_go_a_part_at_a_time(cluster):
     assert sorted(gone) == handles
 
 
-def test_many_chunks_are_told_of_in_several_messages():
+def test_many_dropped_chunks_are_reported_in_several_effects():
     handles = list(range(2 * DROPPED_AT_ONCE + 1))
     told = list(ChunksDropped.each(handles))
     assert [len(effect.handles) for effect in told] == [DROPPED_AT_ONCE, DROPPED_AT_ONCE, 1]
@@ -56,8 +56,10 @@ def test_many_chunks_are_told_of_in_several_messages():
 
 
 class FakeDriver:
-    """As in a leader, the effects of an entry are followed before its proposer is answered.
-    ``meanwhile``: what happens while each of the next entries is on its way."""
+    """A driver that, like a leader, processes an entry's effects before it answers the proposer.
+
+    ``meanwhile`` holds callbacks, one of which runs while each of the next entries is in flight.
+    """
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -96,7 +98,7 @@ async def reaper(cluster, driver, opens, nursery, autojump_clock):
     return made
 
 
-async def test_the_leader_asks_until_nothing_is_left(cluster, opens, reaper):
+async def test_leader_reaps_until_nothing_is_left(cluster, opens, reaper):
     fill(cluster, large := cluster.file(b"large"), CHUNKS)
     kept = cluster.file(b"kept")
     opens.open(5, kept)
@@ -113,8 +115,8 @@ async def test_the_leader_asks_until_nothing_is_left(cluster, opens, reaper):
     assert not reaper.frees_space
 
 
-async def test_a_file_goes_whose_hour_is_purged_before_it_arrives(cluster, driver, reaper):
-    """One entry puts it into the trash, and takes it out again."""
+async def test_file_is_reaped_if_its_hour_is_purged_before_it_is_trashed(cluster, driver, reaper):
+    """A single entry moves the file into the trash and removes it again."""
     trash = cluster.state.tables.trash
     cluster.do(SetTrash(1, 3_600))
     fill(cluster, cluster.file(), 1)
@@ -125,7 +127,7 @@ async def test_a_file_goes_whose_hour_is_purged_before_it_arrives(cluster, drive
     assert trash.stored_bytes() == cluster.state.totals.chunks == 0
 
 
-async def test_a_file_goes_that_is_closed_while_others_are_deleted(cluster, driver, opens, reaper):
+async def test_file_closed_during_another_reap_is_reaped(cluster, driver, opens, reaper):
     file, _ = cluster.file(), cluster.file(b"other")
     driver.do(Unlink(1, b"file"))
     driver.do(Unlink(1, b"other"))
@@ -135,7 +137,7 @@ async def test_a_file_goes_that_is_closed_while_others_are_deleted(cluster, driv
     assert cluster.state.orphans() == []
 
 
-async def test_a_file_goes_when_there_is_space_for_the_entry(cluster, driver, reaper):
+async def test_file_is_reaped_once_the_log_has_space(cluster, driver, reaper):
     def refuse():
         raise TideError(Code.NO_SPACE, "the log is full")
 

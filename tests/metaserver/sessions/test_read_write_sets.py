@@ -1,4 +1,4 @@
-"""What a change touches, beside what it turns out to have changed."""
+"""The declared read and write sets of changes, compared with their actual effects."""
 
 import msgspec
 import pytest
@@ -157,7 +157,7 @@ BUILDERS = {
     snapshots.SetTrash: st.builds(snapshots.SetTrash, st.just(0), st.sampled_from([0, 9])),
     access.AddAccess: st.just(access.AddAccess(access.Access(5, "laptop"))),
     access.RemoveAccess: st.just(access.RemoveAccess("laptop")),
-    # What they correct is not wrong here: `tests/metaserver/state/test_check.py` has damage.
+    # There is nothing to correct here. `tests/metaserver/state/test_check.py` covers damage.
     CorrectRecords: st.just(CorrectRecords([])),
     Reconnect: st.builds(Reconnect, INODES, st.just(b""), st.just(0), st.just(b"")),
     CorrectCounts: st.just(CorrectCounts(0, 0, 0, 0, 0, [])),
@@ -188,14 +188,14 @@ BUILDERS[modlog.Reintegrate] = st.builds(
 )
 
 
-def test_each_change_says_what_it_touches():
+def test_every_change_has_a_write_set():
     ours = {kind for kind in CHANGES if kind.__module__.startswith(HERE)}
     assert set(WRITE_SETS) == ours
     assert set(BUILDERS) == ours, "and is tried below"
 
 
-def test_each_read_says_what_it_asks_about():
-    """But for those that tell nothing about an inode that a session could hold alone."""
+def test_every_read_has_a_read_set():
+    """The exceptions are reads that reveal nothing about an inode that could be write-leased."""
     about_none = {
         "FindNames",
         "GetNames",
@@ -210,7 +210,7 @@ def test_each_read_says_what_it_asks_about():
     assert {read.__name__ for read in READS if read not in READ_SETS} == about_none
 
 
-def test_each_reply_that_can_be_promised_says_what_it_tells():
+def test_every_leasable_reply_has_a_reply_set():
     leased = {
         value
         for value in (*vars(meta).values(), *vars(leases).values())
@@ -222,8 +222,11 @@ def test_each_reply_that_can_be_promised_says_what_it_tells():
 
 
 def grow(cluster):
-    """1/a, 1/b and 2/c are directories 2, 3, 8; 1/c and 2/a one file, 4; 2/b, 3/a, 3/b others;
-    3/c is the root of a volume."""
+    """Build the test tree and return a session.
+
+    1/a, 1/b and 2/c are directories 2, 3 and 8. 1/c and 2/a are links to file 4. 2/b, 3/a and 3/b
+    are other files. 3/c is the root of a volume.
+    """
     session = cluster.session()
     cluster.do(ReserveHandles(1000))
     assert (cluster.directory(b"a"), cluster.directory(b"b")) == (2, 3)
@@ -244,7 +247,7 @@ def numbers(state):
 
 
 def picture(state, inode):
-    """All that a session may be promised of an inode; None: it is not there."""
+    """Return everything that a lease on an inode covers, or None if the inode does not exist."""
     try:
         attributes = state.attributes(inode)
     except TideError:
@@ -296,7 +299,7 @@ def check_touched(cluster, requests):
         ([meta.NoteReadings([meta.AtimeUpdate(4, 2, 10**18)])], set()),
     ],
 )
-def test_what_these_change_they_touch(cluster, requests, changed):
+def test_write_set_covers_the_effects_of_example_changes(cluster, requests, changed):
     assert check_touched(cluster, requests) == changed
 
 
@@ -313,7 +316,7 @@ def test_a_restoration_touches_what_it_links(cluster, is_tree):
     assert changed == ({4, cluster.state.resolve(3, b"new")} if is_tree else {3, 4, 7})
 
 
-def test_what_any_changes_change_they_touch(new_cluster):
+def test_write_set_covers_the_effects_of_random_sequences(new_cluster):
     @given(st.lists(st.one_of(*BUILDERS.values()), min_size=1, max_size=8))
     def several(requests):
         check_touched(new_cluster(), requests)
@@ -322,7 +325,7 @@ def test_what_any_changes_change_they_touch(new_cluster):
 
 
 @pytest.mark.parametrize("kind", BUILDERS, ids=lambda kind: kind.__name__)
-def test_what_one_change_changes_it_touches(new_cluster, kind):
+def test_write_set_covers_the_effects_of_each_kind_of_change(new_cluster, kind):
     @given(BUILDERS[kind])
     def one(request):
         check_touched(new_cluster(), [request])
@@ -330,7 +333,7 @@ def test_what_one_change_changes_it_touches(new_cluster, kind):
     one()
 
 
-def test_what_is_beside_a_change_it_asks_about(cluster):
+def test_read_sets_of_changes(cluster):
     grow(cluster)
     unnamed = meta.CreateUnnamed(3, 0o600, 0, 0, 0, False)
     lock = locks.SetLock(4, locks.LockKind.WHOLE, 1, True, 0, LOCK_END, False, 1)
@@ -345,7 +348,7 @@ def test_what_is_beside_a_change_it_asks_about(cluster):
         assert read_set(cluster.state, request) == inodes
 
 
-def test_a_name_that_cannot_be_is_nobodys(cluster):
+def test_invalid_name_adds_no_inode_to_the_write_set(cluster):
     assert write_set(cluster.state, meta.Unlink(1, b"x" * 1000)) == (1,)
     assert write_set(cluster.state, meta.Unlink(77, b"x")) == (77,)
     assert write_set(cluster.state, meta.Unlink(-1, b"x")) == (-1,)

@@ -1,4 +1,4 @@
-"""Promises over real connections: what is told, who is asked before a change, who is waited for."""
+"""Leases over real connections: grants, recalls before a change, and waiting for holders."""
 
 import contextlib
 import functools
@@ -30,7 +30,7 @@ async def server(tmp_path, nursery):
 
 
 class Task:
-    """Something that is under way beside the test, and its outcome."""
+    """A background task and its outcome."""
 
     def __init__(self, nursery, function, *arguments):
         self.is_over = False
@@ -58,7 +58,7 @@ async def metrics(server):
 
 
 async def kept_waiting(task, server):
-    """Whatever the server does with what it has: that task does not end."""
+    """Assert that the task is still blocked after the server has handled other requests."""
     for _ in range(20):
         peer = await server.connect()
         await peer.call(meta.GetSpace())
@@ -66,10 +66,10 @@ async def kept_waiting(task, server):
     assert not task.is_over
 
 
-# --- what is promised ----------------------------------------------------------------------------
+# --- granting leases ------------------------------------------------------------------------------
 
 
-async def test_what_is_told_is_promised_to_who_wants_it(server):
+async def test_replies_carry_leases_for_sessions_that_request_them(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     nobody = await server.connect()
     made = await ann.change(meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
@@ -90,8 +90,8 @@ async def test_what_is_told_is_promised_to_who_wants_it(server):
     assert not (await bob.change(mode(inode, 0o600))).leased
 
 
-async def test_many_are_promised_anew_at_once(server):
-    """But for what is gone, or another one has for himself."""
+async def test_many_leases_are_confirmed_in_one_request(server):
+    """Inodes that do not exist or are write-leased to another session are omitted."""
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inodes = [await ann.create(name) for name in ("a", "b", "c")]
     assert await bob.claim(inodes[1])
@@ -103,8 +103,8 @@ async def test_many_are_promised_anew_at_once(server):
     assert ann.recalled[-1] == [inodes[2]]
 
 
-async def test_what_is_free_is_claimed_at_once(server):
-    """And nobody is asked to give up anything."""
+async def test_uncontended_write_leases_are_granted_in_one_request(server):
+    """No lease is recalled."""
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inodes = [await ann.create(name) for name in ("a", "b", "c")]
     await ann.resume()
@@ -118,7 +118,7 @@ async def test_what_is_free_is_claimed_at_once(server):
     assert ann.recalled == [[inodes[0]]], "a question is answered by who may have changed it"
 
 
-async def test_what_another_one_appends_to_is_not_free(server):
+async def test_append_lock_of_another_session_prevents_a_write_lease(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("log")
     await ann.resume()
@@ -130,7 +130,7 @@ async def test_what_another_one_appends_to_is_not_free(server):
     assert len((await ann.call(ClaimFree([inode]))).attributes) == 1, "its own turn"
 
 
-async def test_steps_of_compounds_and_old_answers_promise_nothing(server):
+async def test_compound_steps_and_replayed_replies_carry_no_lease(server):
     ann = await LeaseHolder.begin(server)
     create = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
     inode = (await ann.change(create)).attributes.inode
@@ -144,7 +144,7 @@ async def test_steps_of_compounds_and_old_answers_promise_nothing(server):
     assert bob.recalled == []
 
 
-async def test_a_session_that_is_over_is_promised_nothing(server):
+async def test_closed_session_gets_no_lease(server):
     ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     await ann.leased(inode)
@@ -153,7 +153,7 @@ async def test_a_session_that_is_over_is_promised_nothing(server):
     assert not (await ann.call(meta.GetAttributes(inode))).leased
 
 
-async def test_what_is_reaped_is_forgotten(server):
+async def test_lease_of_a_reaped_inode_is_forgotten(server):
     ann = await LeaseHolder.begin(server)
     await ann.create("file")
     await ann.change(meta.Unlink(1, b"file"))
@@ -167,7 +167,7 @@ async def test_what_is_reaped_is_forgotten(server):
 # --- changes -------------------------------------------------------------------------------------
 
 
-async def test_a_change_waits_for_who_was_promised_otherwise(server, nursery):
+async def test_change_waits_for_lease_holders(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -186,7 +186,7 @@ async def test_a_change_waits_for_who_was_promised_otherwise(server, nursery):
     assert told["recalls_waiting"] == 0
 
 
-async def test_what_was_recalled_is_not_recalled_again(server):
+async def test_recalled_lease_is_not_recalled_again(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -198,7 +198,7 @@ async def test_what_was_recalled_is_not_recalled_again(server):
     assert ann.recalled == [[inode]] * 2
 
 
-async def test_ones_own_changes_recall_nothing(server):
+async def test_own_changes_recall_nothing(server):
     ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     await ann.leased(inode)
@@ -210,14 +210,14 @@ async def test_ones_own_changes_recall_nothing(server):
     assert [sorted(inodes) for inodes in ann.recalled] == [[1, inode]], "one for all"
 
 
-async def test_what_fails_recalls_nothing(server):
+async def test_failing_change_recalls_nothing(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     await ann.call(meta.ReadDirectory(1, 0, 10))
     await refused(Code.NO_ENTRY, bob.change(meta.Unlink(1, b"x")))
     assert ann.recalled == []
 
 
-async def test_what_fails_only_after_the_recall_fails(server, nursery):
+async def test_change_that_becomes_invalid_during_the_recall_fails(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await ann.create("file")
     await ann.leased(inode)
@@ -226,7 +226,7 @@ async def test_what_fails_only_after_the_recall_fails(server, nursery):
     await until(lambda: ann.held_back)
     await ann.change(meta.Unlink(1, b"file"))
     with trio.fail_after(TIMEOUT_S):
-        while (await ann.call(meta.GetSpace())).inodes > 1:  # it is reaped, by one more entry
+        while (await ann.call(meta.GetSpace())).inodes > 1:  # one more entry reaps the file
             await trio.lowlevel.checkpoint()
     logged = (await metrics(server))["log_last_index"]
     ann.answer_all()
@@ -237,7 +237,7 @@ async def test_what_fails_only_after_the_recall_fails(server, nursery):
     await refused(Code.NO_ENTRY, bob.change(meta.Unlink(1, b"file"), sequence=1))
 
 
-async def test_nothing_is_promised_while_another_changes_it(server, nursery):
+async def test_no_lease_while_another_session_changes_the_inode(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     inode = await bob.create("file")
     before = len(server.disk.syncs)
@@ -253,7 +253,7 @@ async def test_nothing_is_promised_while_another_changes_it(server, nursery):
     assert (await ann.leased(inode)).mode == 0o600
 
 
-async def test_a_reply_is_promised_only_if_nobody_else_changes_what_it_tells(server, nursery):
+async def test_reply_carries_no_lease_if_another_session_changes_its_inodes(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
@@ -269,7 +269,7 @@ async def test_a_reply_is_promised_only_if_nobody_else_changes_what_it_tells(ser
     assert (first.leased, second.leased) == (False, True), "bob's was under way when ann's was"
 
 
-async def test_changes_that_cross_wait_for_nothing_but_answers(server, nursery):
+async def test_crossing_changes_wait_only_for_recall_replies(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     one, two = await ann.create("one"), await ann.create("two")
     await ann.leased(one)
@@ -290,7 +290,7 @@ async def test_changes_that_cross_wait_for_nothing_but_answers(server, nursery):
     await changes[0].over()
 
 
-async def test_names_that_moved_meanwhile_are_looked_at_again(server, nursery):
+async def test_names_renamed_during_a_recall_are_resolved_again(server, nursery):
     ann, bob, carl = [await LeaseHolder.begin(server) for _ in range(3)]
     await bob.create("x")
     other = await bob.create("y")
@@ -308,7 +308,7 @@ async def test_names_that_moved_meanwhile_are_looked_at_again(server, nursery):
     assert (await unlink.over()).attributes.inode == other
 
 
-async def test_a_repetition_of_a_change_that_waits_waits_with_it(server, nursery):
+async def test_retry_of_a_waiting_change_waits_with_it(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -336,10 +336,10 @@ async def test_a_change_in_a_compound_waits_as_well(server, nursery):
     assert (await found.over()).code == 0
 
 
-# --- who does not answer -------------------------------------------------------------------------
+# --- unresponsive holders -------------------------------------------------------------------------
 
 
-async def test_who_is_gone_is_waited_for_until_it_resumes(server, nursery):
+async def test_disconnected_holder_is_waited_for_until_it_resumes(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -354,7 +354,7 @@ async def test_who_is_gone_is_waited_for_until_it_resumes(server, nursery):
     assert ann.recalled == [[inode]], "on the new connection"
 
 
-async def test_who_goes_while_it_is_recalled_is_waited_for(server, nursery):
+async def test_holder_that_disconnects_during_a_recall_is_waited_for(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -370,7 +370,7 @@ async def test_who_goes_while_it_is_recalled_is_waited_for(server, nursery):
 
 @contextlib.asynccontextmanager
 async def kept_alive(*clients):
-    """Their sessions live on meanwhile, whatever becomes of their connections."""
+    """Renew the clients' sessions during the block, independently of their own connections."""
 
     async def keep(client):
         peer = await client.server.connect()
@@ -391,12 +391,12 @@ LEASE_S = 0.4
 
 @pytest.fixture
 async def hasty(tmp_path, nursery):
-    """A server that waits for nobody for long."""
+    """A server with a short session lease."""
     lease = Duration(int(LEASE_S * 1000))
     return await Metaserver(tmp_path, nursery, session_lease=lease).start()
 
 
-async def test_who_never_comes_back_is_waited_for_as_long_as_its_lease(hasty):
+async def test_absent_holder_is_waited_for_until_its_session_lease_expires(hasty):
     ann, bob = await LeaseHolder.begin(hasty), await hasty.client()
     inode = await ann.create("file")
     await ann.leased(inode)
@@ -409,7 +409,7 @@ async def test_who_never_comes_back_is_waited_for_as_long_as_its_lease(hasty):
     assert told["recall_longest_ms"] > 0
 
 
-async def test_who_lives_and_does_not_answer_is_ended(hasty):
+async def test_live_session_that_ignores_a_recall_is_ended(hasty):
     ann, bob = await LeaseHolder.begin(hasty), await hasty.client()
     inode = await ann.create("file")
     await ann.leased(inode)
@@ -423,7 +423,7 @@ async def test_who_lives_and_does_not_answer_is_ended(hasty):
     assert (await metrics(hasty))["recall_sessions_ended_total"] == 1
 
 
-async def test_who_fails_to_answer_begins_anew(server, nursery):
+async def test_holder_that_fails_a_recall_must_reconnect(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     inode = await bob.create("file")
     await ann.leased(inode)
@@ -435,8 +435,8 @@ async def test_who_fails_to_answer_begins_anew(server, nursery):
     await change.over()
 
 
-async def test_a_change_of_before_a_resumption_is_somebody_elses(server, nursery):
-    """Its answer went to the old connection, and may never be asked for again."""
+async def test_change_sent_before_a_resumption_counts_as_foreign(server, nursery):
+    """The reply went to the old connection, and the client may never retry the change."""
     ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     before = len(server.disk.syncs)
@@ -452,7 +452,7 @@ async def test_a_change_of_before_a_resumption_is_somebody_elses(server, nursery
     assert (await ann.leased(inode)).mode == 0o600
 
 
-async def test_what_somebody_made_beforehand_is_his_alone_from_the_start(server):
+async def test_inode_created_by_write_back_is_write_leased_to_its_creator(server):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     request = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)
@@ -462,8 +462,8 @@ async def test_what_somebody_made_beforehand_is_his_alone_from_the_start(server)
     assert ann.recalled == [[log.first]]
 
 
-async def test_what_has_a_quota_is_not_changed_beforehand(server):
-    """A new quota is heard of by who has something alone."""
+async def test_volume_with_a_quota_limits_write_back(server):
+    """A new quota recalls the write leases."""
     ann, bob = await LeaseHolder.begin(server), await server.client()
     assert not (await ann.call(Claim(1))).limited
     assert ann.recalled == []
@@ -475,10 +475,10 @@ async def test_what_has_a_quota_is_not_changed_beforehand(server):
     assert (await ann.call(Claim(volume.root))).limited
 
 
-# --- the bound -----------------------------------------------------------------------------------
+# --- the limit on the number of leases ------------------------------------------------------------
 
 
-async def test_the_oldest_promises_make_space(tmp_path, nursery, monkeypatch):
+async def test_oldest_leases_are_recalled_to_free_space(tmp_path, nursery, monkeypatch):
     monkeypatch.setattr(session_manager, "Leases", lambda: Leases(most=4))
     monkeypatch.setattr(recalls_module, "LEASES_RECALLED_AT_ONCE", 2)
     server = await Metaserver(tmp_path, nursery).start()
@@ -499,7 +499,7 @@ async def test_the_oldest_promises_make_space(tmp_path, nursery, monkeypatch):
 # --- locks ---------------------------------------------------------------------------------------
 
 
-async def test_a_lock_recalls_what_is_held_alone_and_nothing_else(server):
+async def test_lock_recalls_only_write_leases(server):
     ann, bob, carl = await LeaseHolder.begin(server), await server.client(), await server.client()
     inode = await bob.create("file")
 
@@ -515,8 +515,8 @@ async def test_a_lock_recalls_what_is_held_alone_and_nothing_else(server):
     assert ann.recalled == [[inode]]
 
 
-async def test_who_was_told_that_its_session_is_over_changes_nothing_more_in_it(server, nursery):
-    """It may have done the same anew, in its next session."""
+async def test_pending_change_is_dropped_once_its_session_is_reported_expired(server, nursery):
+    """The client may have repeated the change in its next session."""
     ann, bob = await LeaseHolder.begin(server), await LeaseHolder.begin(server)
     await ann.leased(1)
     ann.holds_back = True

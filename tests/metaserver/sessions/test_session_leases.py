@@ -1,4 +1,4 @@
-"""Leaders may be configured with other leases: no session ends that still believes in its own."""
+"""Leaders may have different session leases. No session expires while its lease is valid."""
 
 import msgspec
 import pytest
@@ -17,7 +17,7 @@ from .test_recalls import kept_alive
 MS = 10**6
 
 
-def test_no_session_expires_within_a_lease_that_was_told_before():
+def test_no_session_expires_within_an_earlier_session_lease():
     session_leases = SessionLeases(1_000, earlier_ms=10_000, now_ns=0)
     session_leases.renew(1, 0)
     assert session_leases.expire(10_149 * MS) == []
@@ -26,7 +26,7 @@ def test_no_session_expires_within_a_lease_that_was_told_before():
 
 
 async def known(server):
-    """The longest lease that may have been told, once the cluster has its version."""
+    """Wait for the cluster version, then return the longest session lease that may be in force."""
     while True:
         peer = await server.connect()
         values = dict((await peer.call(raft.GetMetrics())).values)
@@ -36,7 +36,9 @@ async def known(server):
 
 
 @pytest.mark.parametrize(("before_ms", "after_ms"), [(1_500, 100), (100, 1_500)])
-async def test_the_next_leader_knows_what_was_told(tmp_path, nursery, before_ms, after_ms):
+async def test_next_leader_honours_the_previous_session_lease(
+    tmp_path, nursery, before_ms, after_ms
+):
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(before_ms)).start()
     assert await known(server) == before_ms
     client = await server.client()
@@ -65,8 +67,8 @@ def no_space_for_leases(monkeypatch):
 
 
 @pytest.mark.usefixtures("no_space_for_leases")
-async def test_a_longer_lease_waits_for_space_to_note_it(tmp_path, nursery):
-    """A full disk keeps nobody from leading, with the lease that is known."""
+async def test_longer_session_lease_waits_for_space_to_log_it(tmp_path, nursery):
+    """A full disk does not prevent leading: the leader uses the recorded session lease."""
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(1_500)).start()
     assert await known(server) == 1_500
     client = await server.client()
@@ -79,8 +81,8 @@ async def test_a_longer_lease_waits_for_space_to_note_it(tmp_path, nursery):
 
 
 @pytest.mark.usefixtures("no_space_for_leases")
-async def test_a_recall_is_given_no_longer_than_the_lease_in_force(tmp_path, nursery):
-    """The configured one is longer, and was not told to any session."""
+async def test_recall_timeout_is_the_session_lease_in_force(tmp_path, nursery):
+    """The configured session lease is longer, but has not been granted to any session."""
     server = await Metaserver(tmp_path, nursery, session_lease=Duration(500)).start()
     assert await known(server) == 500
     await server.stop()

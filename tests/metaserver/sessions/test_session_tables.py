@@ -1,4 +1,4 @@
-"""The leader's tables about sessions: pure, so tried without a server."""
+"""The leader's session tables, which are pure and need no server."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,10 +10,10 @@ from tidefs.metaserver.state.records import SessionRecord
 MS = 10**6
 
 
-# --- leases --------------------------------------------------------------------------------------
+# --- session leases -------------------------------------------------------------------------------
 
 
-def test_a_lease_outlasts_what_the_client_was_told():
+def test_session_lease_lasts_longer_on_the_server_than_on_the_client():
     session_leases = SessionLeases(10_000)
     session_leases.renew(1, 0)
     assert session_leases.expire(10_000 * MS) == []
@@ -27,7 +27,7 @@ def test_a_lease_outlasts_what_the_client_was_told():
     assert session_leases.expired() == []
 
 
-def test_who_is_given_up_is_refused_at_once_and_over_when_its_client_knows():
+def test_revoked_session_is_refused_at_once_and_expires_with_its_lease():
     session_leases = SessionLeases(10_000)
     session_leases.revoke(1)
     session_leases.renew(1, 0)
@@ -68,7 +68,7 @@ def record(session, *, leases=False):
     return SessionRecord(session, bytes(16), "here", 1, 0, leases)
 
 
-def test_an_inode_is_open_until_the_last_session_has_let_go():
+def test_inode_is_open_until_the_last_session_releases_it():
     opens = OpenFiles()
     opens.open(1, 10)
     opens.open(1, 10)
@@ -80,14 +80,14 @@ def test_an_inode_is_open_until_the_last_session_has_let_go():
     assert opens.end(2) == []
 
 
-def test_who_resumes_has_open_what_it_says_and_nothing_else():
+def test_resumption_replaces_the_open_files_of_a_session():
     opens = OpenFiles()
     assert opens.resume(1, [10]) == []
     assert opens.resume(1, [11]) == [10]
     assert opens.is_open_in(1, 11)
 
 
-def test_nothing_is_settled_before_all_sessions_have_told():
+def test_open_files_are_not_settled_until_all_sessions_have_reclaimed():
     grace_period = GracePeriod([record(1), record(2, leases=True)])
     opens = OpenFiles(grace_period)
     grace_period.reclaimed(1)
@@ -97,7 +97,7 @@ def test_nothing_is_settled_before_all_sessions_have_told():
     assert opens.settled
 
 
-def test_promises_are_those_of_sessions_that_want_them():
+def test_only_caching_sessions_may_have_leases():
     grace_period = GracePeriod([record(1), record(2, leases=True)])
     assert grace_period.others_may_have_leases(1)
     assert not grace_period.others_may_have_leases(2), "it knows its own"

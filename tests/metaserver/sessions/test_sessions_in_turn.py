@@ -12,7 +12,7 @@ async def server(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery).start()
 
 
-async def test_the_end_of_the_first_one_takes_nothing_from_the_second(server):
+async def test_closing_the_first_session_does_not_affect_the_second(server):
     ann = await LeaseHolder.begin(server)
     inode = await ann.create("file")
     first = ann.session

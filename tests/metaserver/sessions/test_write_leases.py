@@ -1,4 +1,4 @@
-"""Exclusive promises over real connections: who has an inode alone, and who may ask about it."""
+"""Write leases over real connections: who holds them, and which requests wait for a recall."""
 
 import pytest
 import trio
@@ -49,7 +49,7 @@ def questions(inode):
 
 
 @pytest.mark.parametrize("at", range(9))
-async def test_who_asks_waits_until_the_holder_was_recalled(server, nursery, ann, bob, inode, at):
+async def test_read_waits_until_the_write_lease_is_recalled(server, nursery, ann, bob, inode, at):
     question = questions(inode)[at]
     assert await ann.claim(inode)
     ann.holds_back = True
@@ -71,7 +71,7 @@ async def test_who_asks_waits_until_the_holder_was_recalled(server, nursery, ann
 async def test_a_session_that_ends_while_it_waits_gets_nothing(
     server, nursery, ann, bob, inode, asks
 ):
-    """Nobody would ever close or free it: the file would be kept for good once it is removed."""
+    """Nothing would release the open file or reservation, so the file would never be reaped."""
     question = meta.Open(inode, 0) if asks is meta.Open else meta.GetLayout(inode, 0, 1, True)
     assert await ann.claim(inode)
     ann.holds_back = True
@@ -82,7 +82,7 @@ async def test_a_session_that_ends_while_it_waits_gets_nothing(
     await asked.over()
 
 
-async def test_who_asks_unhindered_is_refused_and_nobody_recalled(ann, bob, inode):
+async def test_unhindered_read_is_refused_without_a_recall(ann, bob, inode):
     question = meta.ReadDirectory(1, 0, 10, unhindered=True)
     assert len((await bob.call(question)).entries) == 1
     assert await ann.claim(inode)
@@ -91,7 +91,7 @@ async def test_who_asks_unhindered_is_refused_and_nobody_recalled(ann, bob, inod
     assert len((await ann.call(question)).entries) == 1, "it holds that itself"
 
 
-async def test_who_has_no_session_waits_as_well(server, nursery, ann, inode):
+async def test_caller_without_a_session_also_waits(server, nursery, ann, inode):
     assert await ann.claim(inode)
     ann.holds_back = True
     nobody = await server.connect()
@@ -101,7 +101,9 @@ async def test_who_has_no_session_waits_as_well(server, nursery, ann, inode):
     await asked.over()
 
 
-async def test_a_directory_that_is_held_alone_hides_what_is_not_in_it(server, nursery, ann, bob):
+async def test_negative_lookup_waits_for_the_write_lease_on_the_directory(
+    server, nursery, ann, bob
+):
     assert await ann.claim(1)
     ann.holds_back = True
     asked = Task(nursery, refused, Code.NO_ENTRY, bob.call(meta.Lookup(1, b"x")))
@@ -111,7 +113,7 @@ async def test_a_directory_that_is_held_alone_hides_what_is_not_in_it(server, nu
     await asked.over()
 
 
-async def test_a_claim_recalls_what_was_promised(server, nursery, ann, bob, inode):
+async def test_write_lease_request_recalls_shared_leases(server, nursery, ann, bob, inode):
     carl = await LeaseHolder.begin(server)
     await ann.leased(inode)
     await carl.leased(inode)
@@ -125,7 +127,7 @@ async def test_a_claim_recalls_what_was_promised(server, nursery, ann, bob, inod
     assert bob.recalled == []
 
 
-async def test_a_change_recalls_what_is_held_alone(server, nursery, ann, bob, inode):
+async def test_change_recalls_a_write_lease(server, nursery, ann, bob, inode):
     assert await ann.claim(inode)
     ann.holds_back = True
     change = Task(nursery, bob.change, mode(inode, 0o600))
@@ -136,10 +138,8 @@ async def test_a_change_recalls_what_is_held_alone(server, nursery, ann, bob, in
     assert (await change.over()).attributes.mode == 0o600
 
 
-async def test_a_change_is_refused_only_when_the_holder_has_told_what_he_did(
-    server, nursery, ann, bob
-):
-    """What is in the way may be gone by now, and he has kept that to himself."""
+async def test_change_is_refused_only_after_the_holder_has_written_back(server, nursery, ann, bob):
+    """The holder may have removed the obstacle without sending that change yet."""
     directory = (await bob.change(meta.MakeDirectory(1, b"folder", 0o755, 0, 0))).attributes.inode
     await bob.change(meta.Create(directory, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False))
     assert await ann.claim(directory)
@@ -152,7 +152,7 @@ async def test_a_change_is_refused_only_when_the_holder_has_told_what_he_did(
     await refused(Code.NO_ENTRY, bob.change(meta.RemoveDirectory(1, b"folder")))
 
 
-async def test_a_create_that_finds_a_file_recalls_who_has_it_alone(server, nursery, ann, bob):
+async def test_create_of_an_existing_file_recalls_its_write_lease(server, nursery, ann, bob):
     inode = await ann.create("file")
     assert await ann.claim(inode)
     ann.holds_back = True
@@ -163,7 +163,7 @@ async def test_a_create_that_finds_a_file_recalls_who_has_it_alone(server, nurse
     assert (await found.over()).leased
 
 
-async def test_a_claim_waits_for_a_change_that_is_under_way(server, nursery, ann, bob, inode):
+async def test_write_lease_request_waits_for_a_change_in_progress(server, nursery, ann, bob, inode):
     before = len(server.disk.syncs)
     server.disk.sync_gate = trio.Event()
     change = Task(nursery, bob.change, mode(inode, 0o600))
@@ -176,7 +176,7 @@ async def test_a_claim_waits_for_a_change_that_is_under_way(server, nursery, ann
     assert (node.attributes.mode, node.leased) == (0o600, True)
 
 
-async def test_claims_of_two_take_turns(server, nursery, ann, bob, inode):
+async def test_competing_write_lease_requests_are_served_in_order(server, nursery, ann, bob, inode):
     await ann.leased(inode)
     await bob.leased(inode)
     ann.holds_back = bob.holds_back = True
@@ -195,14 +195,14 @@ async def test_claims_of_two_take_turns(server, nursery, ann, bob, inode):
 
 
 class Greedy(LeaseHolder):
-    """Claims it again in the same breath in which it gives it up."""
+    """Requests the write lease again as soon as it releases it."""
 
     def answer(self, incoming):
         super().answer(incoming)
         self.peer.post(Claim(incoming.request.inodes[0]), done=lambda reply, payload: None)
 
 
-async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode, monkeypatch):
+async def test_repeated_write_lease_requests_do_not_starve_others(server, bob, inode, monkeypatch):
     monkeypatch.setattr(coherence, "WRITE_LEASE_TIMEOUT_MS", 1_000)
     greedy = await Greedy.begin(server)
     carl = await server.client()
@@ -217,7 +217,7 @@ async def test_who_claims_again_and_again_lets_others_have_it(server, bob, inode
         assert len(greedy.recalled) == given_up + 1
 
 
-async def test_a_claim_ends_in_time(server, ann, bob, inode, monkeypatch):
+async def test_write_lease_request_times_out(server, ann, bob, inode, monkeypatch):
     monkeypatch.setattr(coherence, "WRITE_LEASE_TIMEOUT_MS", 50)
     await bob.leased(inode)
     bob.holds_back = True
@@ -227,14 +227,14 @@ async def test_a_claim_ends_in_time(server, ann, bob, inode, monkeypatch):
     assert await ann.claim(inode)
 
 
-async def test_who_wants_no_promises_claims_nothing(server, ann, inode):
+async def test_session_without_leases_gets_no_write_lease(server, ann, inode):
     client = await server.client()
     await refused(Code.INVALID, client.call(Claim(inode)))
     await refused(Code.INVALID, (await server.connect()).call(Claim(inode)))
     await refused(Code.STALE_HANDLE, ann.call(Claim(999)))
 
 
-async def test_what_was_held_alone_ends_with_the_session(server, nursery, ann, bob, inode):
+async def test_write_lease_ends_with_the_session(server, nursery, ann, bob, inode):
     assert await ann.claim(inode)
     ann.peer.close("gone")
     asked = Task(nursery, bob.call, meta.GetAttributes(inode))
