@@ -42,7 +42,7 @@ INDEXES = 6
 
 
 def code_of(call, *arguments):
-    """The error code of a call; None: it succeeds."""
+    """Return the error code of a call, or None if it succeeds."""
     try:
         call(*arguments)
     except TideError as error:
@@ -51,7 +51,7 @@ def code_of(call, *arguments):
 
 
 class Model:
-    """``is_exact``: nothing may be held, copied or readable that no snapshot contains."""
+    """With ``is_exact``, only data that a snapshot contains may be held, copied or readable."""
 
     def __init__(self, seed, version, *, is_exact):
         self.random = random.Random(seed)
@@ -74,7 +74,7 @@ class Model:
             action()
 
     def do(self, request, payload=b""):
-        """Apply a request; its reply, or None when it is refused."""
+        """Apply a request and return its reply, or None if it is refused."""
         index = len(self.log) + 1
         fields = unpack(pack(request))
         self.log.append(Entry(index, 1, index * 10**9, 0, 0, 0, request.METHOD, fields, payload))
@@ -145,7 +145,7 @@ class Model:
             self.write_chunk(inode.number, index)
 
     def write_chunk(self, number, index):
-        """As the leader and a client do it."""
+        """Write a chunk as the leader and a client do."""
         stamp = next(self.stamps)
         handle = self.state.tables.chunks.handle_at(number, index)
         if handle and self.is_exact:
@@ -170,7 +170,7 @@ class Model:
         self.do(meta.Punch(self.file(), first, first + 3 * CHUNK_BYTES, 0))
 
     def publish(self):
-        """From a new file, from one that has lost its names, or with inline bytes."""
+        """Publish from a new file, from an orphan, or with inline data."""
         target = self.file()
         orphans = [one for one in self.files if self.state.is_orphan(one)]
         if orphans and self.random.random() < 0.6:
@@ -201,7 +201,7 @@ class Model:
             self.do(meta.Rename(*self.used_name(), *self.free_name(), 0))
 
     def restore(self):
-        """Some file from the trash, which only the second volume has."""
+        """Restore a random file from the trash, which only the second volume has."""
         if not self.state.totals.migrated_index:
             return
         parent, name, number = self.volume, b".trash", 0
@@ -232,10 +232,11 @@ class Model:
         while self.state.has_leftovers() or self.state.has_orphans():
             self.do(Reap(self.state.orphans()))
 
-    # --- what must hold
+    # --- invariants
 
     def tree(self, top, volume):
-        """(size, names or inline bytes, chunks) of everything below a directory, by inode."""
+        """Return (size, entries or inline data, chunks) of everything below a directory, by
+        inode."""
         found, waiting = {}, [top]
         while waiting:
             number = waiting.pop()
@@ -284,7 +285,7 @@ class Model:
         assert not findings, findings
 
     def verify_space(self):
-        """Once the background work is done, exactly that is held which snapshots contain."""
+        """Check that, after the background work, exactly the data in snapshots is held."""
         self.settle()
         self.verify_all()
         tables = self.state.tables
@@ -312,7 +313,7 @@ class Model:
         assert held == expected
 
     def finish(self):
-        """Remove all snapshots in any order. Nothing of them is left."""
+        """Remove all snapshots in random order, and check that nothing of them remains."""
         self.verify_space()
         while self.snapshots:
             self.remove_snapshot()
@@ -326,7 +327,8 @@ class Model:
         assert {*self.disks} == {handle for _, _, handle in tables.chunks.map.all()}
 
     def verify_restarts(self):
-        """A member that restarts before each entry, and answers no reads, has the same bytes."""
+        """Check that a member that restarts before each entry and serves no reads has the same
+        state."""
         kv = MemoryKeyValue()
         for entry in self.log:
             State(kv).apply(entry)

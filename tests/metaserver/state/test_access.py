@@ -1,4 +1,4 @@
-"""Which machines may use the cluster, as its state has it."""
+"""The records of which machines may use the cluster."""
 
 from hashlib import sha256
 
@@ -25,7 +25,7 @@ def secured(cluster):
     return cluster
 
 
-def test_a_machine_is_let_in_uses_its_token_once_and_is_removed(secured):
+def test_machine_is_enrolled_uses_its_token_once_and_is_removed(secured):
     secured.do(AddAccess(LAPTOP))
     assert secured.effects == [AccessChanged()]
     assert secured.do(UseToken(TOKEN)) == Access(7, "laptop")
@@ -38,7 +38,7 @@ def test_a_machine_is_let_in_uses_its_token_once_and_is_removed(secured):
     assert secured.refused(RemoveAccess("laptop")) is Code.NO_ENTRY
 
 
-def test_a_name_has_one_access_and_a_number_too(secured):
+def test_names_and_numbers_of_accesses_are_unique(secured):
     secured.do(AddAccess(LAPTOP))
     secured.do(AddAccess(Access(8, "laptop")))
     assert secured.state.accesses() == [Access(8, "laptop")]
@@ -46,11 +46,11 @@ def test_a_name_has_one_access_and_a_number_too(secured):
 
 
 @pytest.mark.parametrize("name", ["", ".hidden", "a/b", "../up", "a b", "x" * 65, "\n", "é"])
-def test_other_names_are_refused(secured, name):
+def test_invalid_names_are_refused(secured, name):
     assert secured.refused(AddAccess(Access(9, name))) is Code.INVALID
 
 
-def test_there_is_a_limit(new_cluster):
+def test_number_of_accesses_is_limited(new_cluster):
     secured = new_cluster()
     secured.do(SecureCluster(b"certificate", b"key"))
     for number in range(1, ACCESSES_MAX + 1):
@@ -65,7 +65,7 @@ def test_the_first_authority_stays(secured):
     assert secured.state.accesses() == []
 
 
-def test_nothing_of_that_is_in_the_log_before_all_members_know_it(new_cluster):
+def test_access_entries_need_the_cluster_version(new_cluster):
     cluster = new_cluster(version=ACCESS - 1)
     for request in (SecureCluster(b"", b""), AddAccess(LAPTOP), UseToken(TOKEN)):
         assert cluster.refused(request) is Code.NOT_SUPPORTED, "nobody waits for an upgrade"
@@ -77,7 +77,7 @@ def test_nothing_of_that_is_in_the_log_before_all_members_know_it(new_cluster):
 
 
 def test_an_empty_list_means_that_no_machine_has_access(new_cluster):
-    """And not that everybody has."""
+    """An empty list must not mean that every machine has access."""
     cluster = new_cluster(version=ACCESS - 1)
 
     def listed():

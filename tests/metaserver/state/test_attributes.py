@@ -72,7 +72,7 @@ def test_bad_values(cluster, changes, code):
     assert cluster.refused(SetAttributes(cluster.file(), **changes)) == code
 
 
-def test_of_what_is_gone(cluster):
+def test_set_attributes_of_a_deleted_inode(cluster):
     assert cluster.refused(SetAttributes(99, mode=0)) == Code.STALE_HANDLE
     file = cluster.file()
     cluster.do(Unlink(1, b"file"))
@@ -81,7 +81,7 @@ def test_of_what_is_gone(cluster):
     assert cluster.refused(SetAttributes(file, mode=0)) == Code.STALE_HANDLE
 
 
-def test_the_size_of_what_has_none(cluster):
+def test_size_of_a_directory_or_symlink_cannot_be_set(cluster):
     link = cluster.do(MakeSymlink(1, b"link", b"x", 0, 0)).attributes.inode
     assert cluster.refused(SetAttributes(1, size=0)) == Code.IS_A_DIRECTORY
     assert cluster.refused(SetAttributes(link, size=0)) == Code.INVALID
@@ -114,7 +114,7 @@ def test_truncate_and_extend_inline(cluster):
     assert cluster.state.content(file)[1] == b""
 
 
-def test_what_was_cut_off_does_not_come_back(cluster):
+def test_truncated_data_does_not_reappear(cluster):
     file = filled(cluster, b"secret")
     set_on(cluster, file, size=2)
     set_on(cluster, file, size=6)
@@ -153,7 +153,7 @@ def test_xattrs(cluster):
     assert cluster.state.xattr_names(file) == [b"user.a"]
 
 
-def test_xattrs_that_cannot_be(cluster):
+def test_invalid_xattr_requests_are_refused(cluster):
     file = cluster.file()
     cluster.do(SetXattr(file, b"user.a", b"x", 0))
     assert cluster.refused(SetXattr(file, b"user.a", b"y", CREATE)) == Code.EXISTS
@@ -186,7 +186,7 @@ def test_space_for_xattrs(cluster):
     assert cluster.refused(SetXattr(file, b"user.x", b"", 0)) == Code.NO_SPACE
 
 
-def test_xattrs_and_bytes_go_with_their_inode(cluster):
+def test_xattrs_and_inline_data_are_deleted_with_their_inode(cluster):
     file = filled(cluster, b"bytes")
     cluster.do(SetXattr(file, b"user.a", b"x", 0))
     cluster.do(Unlink(1, b"file"))

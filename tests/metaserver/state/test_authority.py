@@ -44,7 +44,7 @@ def finish(cluster):
     cluster.do(AdvanceReplacement(Phase.REISSUING, b"", b"", b""))
 
 
-def test_only_what_was_approved_survives_the_start(secured):
+def test_only_approved_keys_survive_the_start_of_a_replacement(secured):
     for record in (FORGED, KeyRecord(METASERVER, 2, b"r" * 16)):
         secured.do(RecordKey(record, False))
     secured.do(BeginReplacement([MEMBER, LAPTOP], [1], False))

@@ -32,7 +32,8 @@ DIRECTORY, BELOW, SMALL, BIG, GONE, LINK, VOLUME = range(2, 9)
 
 @pytest.fixture
 def house(new_cluster):
-    """One of everything; what is damaged in it is thrown away with it."""
+    """A state with one object of each kind. It is not checked afterwards, so tests may damage
+    it."""
     made = new_cluster()
     made.do(MakeDirectory(1, b"dir", 0o755, 0, 0))
     made.do(MakeDirectory(DIRECTORY, b"below", 0o755, 0, 0))
@@ -65,7 +66,7 @@ MASKED = acl.encode(
 
 
 def put_xattr(tables, number, name, value):
-    """Damage: behind the back of what keeps it together with the mode."""
+    """Store an xattr directly, bypassing the code that keeps ACLs and mode consistent."""
     inode = tables.inodes.require(number)
     tables.xattrs.put(inode, name, value)
     tables.inodes.put(inode)
@@ -174,13 +175,15 @@ DAMAGES = {
 
 
 def attributes(house):
-    """Those of all inodes, by number."""
+    """Return the attributes of all inodes, by number."""
     return {inode.number: inode.attributes() for inode in house.state.tables.inodes.all()}
 
 
 def repair(house):
-    """As a leader does: by entries of the log, until there is nothing to do. Who has cached what is
-    corrected hears of it."""
+    """Repair through log entries, as a leader does, until no repair remains.
+
+    Every corrected inode must be in the write set, so that clients that cache it are notified.
+    """
     for _ in range(9):
         repairs = next_repairs(findings(house.state.tables))
         if not repairs:
@@ -206,7 +209,7 @@ FOR_A_PERSON = {
     *("an access list that is none", "an access list that says nothing", "an empty default list"),
     *("an access list of a link", "a default list of a file"),
 }
-"""Which of two things is right is not known, or they are no names, links or counters."""
+"""Damage that needs an operator: it is ambiguous, or not in names, links or counters."""
 
 
 @pytest.mark.parametrize("name", DAMAGES)
@@ -217,8 +220,8 @@ def test_damage_is_repaired(house, name):
     assert [bool(finding.remedy) for finding in left] == [True] * (name in FOR_A_PERSON)
 
 
-def test_a_ring_of_directories(house):
-    """dir and below hold each other: all counts are right, and nobody gets there."""
+def test_directory_cycle_is_found_and_repaired(house):
+    """dir and below contain each other: all counts are correct, but neither is reachable."""
     tables = house.state.tables
     root, outer, inner = (tables.inodes.require(number) for number in (1, DIRECTORY, BELOW))
     tables.names.remove(root, b"dir", tables.names.require(root, b"dir"), 0)

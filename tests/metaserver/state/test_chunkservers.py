@@ -1,4 +1,4 @@
-"""Which chunkservers are to be emptied, as the state has it."""
+"""The records of which chunkservers are draining."""
 
 import pytest
 from tidefs.fs.errors import Code
@@ -16,7 +16,7 @@ def served(cluster):
     return cluster
 
 
-def test_chunkservers_are_emptied_until_that_is_undone(served):
+def test_chunkservers_drain_until_the_drain_is_undone(served):
     served.do(DrainServers([2, 3], draining=True))
     assert served.effects == [ChunkserversChanged()]
     served.do(DrainServers([3], draining=False))
@@ -24,12 +24,12 @@ def test_chunkservers_are_emptied_until_that_is_undone(served):
     served.check_twin()
 
 
-def test_only_chunkservers_can_be(served):
+def test_only_chunkservers_can_be_drained(served):
     for server in (1, 4):
         assert served.refused(DrainServers([2, server], draining=True)) is Code.NO_ENTRY
 
 
-def test_one_that_is_forgotten_is_emptied_no_more(served):
+def test_forgotten_chunkserver_stops_draining(served):
     served.do(DrainServers([2], draining=True))
     served.do(ForgetServers([1, 2, 4]))
     assert [record.server for record in served.state.servers()] == [1, 3]
@@ -37,7 +37,7 @@ def test_one_that_is_forgotten_is_emptied_no_more(served):
     assert served.state.draining() == []
 
 
-def test_an_earlier_version_of_the_cluster_has_none_of_this(new_cluster):
+def test_draining_and_forgetting_need_the_cluster_version(new_cluster):
     old = new_cluster(version=DRAINING - 1)
     old.do(AdmitServer(2, CHUNKSERVER, "h2", []))
     assert old.refused(DrainServers([2], draining=True)) is Code.UNAVAILABLE

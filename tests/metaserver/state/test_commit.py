@@ -1,4 +1,4 @@
-"""Commit, chunks, grants and truncation: nothing that was written is lost or comes back."""
+"""Commit, chunks, grants and truncation: no written data is lost, no truncated data reappears."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -69,8 +69,8 @@ def test_patches(cluster, file):
     assert (after.size, after.mtime_ns, after.ctime_ns) == (11, -3, cluster.now)
 
 
-def test_a_patch_behind_the_size_raises_it(cluster, file):
-    """As when a truncation came in between: the write comes after it."""
+def test_patch_beyond_the_end_extends_the_file(cluster, file):
+    """This happens after a concurrent truncation: the write is ordered after the truncation."""
     assert cluster.do(*patches(file, (3, b"x"))).attributes.size == 4
 
 
@@ -92,7 +92,7 @@ def test_patches_of_a_file_with_chunks(cluster, file):
     assert cluster.refused(*patches(file, (0, b"x"))) == Code.LAYOUT_CHANGED
 
 
-def test_patches_that_cannot_be(cluster, file):
+def test_invalid_patches_are_refused(cluster, file):
     commit, _ = patches(file, (0, b"four"))
     assert cluster.refused(commit, b"three"[:3]) == Code.MALFORMED
     assert cluster.refused(commit, b"four and more") == Code.MALFORMED
@@ -121,7 +121,7 @@ def test_an_inline_file_becomes_chunked(cluster, file):
     assert list(cluster.state.all_chunks()) == [(7, ChunkRecord(file, 0, 40, -1, 0))]
 
 
-def test_a_base_that_is_not_that_of_now(cluster, file):
+def test_outdated_base_is_refused(cluster, file):
     cluster.do(*patches(file, (0, b"hello"), size=5))
     base = version_of(cluster, file)
     cluster.do(*patches(file, (0, b"J")))
@@ -172,8 +172,9 @@ def test_an_index_with_another_handle(cluster, file):
     assert cluster.refused(chunks(file, (1, 9, 1))) == Code.LAYOUT_CHANGED
 
 
-def test_bytes_carried_over_from_an_inline_file_that_is_none_any_more(cluster, file):
-    """Another made it chunked, and then cut chunk 0 away: its old bytes must not come back."""
+def test_inline_data_carried_over_to_an_already_chunked_file_is_refused(cluster, file):
+    """Another client converted the file to chunks and dropped chunk 0. Old data must not
+    reappear."""
     cluster.do(*patches(file, (0, b"old"), size=3))
     base = version_of(cluster, file)
     cluster.do(chunks(file, (1, 1, 1), size=2 * CHUNK_BYTES, base=base))
@@ -183,7 +184,7 @@ def test_bytes_carried_over_from_an_inline_file_that_is_none_any_more(cluster, f
     cluster.do(chunks(file, (0, 2, 1), size=MIB))
 
 
-def test_commits_that_cannot_be(cluster, file):
+def test_invalid_commits_are_refused(cluster, file):
     other = cluster.file(b"other")
     link = cluster.do(MakeSymlink(1, b"link", b"x", 0, 0)).attributes.inode
     chunked(cluster, other, 2)
@@ -213,7 +214,7 @@ def test_commits_that_cannot_be(cluster, file):
     assert cluster.refused(both, b"x") == Code.INVALID
 
 
-def test_content_and_chunks_of_what_has_none(cluster):
+def test_content_and_chunks_of_a_non_file_are_refused(cluster):
     for read in (cluster.state.content, lambda inode: cluster.state.chunks(inode, 0, 1)):
         for inode, code in [(1, Code.IS_A_DIRECTORY), (99, Code.STALE_HANDLE)]:
             with pytest.raises(TideError) as caught:
@@ -255,7 +256,7 @@ def test_truncate_into_a_hole(cluster, file):
     assert (after.stored_bytes, cluster.state.content(file)[1]) == (0, b""), "inline again"
 
 
-def test_truncate_to_nothing_makes_it_inline_again(cluster, file):
+def test_truncation_to_zero_makes_the_file_inline_again(cluster, file):
     chunked(cluster, file)
     after = truncate(cluster, file, 0)
     assert cluster.state.content(file) == (after, b"")
@@ -263,8 +264,8 @@ def test_truncate_to_nothing_makes_it_inline_again(cluster, file):
     assert cluster.state.content(file)[1] == b"small"
 
 
-def test_a_truncated_chunk_does_not_come_back(cluster, file):
-    """A writer that did not hear of the truncation commits what it wrote before."""
+def test_truncated_chunk_does_not_reappear(cluster, file):
+    """A writer that is unaware of the truncation commits its earlier writes."""
     chunked(cluster, file)
     truncate(cluster, file, CHUNK_BYTES)
     assert cluster.state.dropped_handle(file, 2) == 3
@@ -284,7 +285,7 @@ def test_overwritten_bytes_that_were_truncated_away(cluster, file):
     assert cluster.refused(lost) == Code.LAYOUT_CHANGED
 
 
-def test_a_write_from_before_a_cut(cluster, file):
+def test_write_from_before_a_truncation_is_refused(cluster, file):
     chunked(cluster, file, 1)
     truncate(cluster, file, 1000)
     late = chunks(file, (0, 1, 5), size=MIB, data_changed=True)
@@ -304,7 +305,7 @@ def test_extending_keeps_the_chunks(cluster, file):
     assert cluster.state.chunks(file, 0, 9) == [FileChunk(0, 1, 5, -1)]
 
 
-def test_chunks_go_with_their_file(cluster, file):
+def test_chunks_are_deleted_with_their_file(cluster, file):
     chunked(cluster, file)
     truncate(cluster, file, 2 * CHUNK_BYTES)
     cluster.do(Unlink(1, b"file"))
@@ -328,7 +329,7 @@ def test_a_grant(cluster, file):
     assert cluster.state.chunk(1) == ChunkRecord(file, 0, 1 << 32, -1, 0)
 
 
-def test_a_grant_that_cut(cluster, file):
+def test_grant_applies_the_pending_truncation(cluster, file):
     chunked(cluster, file, 1)
     truncate(cluster, file, 1000)
     cluster.do(GrantChunk(1, 6, 1000))
@@ -348,7 +349,7 @@ def test_a_truncation_while_a_grant_is_under_way(cluster, file):
 
 
 def test_chunks_in_doubt(cluster, file):
-    """Their file has other bytes, for all that anybody knows, and they are granted anew."""
+    """The file's data counts as changed, and the chunks need a new grant."""
     chunked(cluster, file)
     before = cluster.state.attributes(file)
     cluster.do(DoubtChunks([1, 99]))
@@ -363,7 +364,7 @@ def test_chunks_in_doubt(cluster, file):
     assert cluster.state.chunk(1) == ChunkRecord(file, 0, 6, -1, 5)
 
 
-def test_grants_that_cannot_be(cluster, file):
+def test_invalid_grants_are_refused(cluster, file):
     chunked(cluster, file, 1)
     assert cluster.refused(GrantChunk(1, 5, -1)) == Code.STALE_VERSION
     assert cluster.refused(GrantChunk(1, 4, -1)) == Code.STALE_VERSION

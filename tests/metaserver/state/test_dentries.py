@@ -71,7 +71,7 @@ def test_create_a_device(cluster, kind):
     assert (attributes.kind, attributes.device) == (kind, 0x801)
 
 
-def test_create_what_is_there(cluster):
+def test_create_with_an_existing_name(cluster):
     first = cluster.do(create()).attributes
     assert cluster.refused(create()) == Code.EXISTS
     assert cluster.do(create(exclusive=False)).attributes == first
@@ -118,7 +118,7 @@ def test_create_with_bad_values(cluster, changes):
     assert cluster.refused(create(**changes)) == Code.INVALID
 
 
-def test_create_in_the_wrong_place(cluster):
+def test_create_with_an_invalid_parent(cluster):
     file = cluster.file()
     assert cluster.refused(create(parent=file)) == Code.NOT_A_DIRECTORY
     assert cluster.refused(create(parent=99)) == Code.STALE_HANDLE
@@ -150,7 +150,7 @@ def test_make_a_directory(cluster):
     assert cluster.state.lookup(1, b"..").attributes.inode == 1
 
 
-def test_make_a_directory_that_cannot_be(cluster):
+def test_invalid_mkdir_is_refused(cluster):
     file = cluster.file()
     assert cluster.refused(MakeDirectory(1, b"file", 0o755, 0, 0)) == Code.EXISTS
     assert cluster.refused(MakeDirectory(file, b"dir", 0o755, 0, 0)) == Code.NOT_A_DIRECTORY
@@ -171,7 +171,7 @@ def test_remove_a_directory(cluster):
     reply = cluster.do(RemoveDirectory(1, b"dir"))
     assert cluster.effects == [Orphaned(directory)]
     assert (reply.attributes.links, reply.parent.links, reply.parent.size) == (0, 2, 0)
-    # Somebody may still have it as working directory.
+    # A process may still use it as its working directory.
     assert cluster.state.attributes(directory).links == 0
     assert cluster.state.listing(directory, 0, 10).entries == []
     assert cluster.state.lookup(directory, b"..").attributes.inode == 1
@@ -184,7 +184,7 @@ def test_remove_a_directory(cluster):
     assert cluster.refused(create(parent=directory)) == Code.STALE_HANDLE
 
 
-def test_the_parent_of_a_removed_directory_may_be_gone(cluster):
+def test_parent_of_a_removed_directory_may_be_deleted(cluster):
     outer = cluster.directory(b"outer")
     inner = cluster.directory(b"inner", outer)
     cluster.do(RemoveDirectory(outer, b"inner"))
@@ -193,7 +193,7 @@ def test_the_parent_of_a_removed_directory_may_be_gone(cluster):
     raises(Code.NO_ENTRY, cluster.state.lookup, inner, b"..")
 
 
-def test_remove_a_directory_that_cannot_be(cluster):
+def test_invalid_rmdir_is_refused(cluster):
     directory = cluster.directory()
     cluster.file(b"in it", directory)
     cluster.file(b"file")
@@ -249,7 +249,7 @@ def test_link_and_unlink(cluster):
     assert not cluster.state.is_orphan(-1)
 
 
-def test_link_that_cannot_be(cluster):
+def test_invalid_link_is_refused(cluster):
     file = cluster.file()
     directory = cluster.directory()
     assert cluster.refused(Link(directory, 1, b"two")) == Code.NOT_PERMITTED
@@ -269,14 +269,14 @@ def test_too_many_links(monkeypatch, cluster):
     assert cluster.refused(Link(file, 1, b"three")) == Code.TOO_MANY_LINKS
 
 
-def test_unlink_that_cannot_be(cluster):
+def test_invalid_unlink_is_refused(cluster):
     cluster.directory()
     assert cluster.refused(Unlink(1, b"dir")) == Code.IS_A_DIRECTORY
     assert cluster.refused(Unlink(1, b"nothing")) == Code.NO_ENTRY
     assert cluster.refused(Unlink(99, b"x")) == Code.STALE_HANDLE
 
 
-def test_reap_leaves_alone_what_is_no_orphan(cluster):
+def test_reap_ignores_inodes_that_are_not_orphans(cluster):
     file = cluster.file()
     cluster.do(Reap([file, 1, 99, 0, -1]))
     assert cluster.state.attributes(file).links == 1
@@ -313,7 +313,7 @@ def test_a_listing_is_in_order_of_creation_and_continues(cluster):
     assert whole.entries[0].attributes == cluster.state.lookup(1, b"c").attributes
 
 
-def test_a_listing_goes_on_while_the_directory_changes(cluster):
+def test_listing_continues_while_the_directory_changes(cluster):
     for name in (b"a", b"b", b"c"):
         cluster.file(name)
     first = listed(cluster, count=2)
@@ -332,7 +332,7 @@ def test_listings_of_neighbours_do_not_mix(cluster):
     assert [entry.name for entry in listed(cluster, two).entries] == [b"y"]
 
 
-def test_a_listing_that_cannot_be(cluster):
+def test_invalid_listing_is_refused(cluster):
     file = cluster.file()
     raises(Code.NOT_A_DIRECTORY, listed, cluster, file)
     raises(Code.STALE_HANDLE, listed, cluster, 99)

@@ -1,4 +1,4 @@
-"""What long files lose goes in one step, however much it is, and is deleted little by little."""
+"""Any number of chunks is detached from a file in one step, and then deleted incrementally."""
 
 import pytest
 import trio
@@ -36,7 +36,7 @@ from ..sessions.test_orphan_reaper import FakeDriver, dropped, fill
 AT_ONCE = 5
 LONG = 20 * AT_ONCE
 WRITES_MAX = 8 * AT_ONCE
-"""Of one entry: a few records for each chunk that it deletes, and some for the file."""
+"""The limit for one entry: a few records per deleted chunk, and some for the file."""
 
 
 @pytest.fixture(autouse=True)
@@ -52,7 +52,7 @@ def long(cluster):
 
 @pytest.fixture
 def writes(monkeypatch):
-    """Every key that is put or deleted."""
+    """Record every key that is written or deleted."""
     found = []
 
     def watch(name):
@@ -74,7 +74,7 @@ def indexes(cluster, inode):
 
 
 def sweep(cluster):
-    """Until nothing is left; the handles that were deleted."""
+    """Reap until no detached chunk is left, and return the deleted handles."""
     found = []
     while cluster.state.tables.chunks.has_detached():
         cluster.do(Reap([]))
@@ -97,7 +97,7 @@ SHORTENED = {
 
 
 @pytest.mark.parametrize(("change", "left"), SHORTENED.values(), ids=SHORTENED.keys())
-def test_no_entry_takes_the_longer_the_longer_a_file_is(cluster, long, writes, change, left):
+def test_cost_of_an_entry_does_not_grow_with_the_file_length(cluster, long, writes, change, left):
     handles = [chunk.handle for chunk in cluster.state.chunks(long, 0, LONG)]
     writes.clear()
     cluster.do(change(long))
@@ -128,7 +128,7 @@ def test_a_published_file_replaces_a_long_one(cluster, long):
 
 
 def test_several_holes_at_a_time(cluster, long):
-    """The last one takes parts of the others, and what was written there since."""
+    """The last hole overlaps the others and the chunks written into them since."""
     left = set(range(LONG))
     for first, stop in ((50, 70), (10, 30), (80, 90), (20, 60)):
         cluster.do(Punch(long, first * CHUNK_BYTES, stop * CHUNK_BYTES, 0))
@@ -143,7 +143,7 @@ def test_several_holes_at_a_time(cluster, long):
 
 
 @pytest.mark.parametrize("swept", [False, True])
-def test_nobody_finds_or_brings_back_what_was_cut_off(cluster, long, swept):
+def test_truncated_chunks_cannot_be_found_or_committed_again(cluster, long, swept):
     late = cluster.state.chunks(long, 7, 1)[0]
     cluster.do(SetAttributes(long, size=0))
     if swept:
@@ -173,7 +173,7 @@ def test_a_file_grows_again_before_it_is_swept(cluster, long):
 
 @pytest.mark.parametrize("swept", [False, True])
 @pytest.mark.parametrize("at_once", [AT_ONCE, 2 * LONG])
-def test_nothing_is_remembered_of_files_that_are_gone(cluster, long, swept, at_once, monkeypatch):
+def test_deleted_files_leave_no_records(cluster, long, swept, at_once, monkeypatch):
     cluster.do(SetAttributes(long, size=CHUNK_BYTES))
     if swept:
         sweep(cluster)
@@ -207,8 +207,8 @@ def test_the_check_finds_damage(new_cluster, damage):
     assert check(cluster.state)
 
 
-async def test_the_leader_deletes_it(cluster, long, nursery, autojump_clock):
-    """Also what an earlier one has left."""
+async def test_leader_deletes_detached_chunks(cluster, long, nursery, autojump_clock):
+    """This includes chunks left by an earlier leader."""
     cluster.do(SetAttributes(long, size=0))
     reaper = OrphanReaper(cluster.state, FakeDriver(cluster), OpenFiles(), Leases(), lambda: 0)
     nursery.start_soon(reaper.run)
@@ -219,7 +219,7 @@ async def test_the_leader_deletes_it(cluster, long, nursery, autojump_clock):
     assert cluster.index == before, "nothing is left to do"
 
 
-# --- the same as in one step ----------------------------------------------------------------------
+# --- equivalence with deletion in one step --------------------------------------------------------
 
 PLACES = st.integers(0, 12)
 SIZES = st.builds(lambda chunks, more: chunks * CHUNK_BYTES + more, PLACES, st.sampled_from([0, 9]))
@@ -236,7 +236,7 @@ STEPS = st.one_of(
 
 
 class Twins:
-    """One state deletes all at once, by the rules of the first release; the other one in pieces."""
+    """Two states: one deletes chunks at once, as the first release does, the other in batches."""
 
     def __init__(self, new_cluster):
         self.both = new_cluster(0), new_cluster()
@@ -246,7 +246,7 @@ class Twins:
         self.write(self.files[0], 0, 12)
 
     def apply(self, request):
-        """The answer, which is the same."""
+        """Apply a request to both states, compare the error codes, and return the first reply."""
         replies = [cluster.apply(request) for cluster in self.both]
         codes = [reply.code if isinstance(reply, TideError) else None for reply in replies]
         assert codes[0] == codes[1], (request, replies)
@@ -263,7 +263,7 @@ class Twins:
         return first
 
     def write(self, inode, first, stop, handle=None):
-        """Chunks from ``first`` to ``stop - 1``, where there are none, from a handle on."""
+        """Fill the holes from ``first`` to ``stop - 1`` with chunks, numbered from ``handle``."""
         there = {chunk.index for chunk in self.both[0].state.chunks(inode, 0, 100)}
         free = [index for index in range(first, stop) if index not in there]
         if handle is None:
@@ -297,7 +297,7 @@ class Twins:
             self.do(Reap([]))
 
     def write_late(self, inode, first, stop):
-        """Of chunks that are gone, by somebody who did not hear of that."""
+        """Commit dropped chunks, as a writer that is unaware of the drop does."""
         for index in range(first, stop):
             if handle := self.both[0].state.dropped_handle(inode, index):
                 self.write(inode, index, index + 1, handle)
@@ -311,7 +311,9 @@ class Twins:
         return known, sizes, records, dict(state.all_chunks()), totals
 
 
-def test_it_looks_as_if_all_went_at_once(new_cluster, monkeypatch):
+def test_incremental_deletion_is_indistinguishable_from_immediate_deletion(
+    new_cluster, monkeypatch
+):
     monkeypatch.setattr(chunks, "CHUNKS_DROPPED_MAX", 1)
 
     @settings(max_examples=deep(60), deadline=None)

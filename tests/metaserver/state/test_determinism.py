@@ -38,7 +38,7 @@ NAMED = (
 
 
 def busy_log(cluster):
-    """A log with everything in it that leaves a trace, errors too."""
+    """Build a log with every kind of entry that affects the state, including failures."""
     session = cluster.session()
     cluster.do(ReserveHandles(50))
     for number in range(20):

@@ -1,5 +1,5 @@
-"""Sessions and slots: each mutation happens once, its answer is given as often as it is asked for
-(RFC 8881 section 2.10.6)."""
+"""Sessions and slots: each mutation is applied once, and every retry gets the same reply (RFC 8881
+section 2.10.6)."""
 
 import pytest
 from tidefs.fs.attributes import Kind
@@ -40,7 +40,7 @@ def code_of(reply):
 # --- slots
 
 
-def test_a_repetition_gets_the_first_answer(cluster, session):
+def test_retry_gets_the_first_reply(cluster, session):
     first = cluster.apply(CREATE, session=session, slot=3, sequence=1)
     before = cluster.everything()
     again = cluster.apply(CREATE, session=session, slot=3, sequence=1)
@@ -49,7 +49,7 @@ def test_a_repetition_gets_the_first_answer(cluster, session):
     assert cluster.everything() == before
 
 
-def test_a_repetition_after_something_else(cluster, session):
+def test_retry_after_other_changes(cluster, session):
     cluster.apply(CREATE, session=session, sequence=1)
     removed = cluster.apply(Unlink(1, b"file"), session=session, sequence=2)
     cluster.file()
@@ -58,7 +58,7 @@ def test_a_repetition_after_something_else(cluster, session):
     assert cluster.state.lookup(1, b"file")
 
 
-def test_a_reply_with_parts_that_may_be_missing(cluster, session):
+def test_retry_of_a_reply_with_optional_fields(cluster, session):
     cluster.file(b"a")
     cluster.file(b"b")
     for sequence, (name, new_name) in enumerate([(b"a", b"b"), (b"b", b"c")], 1):
@@ -76,21 +76,21 @@ def test_an_error_is_remembered_too(cluster, session):
     assert cluster.state.lookup(1, b"file")
 
 
-def test_an_older_one_is_stale(cluster, session):
+def test_older_sequence_is_stale(cluster, session):
     cluster.apply(CREATE, session=session, sequence=5)
     again = cluster.apply(Unlink(1, b"file"), session=session, sequence=4)
     assert code_of(again) == Code.STALE_SEQUENCE
     assert cluster.state.slot(session, 0).sequence == 5
 
 
-def test_the_same_number_for_another_request(cluster, session):
+def test_same_sequence_for_another_request_is_refused(cluster, session):
     cluster.apply(CREATE, session=session, sequence=1)
     other = cluster.apply(Unlink(1, b"file"), session=session, sequence=1)
     assert code_of(other) == Code.MALFORMED
     assert cluster.state.lookup(1, b"file")
 
 
-def test_slots_and_sessions_are_apart(cluster, session):
+def test_slots_and_sessions_are_independent(cluster, session):
     other = cluster.session(b"m" * 16)
     cluster.apply(CREATE, session=session, slot=0, sequence=1)
     for where in [(session, 1), (other, 0)]:
@@ -98,7 +98,7 @@ def test_slots_and_sessions_are_apart(cluster, session):
         assert code_of(again) == Code.EXISTS
 
 
-def test_what_a_slot_says(cluster, session):
+def test_slot_records_the_last_reply(cluster, session):
     assert cluster.state.slot(session, 0) is None
     assert cluster.state.slot(session, -1) is None
     assert cluster.state.slot(-1, 0) is None
@@ -110,13 +110,13 @@ def test_what_a_slot_says(cluster, session):
 @pytest.mark.parametrize(
     ("slot", "sequence"), [(SESSION_SLOTS, 1), (-1, 1), (0, 0), (0, -1), (1 << 63, 1)]
 )
-def test_slots_that_are_none(cluster, session, slot, sequence):
+def test_invalid_slots_and_sequences_are_refused(cluster, session, slot, sequence):
     reply = cluster.apply(CREATE, session=session, slot=slot, sequence=sequence)
     assert code_of(reply) == Code.MALFORMED
     assert cluster.state.totals.inodes == 1
 
 
-def test_a_session_that_is_none(cluster, session):
+def test_unknown_or_ended_session_is_refused(cluster, session):
     for number in (99, -1, 1 << 63):
         assert code_of(cluster.apply(CREATE, session=number, sequence=1)) == Code.SESSION_EXPIRED
     cluster.do(EndSession(session, True))
@@ -124,7 +124,7 @@ def test_a_session_that_is_none(cluster, session):
     assert cluster.state.totals.inodes == 1
 
 
-def test_a_client_may_not_speak_for_the_leader(cluster, session):
+def test_client_cannot_send_internal_requests(cluster, session):
     reply = cluster.apply(EndSession(session, True), session=session, sequence=1)
     assert code_of(reply) == Code.UNKNOWN_METHOD
     assert cluster.state.session(session)
@@ -148,7 +148,7 @@ def test_a_client_may_not_speak_for_the_leader(cluster, session):
         (SetXattr.METHOD, [1, b"a", [b"x"], 0], Code.MALFORMED),
     ],
 )
-def test_fields_that_are_wrong(cluster, session, method, fields, code):
+def test_malformed_fields_are_refused(cluster, session, method, fields, code):
     cluster.index += 1
     entry = Entry(cluster.index, 1, cluster.now, session, 0, 1, method, fields, b"")
     assert code_of(cluster.apply_entry(entry)) == code
@@ -167,7 +167,7 @@ def test_every_change_has_its_operation_and_its_reply():
         assert reply_type(METHODS[number])
 
 
-def test_an_entry_travels(cluster):
+def test_entry_survives_encoding(cluster):
     cluster.file()
     for entry in cluster.log:
         assert Entry(*unpack(pack(entry))) == entry
@@ -207,7 +207,7 @@ def test_a_session_ends(cluster, session):
     assert cluster.session() != session, "a new one under the old nonce"
 
 
-def test_sessions_that_cannot_be(cluster):
+def test_invalid_sessions_are_refused(cluster):
     assert cluster.refused(StartSession(b"short", "here", 1)) == Code.INVALID
     assert cluster.refused(StartSession(b"n" * 17, "here", 1)) == Code.INVALID
     assert cluster.refused(StartSession(b"n" * 16, "x" * 256, 1)) == Code.INVALID
@@ -267,7 +267,7 @@ def test_applied_index_and_term(cluster):
     assert totals.time_ns > 5, "time does not go back"
 
 
-def test_a_state_over_what_another_left(cluster, session):
+def test_state_can_be_reopened_from_its_store(cluster, session):
     cluster.apply(CREATE, session=session, sequence=1)
     twin = State(cluster.state.tables.kv)
     assert twin.totals == cluster.state.totals

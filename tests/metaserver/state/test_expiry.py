@@ -1,8 +1,7 @@
-"""The table "Expiry" of docs/reference/protocol.md: a living session loses nothing, even with wrong
-clocks.
+"""The "Expiry" table of docs/reference/protocol.md.
 
-What is held without a time (promises, reservations, open files) is in ``test_session_tables`` and
-``test_chunk_tables``.
+A live session loses nothing, even with wrong clocks. ``test_session_tables`` and
+``test_chunk_tables`` cover what is held without a time limit: leases, reservations and open files.
 """
 
 import pytest
@@ -21,7 +20,7 @@ NOW = 50 * YEAR
 
 
 class WrongClock:
-    """What a member reads: ``ahead_ns`` is how wrong its time of day is."""
+    """The clocks of a member. ``ahead_ns`` is the error of its wall clock."""
 
     def __init__(self, ahead_ns=0):
         self.passed_ns = 0
@@ -35,7 +34,7 @@ class WrongClock:
 
 
 class Stamped:
-    """Entries of several leaders in turn."""
+    """Stamps the entries of successive leaders."""
 
     def __init__(self):
         self.totals = Totals(time_ns=NOW, version=1)
@@ -46,7 +45,7 @@ class Stamped:
         self.stamper, self.clock = Timestamper(clock), clock
 
     def entry(self, after_ns=0):
-        """The time of day, and how much of the cluster's time has passed since the last one."""
+        """Stamp an entry. Return its wall time, and the cluster time since the previous entry."""
         self.clock.passed_ns += after_ns
         before_ns = self.totals.time_ns
         self.totals.time_ns, self.totals.wall_ns = self.stamper.stamp(
@@ -60,7 +59,7 @@ def stamped():
     return Stamped()
 
 
-def test_a_wrong_clock_is_wrong_only_while_it_leads(stamped):
+def test_wrong_clock_affects_timestamps_only_while_its_member_leads(stamped):
     stamped.lead(WrongClock())
     assert stamped.entry() == (NOW, 1)
     stamped.lead(WrongClock(ahead_ns=12 * YEAR))
@@ -74,7 +73,7 @@ def test_a_wrong_clock_is_wrong_only_while_it_leads(stamped):
     assert stamped.entry() == (NOW, 1)
 
 
-def test_what_is_done_later_is_not_older_where_clocks_differ_a_little(stamped):
+def test_timestamps_are_monotonic_under_small_clock_skew(stamped):
     stamped.lead(WrongClock(ahead_ns=30 * SECOND))
     before_ns, _ = stamped.entry()
     stamped.lead(WrongClock())
@@ -97,7 +96,7 @@ def test_a_member_that_led_before_counts_what_others_have_stamped(stamped):
     assert stamped.entry(SECOND)[1] == SECOND
 
 
-def test_who_lives_has_all_it_had_when_others_end_days_later(cluster):
+def test_live_session_retains_everything_when_others_expire_days_later(cluster):
     living = cluster.session(b"a" * 16)
     waiting = Process(cluster, cluster.session(b"b" * 16), 9)
     holder = Process(cluster, living, 9)
@@ -124,7 +123,7 @@ def test_who_lives_has_all_it_had_when_others_end_days_later(cluster):
     assert state.attributes(unnamed).links == 0
 
 
-def test_who_is_gone_leaves_its_log_for_a_day_and_nothing_else(cluster):
+def test_expired_session_leaves_only_its_log_and_only_for_a_day(cluster):
     session = cluster.session(b"a" * 16)
     Process(cluster, session, 9).lock(cluster.file(), True, 0, 10)
     log = cluster.apply(BeginLog(0), session=session, slot=1, sequence=1)
@@ -143,7 +142,7 @@ def test_who_is_gone_leaves_its_log_for_a_day_and_nothing_else(cluster):
     assert following.first >= log.first + log.count, "no number is given out twice"
 
 
-def test_an_orphan_is_gone_for_ever(cluster):
+def test_reaped_orphan_never_returns(cluster):
     file = cluster.file()
     cluster.do(Unlink(1, b"file"))
     assert cluster.state.attributes(file).links == 0
@@ -154,7 +153,7 @@ def test_an_orphan_is_gone_for_ever(cluster):
     assert cluster.file() > file
 
 
-def test_a_reading_of_the_future_gives_way_to_the_next_one(cluster):
+def test_future_atime_is_replaced_by_the_next_update(cluster):
     file = cluster.file()
     for atime_ns in (cluster.now + 12 * YEAR, cluster.now + 9 * SECOND):
         change = cluster.state.attributes(file).change

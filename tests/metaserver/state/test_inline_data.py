@@ -1,4 +1,4 @@
-"""A metaserver and a real chunkserver: what happens to bytes when writers meet, or die."""
+"""File data with concurrent or crashed writers, on a metaserver and a real chunkserver."""
 
 import contextlib
 
@@ -28,7 +28,7 @@ BEHIND = 20 * KIB
 
 
 class House:
-    """One metaserver, one chunkserver, and writers by hand."""
+    """One metaserver, one chunkserver, and writers that the test drives directly."""
 
     def __init__(self, directory, nursery):
         self.nursery = nursery
@@ -37,7 +37,7 @@ class House:
             nursery,
             replicas=1,
             session_lease=Duration(300),
-            chunkserver_dead=Duration(10_000),  # it may have to wait for a busy disk
+            chunkserver_dead=Duration(10_000),  # the chunkserver may have to wait for a busy disk
             repair_after=Duration(10_000),
         )
         self.address = f"unix:{directory}/chunk.sock"
@@ -65,14 +65,14 @@ class House:
         await run_node(self.config, self.ports, task_status=task_status)
 
     async def client(self):
-        """Somebody whose session lasts, however long the disk takes."""
+        """Return a client whose session is renewed, however slow the disk is."""
         client = await self.meta.client()
         self.nursery.start_soon(self._keep_alive, client)
         return client
 
     async def _keep_alive(self, client):
         while True:
-            with contextlib.suppress(TideError):  # the metaserver is being started anew
+            with contextlib.suppress(TideError):  # the metaserver is restarting
                 await client.call(meta.KeepAlive(client.session))
             await trio.sleep(0.05)
 
@@ -80,7 +80,8 @@ class House:
         request = chunk.WriteChunk(place.handle, place.version, offset, place.fresh, 0, [])
 
         async def is_taken():
-            """Not before the chunkserver has heard all that the leader answers at registration."""
+            """Try the write, which fails until the chunkserver has processed its registration
+            reply."""
             try:
                 await self.peer.call(request, payload=[data])
             except TideError as error:
@@ -92,7 +93,7 @@ class House:
         await eventually(is_taken)
 
     async def expire(self, witness):
-        """Until all sessions but one are over."""
+        """Wait until all sessions but one have expired."""
 
         async def is_over():
             return (await witness.call(meta.GetStatus())).sessions == 1
@@ -100,8 +101,10 @@ class House:
         await eventually(is_over)
 
     async def readable(self, client, inode, count):
-        """The first chunks of a file, once each of them may be read. The layout names no server for
-        one with bytes that are to go first, and could not yet."""
+        """Return the first chunks of a file, once all of them are readable.
+
+        The layout lists no replica for a chunk whose pending truncation could not be applied yet.
+        """
         places = []
 
         async def are_all():
@@ -112,7 +115,7 @@ class House:
         return places
 
     async def content(self, client, inode):
-        """What a new reader sees."""
+        """Return the contents that a new reader sees."""
         reply, inline = await client.peer.exchange(meta.GetContent(inode, 0))
         size = reply.attributes.size
         if reply.inline:
@@ -149,8 +152,8 @@ async def placed(client, inode):
     return place
 
 
-async def test_two_who_enlarge_a_small_file_at_once_do_not_undo_each_other(house):
-    """The second one carries over what the first one has replaced by then."""
+async def test_concurrent_conversions_of_an_inline_file_do_not_undo_each_other(house):
+    """The second writer carries over inline data that the first writer has already replaced."""
     one, two = await house.client(), await house.client()
     inode, base = await small_file(one, OLD)
     first, second = await placed(one, inode), await placed(two, inode)
@@ -169,11 +172,11 @@ async def test_two_who_enlarge_a_small_file_at_once_do_not_undo_each_other(house
     assert await house.content(one, inode) == NEW.ljust(BEHIND, b"\0") + b"more"
 
 
-# --- bytes that nobody ever committed ------------------------------------------------------------
+# --- uncommitted data -----------------------------------------------------------------------------
 
 
 async def file_with_a_tail(house, client):
-    """A file with one chunk, and behind its end the bytes of a writer that has died."""
+    """Create a file whose only chunk has data of a crashed writer beyond the end of the file."""
     inode, base = await small_file(client, OLD)
     place = await placed(client, inode)
     await house.write(place, 0, NEW)
@@ -185,14 +188,14 @@ async def file_with_a_tail(house, client):
     return inode
 
 
-async def test_what_was_never_committed_is_zeros_when_the_file_is_extended(house):
+async def test_uncommitted_data_reads_as_zeros_when_the_file_is_extended(house):
     client = await house.client()
     inode = await file_with_a_tail(house, client)
     await client.change(meta.SetAttributes(inode, size=2 * BEHIND))
     assert await house.content(client, inode) == NEW.ljust(2 * BEHIND, b"\0")
 
 
-async def test_what_was_never_committed_is_not_read_while_it_cannot_be_dropped(house, monkeypatch):
+async def test_uncommitted_data_is_not_read_while_it_cannot_be_dropped(house, monkeypatch):
     client = await house.client()
     inode = await file_with_a_tail(house, client)
     await client.change(meta.SetAttributes(inode, size=2 * BEHIND))
@@ -204,7 +207,8 @@ async def test_what_was_never_committed_is_not_read_while_it_cannot_be_dropped(h
 
 
 def refuse_versions(monkeypatch, count):
-    """Have chunkservers refuse the next new versions; the list of all that they are asked for."""
+    """Make chunkservers refuse the next ``count`` versions. Return a list of all requested
+    versions."""
     asked = []
     take = Store.set_version
 
@@ -218,7 +222,7 @@ def refuse_versions(monkeypatch, count):
     return asked
 
 
-async def test_what_was_never_committed_is_zeros_when_another_chunk_is_written(house):
+async def test_uncommitted_data_reads_as_zeros_when_another_chunk_is_written(house):
     client = await house.client()
     inode = await file_with_a_tail(house, client)
     (place,) = await client.layout(inode, 1, write=True)
@@ -228,8 +232,8 @@ async def test_what_was_never_committed_is_zeros_when_another_chunk_is_written(h
     assert content == NEW.ljust(CHUNK_BYTES, b"\0") + b"next"
 
 
-async def test_what_was_never_committed_is_zeros_in_front_of_what_is_written_later(house):
-    """Its session has expired meanwhile."""
+async def test_uncommitted_data_reads_as_zeros_before_a_later_write(house):
+    """The session of the crashed writer has expired by then."""
     client = await house.client()
     inode = await file_with_a_tail(house, client)
     await house.expire(client)
@@ -239,7 +243,7 @@ async def test_what_was_never_committed_is_zeros_in_front_of_what_is_written_lat
     assert await house.content(client, inode) == NEW.ljust(2 * BEHIND, b"\0") + b"later"
 
 
-async def test_what_was_never_committed_is_zeros_also_after_a_failover(house):
+async def test_uncommitted_data_reads_as_zeros_after_a_failover(house):
     client = await house.client()
     inode = await file_with_a_tail(house, client)
     await house.meta.stop()
@@ -251,7 +255,7 @@ async def test_what_was_never_committed_is_zeros_also_after_a_failover(house):
     assert await house.content(client, inode) == NEW.ljust(2 * BEHIND, b"\0") + b"later"
 
 
-async def test_who_lives_is_told_that_what_it_pushed_was_dropped(house):
+async def test_live_writer_learns_that_its_uncommitted_data_was_dropped(house):
     one, two = await house.client(), await house.client()
     inode, base = await small_file(one, OLD)
     place = await placed(one, inode)

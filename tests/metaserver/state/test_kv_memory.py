@@ -19,7 +19,7 @@ def test_get_put_delete():
     assert kv.get(b"a") is None
 
 
-def test_a_value_that_is_empty_was_there():
+def test_deleting_an_empty_value_reports_that_it_existed():
     kv = MemoryKeyValue()
     kv.put(b"a", b"")
     assert kv.delete(b"a")

@@ -1,4 +1,4 @@
-"""Locks beyond the manuals: order, deadlocks, sessions that end, tokens, limits."""
+"""Lock behaviour beyond the manual pages: order, deadlocks, ended sessions, tokens, limits."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -23,7 +23,7 @@ def inode(cluster):
 
 @pytest.fixture
 def processes(cluster):
-    """Five, on machines of their own."""
+    """Five processes, each in its own session."""
     return [Process(cluster, cluster.session(b"%016d" % number), number) for number in range(1, 6)]
 
 
@@ -61,7 +61,7 @@ def test_readers_that_come_and_go_do_not_starve_a_writer(inode, processes):
     assert writer.unlock(inode) == [(two.session, waiting), (one.session, again)]
 
 
-def test_who_does_not_wait_gets_what_nobody_holds(inode, processes):
+def test_non_blocking_request_ignores_the_queue(inode, processes):
     """As on a local disk: F_SETLK fails only for a lock that is held."""
     reader, writer, hasty, _, _ = processes
     reader.lock(inode, SHARED)
@@ -69,14 +69,14 @@ def test_who_does_not_wait_gets_what_nobody_holds(inode, processes):
     assert hasty.lock(inode, SHARED) == "held"
 
 
-def test_who_is_in_nobodys_way_does_not_queue(inode, processes):
+def test_request_without_a_conflict_does_not_queue(inode, processes):
     one, two, three, _, _ = processes
     one.lock(inode, EXCLUSIVE, 0, 10)
     two.lock(inode, EXCLUSIVE, 5, 20, wait=True)
     assert three.lock(inode, EXCLUSIVE, 20, 30, wait=True) == "held"
 
 
-def test_all_readers_that_wait_are_let_in_at_once(inode, processes):
+def test_all_waiting_readers_are_granted_at_once(inode, processes):
     writer, *readers = processes
     writer.lock(inode, EXCLUSIVE)
     tickets = [reader.lock(inode, SHARED, wait=True) for reader in readers]
@@ -84,7 +84,7 @@ def test_all_readers_that_wait_are_let_in_at_once(inode, processes):
     assert writer.unlock(inode) == wanted
 
 
-def test_who_gives_up_waiting_lets_others_past(inode, processes):
+def test_withdrawal_unblocks_later_requests(inode, processes):
     reader, writer, late, _, _ = processes
     reader.lock(inode, SHARED)
     ticket = writer.lock(inode, EXCLUSIVE, wait=True)
@@ -93,17 +93,20 @@ def test_who_gives_up_waiting_lets_others_past(inode, processes):
     assert granted(reader.cluster) == [(late.session, behind)]
 
 
-def test_nobody_queues_behind_who_waits_for_him(inode, processes):
-    """Else a holder who extends its lock would wait for ever."""
+def test_holder_does_not_queue_behind_its_own_waiter(inode, processes):
+    """Otherwise a holder that extends its lock would wait for ever."""
     one, two, _, _, _ = processes
     one.lock(inode, SHARED, 0, 10)
     two.lock(inode, EXCLUSIVE, 0, 20, wait=True)
     assert one.lock(inode, SHARED, 0, 20, wait=True) == "held"
 
 
-def test_nobody_queues_behind_who_waits_for_him_over_others(cluster, inode, processes):
-    """The third one waits behind the second, who waits for the first. When the first waits for the
-    third, that would be a circle, though nobody holds what the third wants."""
+def test_owner_does_not_queue_behind_its_indirect_waiter(cluster, inode, processes):
+    """The third process queues behind the second, which waits for the first.
+
+    If the first then waits for the third, the queue would form a cycle, although no held lock
+    conflicts with the third's request.
+    """
     one, two, three, _, _ = processes
     other = cluster.file(b"other")
     one.lock(inode, SHARED)
@@ -115,9 +118,12 @@ def test_nobody_queues_behind_who_waits_for_him_over_others(cluster, inode, proc
     assert granted(cluster) == [(three.session, ticket)]
 
 
-def test_a_grant_to_who_waits_elsewhere_may_let_others_past(cluster, inode, processes):
-    """The third queues behind the second. By what the fourth gets, the second waits for the fourth,
-    which waits, in another thread, for the third."""
+def test_grant_to_an_owner_that_waits_elsewhere_may_unblock_others(cluster, inode, processes):
+    """The third process queues behind the second.
+
+    The grant to the fourth makes the second wait for the fourth, which waits for the third in
+    another thread.
+    """
     one, two, three, four, _ = processes
     other = cluster.file(b"other")
     one.lock(inode, SHARED)
@@ -129,7 +135,7 @@ def test_a_grant_to_who_waits_elsewhere_may_let_others_past(cluster, inode, proc
     assert granted(cluster) == [(three.session, ticket)]
 
 
-def test_a_grant_that_gives_up_something_stronger_lets_older_ones_in(inode, processes):
+def test_grant_that_downgrades_a_lock_unblocks_older_requests(inode, processes):
     one, two, three, _, _ = processes
     one.lock(inode, EXCLUSIVE, 0, 10)
     two.lock(inode, EXCLUSIVE, 10, 20)
@@ -138,10 +144,10 @@ def test_a_grant_that_gives_up_something_stronger_lets_older_ones_in(inode, proc
     assert two.unlock(inode) == [(one.session, young), (three.session, old)]
 
 
-# --- circles
+# --- deadlocks
 
 
-def test_a_circle_over_files_and_clients(cluster, processes):
+def test_deadlock_across_files_and_clients(cluster, processes):
     files = [cluster.file(b"%d" % number) for number in range(5)]
     for process, file in zip(processes, files, strict=True):
         assert process.lock(file, EXCLUSIVE) == "held"
@@ -151,7 +157,7 @@ def test_a_circle_over_files_and_clients(cluster, processes):
     assert processes[-1].lock(files[0], EXCLUSIVE) == Code.WOULD_BLOCK, "who does not wait has none"
 
 
-def test_who_waits_no_longer_closes_no_circle(cluster, inode, processes):
+def test_withdrawn_request_causes_no_deadlock(cluster, inode, processes):
     one, two, _, _, _ = processes
     other = cluster.file(b"other")
     one.lock(inode, EXCLUSIVE)
@@ -162,7 +168,7 @@ def test_who_waits_no_longer_closes_no_circle(cluster, inode, processes):
     assert isinstance(two.lock(inode, EXCLUSIVE, wait=True), int)
 
 
-def test_a_long_chain_is_no_circle(cluster, processes):
+def test_long_chain_is_no_deadlock(cluster, processes):
     files = [cluster.file(b"%d" % number) for number in range(6)]
     for process, file in zip(processes, files, strict=False):
         process.lock(file, EXCLUSIVE)
@@ -170,7 +176,7 @@ def test_a_long_chain_is_no_circle(cluster, processes):
         assert process.lock(file, EXCLUSIVE, wait=True) != Code.DEADLOCK
 
 
-def test_any_of_the_threads_of_an_owner_can_close_a_circle(cluster, inode, processes):
+def test_any_thread_of_an_owner_can_cause_a_deadlock(cluster, inode, processes):
     one, two, three, _, _ = processes
     other, third = cluster.file(b"other"), cluster.file(b"third")
     one.lock(inode, EXCLUSIVE)
@@ -182,13 +188,11 @@ def test_any_of_the_threads_of_an_owner_can_close_a_circle(cluster, inode, proce
     assert three.lock(inode, EXCLUSIVE, wait=True) == Code.DEADLOCK
 
 
-# --- sessions and files that end
+# --- ended sessions and deleted files
 
 
 @pytest.mark.parametrize("expired", [False, True])
-def test_all_of_a_session_goes_in_one_entry_and_others_are_granted(
-    cluster, inode, processes, expired
-):
+def test_ending_a_session_releases_all_its_locks_in_one_entry(cluster, inode, processes, expired):
     one, two, three, _, _ = processes
     other = cluster.file(b"other")
     one.lock(inode, EXCLUSIVE)
@@ -209,8 +213,8 @@ def test_all_of_a_session_goes_in_one_entry_and_others_are_granted(
 
 
 @pytest.mark.parametrize("next_one", [EXCLUSIVE, SHARED])
-def test_after_an_exclusive_lock_expired_the_next_one_says_so(cluster, inode, processes, next_one):
-    """Also one that only reads: under it nothing may change any more."""
+def test_next_grant_reports_an_expired_exclusive_lock(cluster, inode, processes, next_one):
+    """A shared lock reports the loss too, because the file must not change while it is held."""
     one, two, three, four, _ = processes
     one.lock(inode, EXCLUSIVE, 0, 10)
     two.lock(inode, SHARED, 50, 60)
@@ -234,7 +238,7 @@ def test_after_an_exclusive_lock_expired_the_next_one_says_so(cluster, inode, pr
 
 
 @pytest.mark.parametrize(("exclusive", "expired"), [(EXCLUSIVE, False), (SHARED, True)])
-def test_no_loss(cluster, inode, processes, exclusive, expired):
+def test_close_or_expiry_of_a_shared_lock_is_no_loss(cluster, inode, processes, exclusive, expired):
     one, two, _, _, _ = processes
     one.lock(inode, exclusive)
     cluster.do(EndSession(one.session, expired))
@@ -242,7 +246,7 @@ def test_no_loss(cluster, inode, processes, exclusive, expired):
     assert not two.answer.after_loss
 
 
-def test_who_fences_and_expires_leaves_it_to_the_next(cluster, inode, processes):
+def test_loss_passes_on_if_the_fencing_holder_also_expires(cluster, inode, processes):
     one, two, three, _, _ = processes
     one.lock(inode, EXCLUSIVE)
     cluster.do(EndSession(one.session, True))
@@ -280,7 +284,7 @@ def test_tokens_rise_with_the_log(cluster, inode, processes):
     assert two.standing().tokens == [(inode, cluster.index)]
 
 
-def test_what_is_held_already_keeps_its_token(cluster, inode, processes):
+def test_lock_already_held_retains_its_token(cluster, inode, processes):
     one = processes[0]
     one.lock(inode, EXCLUSIVE, 0, 10)
     token = one.answer.token
@@ -290,7 +294,7 @@ def test_what_is_held_already_keeps_its_token(cluster, inode, processes):
     assert cluster.everything() == before
 
 
-def test_a_session_is_told_the_highest_token_on_each_inode(cluster, inode, processes):
+def test_session_gets_the_highest_token_of_each_inode(cluster, inode, processes):
     one = processes[0]
     other = cluster.file(b"other")
     one.lock(inode, SHARED, 0, 1)
@@ -300,7 +304,7 @@ def test_a_session_is_told_the_highest_token_on_each_inode(cluster, inode, proce
     assert one.standing().tokens == [(inode, one.answer.token), (other, second)]
 
 
-def test_a_withdrawal_that_comes_too_late_says_what_is_held(cluster, inode, processes):
+def test_late_withdrawal_returns_the_granted_token(cluster, inode, processes):
     one, two, _, _, _ = processes
     one.lock(inode, EXCLUSIVE)
     two.lock(inode, SHARED, 20, 30, wait=True)
@@ -315,7 +319,7 @@ def test_a_withdrawal_that_comes_too_late_says_what_is_held(cluster, inode, proc
     assert two.withdraw(inode, ticket).token == 0, "it was given back meanwhile"
 
 
-def test_each_ticket_is_answered_though_the_locks_are_side_by_side(inode, processes):
+def test_adjacent_locks_retain_their_tickets(inode, processes):
     one, two, _, _, _ = processes
     one.lock(inode, EXCLUSIVE)
     tickets = [two.lock(inode, EXCLUSIVE, at, at + 10, wait=True) for at in (0, 10)]
@@ -324,7 +328,7 @@ def test_each_ticket_is_answered_though_the_locks_are_side_by_side(inode, proces
     assert [two.withdraw(inode, ticket).token for ticket in tickets] == [token, token]
 
 
-def test_a_ticket_of_somebody_else_is_none(cluster, inode, processes):
+def test_ticket_of_another_session_cannot_be_withdrawn(cluster, inode, processes):
     one, two, three, _, _ = processes
     one.lock(inode, EXCLUSIVE)
     ticket = two.lock(inode, EXCLUSIVE, wait=True)
@@ -333,10 +337,10 @@ def test_a_ticket_of_somebody_else_is_none(cluster, inode, processes):
     assert two.standing().waiting == [ticket]
 
 
-# --- what cannot be
+# --- invalid requests
 
 
-def test_what_cannot_be_is_said_in_words(cluster, inode, processes):
+def test_invalid_requests_are_refused_with_a_message(cluster, inode, processes):
     one = processes[0]
     directory = cluster.directory()
     for request, code in [
@@ -354,7 +358,7 @@ def test_what_cannot_be_is_said_in_words(cluster, inode, processes):
     assert cluster.refused(SetLock(inode, LockKind.RANGE, 1, True, 0, 1, False, 1)) is Code.INVALID
 
 
-def test_a_kind_that_is_none(cluster, inode, processes):
+def test_unknown_kind_is_malformed(cluster, inode, processes):
     one = processes[0]
     request = SetLock(inode, 9, 1, True, 0, LOCK_END, False, 1)
     assert one.ask(request) is Code.MALFORMED
@@ -385,7 +389,7 @@ def test_limits(monkeypatch, cluster, inode, processes):
 # --- lists
 
 
-def test_lists_are_of_whole_inodes_held_by_start_then_waiting_in_order(cluster, processes):
+def test_lists_have_whole_inodes_with_held_locks_before_waiting_ones(cluster, processes):
     one, two, three, _, _ = processes
     files = [cluster.file(b"%d" % number) for number in range(3)]
     for file in files:
@@ -419,12 +423,12 @@ def test_lists_are_of_whole_inodes_held_by_start_then_waiting_in_order(cluster, 
         list_locks(tables, 0, -1, 10)
 
 
-# --- what the check sees
+# --- the consistency check
 
 
 @pytest.fixture
 def tables(cluster, inode, processes):
-    """Somebody holds, somebody waits; what is broken is mended afterwards."""
+    """Tables with one held and one waiting lock. Any damage is undone afterwards."""
     one, two, _, _, _ = processes
     one.lock(inode, EXCLUSIVE, 0, 10)
     two.lock(inode, EXCLUSIVE, 5, 15, wait=True)
@@ -448,7 +452,7 @@ def test_a_lost_wake_up_is_found(tables, inode, processes):
     tables.locks.change([], [held])
 
 
-def test_a_lock_of_the_dead_is_found(tables, inode, processes):
+def test_lock_of_a_missing_session_or_inode_is_found(tables, inode, processes):
     (held,) = tables.locks.held(inode, LockKind.RANGE)
     for stray in (held._replace(session=77), held._replace(inode=77)):
         tables.locks.change([], [stray])
@@ -457,7 +461,7 @@ def test_a_lock_of_the_dead_is_found(tables, inode, processes):
     assert findings(tables) == ""
 
 
-def test_two_that_exclude_each_other_are_found(tables, inode, processes):
+def test_conflicting_or_invalid_locks_are_found(tables, inode, processes):
     (held,) = tables.locks.held(inode, LockKind.RANGE)
     for stray in (
         held._replace(session=processes[2].session, start=3),
@@ -471,7 +475,7 @@ def test_two_that_exclude_each_other_are_found(tables, inode, processes):
     assert findings(tables) == ""
 
 
-def test_an_index_that_does_not_agree_is_found(tables, inode, processes):
+def test_inconsistent_index_is_found(tables, inode, processes):
     key, value = next(tables.kv.scan(b"k"))
     tables.kv.delete(key)
     assert "locks by" in findings(tables)

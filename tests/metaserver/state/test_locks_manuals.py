@@ -1,5 +1,4 @@
-"""What fcntl(2) and flock(2) say of locks, sentence by sentence: between processes of one client,
-and of two."""
+"""The lock semantics of fcntl(2) and flock(2), sentence by sentence, on one and two clients."""
 
 import pytest
 from tidefs.fs.errors import TABLE, Code
@@ -103,7 +102,7 @@ def test_zero_length_means_to_the_end_however_large_the_file_grows(inode, two):
     assert other.lock(inode, SHARED, 0, 100) == "held"
 
 
-def test_bytes_behind_the_end_of_the_file_can_be_locked(inode, two):
+def test_bytes_past_the_end_of_the_file_can_be_locked(inode, two):
     """Bytes past the end of the file can be locked."""
     one, _ = two
     assert one.lock(inode, EXCLUSIVE, 1 << 50, (1 << 50) + 1) == "held"
@@ -113,14 +112,14 @@ def test_bytes_behind_the_end_of_the_file_can_be_locked(inode, two):
     ("start", "end"), [(-1, 5), (5, 5), (6, 5), (0, LOCK_END + 1), (LOCK_END, LOCK_END)]
 )
 def test_no_bytes_before_the_start_of_the_file(cluster, inode, two, start, end):
-    """But not bytes before the start of the file. (And a range has a byte.)"""
+    """But not bytes before the start of the file. (A range must also not be empty.)"""
     one, _ = two
     before = cluster.everything()
     assert one.lock(inode, EXCLUSIVE, start, end) == Code.INVALID
     assert cluster.everything() == before
 
 
-def test_getlk_places_no_lock_and_says_that_it_could(cluster, inode, two):
+def test_getlk_places_no_lock_and_reports_no_conflict(cluster, inode, two):
     """If the lock could be placed, F_GETLK does not actually place it, but returns F_UNLCK."""
     one, other = two
     before = cluster.everything()
@@ -131,7 +130,7 @@ def test_getlk_places_no_lock_and_says_that_it_could(cluster, inode, two):
     assert one.test(inode, EXCLUSIVE) is None, "its own is not in its way"
 
 
-def test_getlk_describes_one_of_those_that_prevent_it(inode, two):
+def test_getlk_describes_a_conflicting_lock(inode, two):
     """If one or more incompatible locks would prevent this lock being placed, then fcntl() returns
     details about one of those locks in l_type, l_whence, l_start, and l_len, and sets l_pid to be
     the PID of the process holding that lock."""
@@ -237,7 +236,7 @@ def test_unlocking_what_is_not_locked_is_no_error(cluster, inode, two):
     assert cluster.everything() == before
 
 
-def test_the_two_kinds_do_not_see_each_other(inode, two):
+def test_flock_and_fcntl_locks_do_not_interact(inode, two):
     """flock(2): there is no interaction between the types of lock placed by flock() and fcntl()."""
     one, other = two
     assert one.lock(inode, EXCLUSIVE) == "held"
@@ -321,7 +320,7 @@ def test_a_flock_is_of_the_whole_file(inode, two):
     assert one.lock(inode, SHARED, 0, 10, kind=LockKind.WHOLE) == Code.INVALID
 
 
-def test_a_shared_or_exclusive_flock_whatever_the_file_is(cluster, two):
+def test_flock_works_on_any_file_type(cluster, two):
     """(flock works on an open file of any type.)"""
     one, other = two
     directory = cluster.directory()

@@ -1,4 +1,4 @@
-"""The lock table against a model that knows every byte: whatever is asked, in whatever order."""
+"""The lock table against a byte-level model, with random requests in random order."""
 
 import hypothesis.strategies as st
 import pytest
@@ -33,7 +33,7 @@ class LocksMachine(RuleBasedStateMachine):
 
     new_cluster = None
     one_wait_each = False
-    """Whether an owner asks for nothing while it waits: a process with one thread."""
+    """Whether an owner sends no request while it waits, like a single-threaded process."""
 
     def __init__(self):
         super().__init__()
@@ -72,7 +72,7 @@ class LocksMachine(RuleBasedStateMachine):
         return reply
 
     def told(self):
-        """Everybody who was granted what he waited for is told so; nobody else."""
+        """Check that exactly the waiters that were granted a lock are notified."""
         told = [
             (effect.session, *grant)
             for effect in self.cluster.effects
@@ -93,7 +93,7 @@ class LocksMachine(RuleBasedStateMachine):
     )
     def set_lock(self, session, owner, inode, kind, exclusive, start, length, wait):
         session, inode = self.sessions[session], self.inodes[inode]
-        owner += 2 * kind  # one number never means two owners of different kinds here
+        owner += 2 * kind  # owners of different kinds get different numbers
         end = start + length if start + length <= LAST else LOCK_END
         if kind is not LockKind.RANGE:
             start, end = 0, LOCK_END
@@ -112,7 +112,7 @@ class LocksMachine(RuleBasedStateMachine):
 
     @rule(data=st.data(), start=STARTS, length=LENGTHS, all_of_it=OFTEN)
     def unlock(self, data, start, length, all_of_it):
-        """Of somebody who holds something there, as a rule."""
+        """Unlock, usually as an owner that holds a lock on the file."""
         held = sorted(at for at, cells in self.model.held.items() if cells)
         held.append(((self.inodes[0], LockKind.RANGE), (self.sessions[0], 2)))
         (inode, kind), (session, owner) = data.draw(st.sampled_from(held))
@@ -203,7 +203,7 @@ class LocksMachine(RuleBasedStateMachine):
 
 
 class ProcessesMachine(LocksMachine):
-    """Owners with one thread each: then no circle may ever be left."""
+    """Single-threaded owners, among which no wait-for cycle may ever remain."""
 
     one_wait_each = True
 
@@ -214,7 +214,7 @@ def run(machine, new_cluster):
     run_state_machine_as_test(machine, settings=wanted)
 
 
-@pytest.mark.timeout(600)  # for the search of a short example, when there is one
+@pytest.mark.timeout(600)  # time to shrink a failing example
 def test_any_owners(new_cluster):
     run(LocksMachine, new_cluster)
 

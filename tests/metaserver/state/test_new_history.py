@@ -31,7 +31,7 @@ def numbers(state):
     )
 
 
-def test_versions_jump_and_what_was_equal_stays_equal(cluster):
+def test_versions_jump_and_equal_versions_stay_equal(cluster):
     cluster.do(SetTrash(0, 3_600))
     kept, deleted = cluster.file(b"kept"), cluster.file(b"deleted")
     snapshot = cluster.do(CreateSnapshot(1, b"before"))
@@ -67,7 +67,7 @@ def test_a_snapshot_with_the_number_of_a_lost_one_has_other_versions(cluster):
     assert min(versions(state, number)) > max(versions(cluster.state, number))
 
 
-def test_a_later_restoration_of_one_backup_is_above_the_earlier_one(cluster):
+def test_later_restoration_of_a_backup_has_higher_numbers(cluster):
     for state in (cluster.state, founded(cluster.state, NOW_S - 5)):
         first, second = founded(state), founded(state, NOW_S + 1)
         for before, one, two in zip(*map(numbers, (state, first, second)), strict=True):

@@ -1,4 +1,4 @@
-"""Access lists, set-user-id and its like, files without a name, whiteouts: in the state."""
+"""ACLs, set-user-ID and similar privileges, unnamed files and whiteouts, in the state."""
 
 import struct
 
@@ -41,7 +41,7 @@ def put(cluster, inode, name, value, **more):
 
 
 def has(cluster, inode, name):
-    """The list, None when there is none."""
+    """Return the decoded ACL, or None if there is none."""
     if name not in cluster.state.xattr_names(inode):
         return None
     return acl.decode(cluster.state.xattr(inode, name))
@@ -73,7 +73,7 @@ def test_an_access_list_changes_the_mode(cluster):
     assert has(cluster, file, ACCESS) == NAMED
 
 
-def test_one_that_says_no_more_than_a_mode_is_not_kept(cluster):
+def test_acl_equivalent_to_a_mode_is_not_stored(cluster):
     file = cluster.file()
     assert not put(cluster, file, ACCESS, PLAIN).has_xattrs
     put(cluster, file, ACCESS, NAMED)
@@ -83,7 +83,7 @@ def test_one_that_says_no_more_than_a_mode_is_not_kept(cluster):
     assert has(cluster, file, ACCESS) is None
 
 
-def test_chmod_keeps_the_list_and_the_mode_together(cluster):
+def test_chmod_keeps_acl_and_mode_consistent(cluster):
     file = cluster.file()
     put(cluster, file, ACCESS, NAMED)
     cluster.do(SetAttributes(file, mode=0o4421))
@@ -93,7 +93,7 @@ def test_chmod_keeps_the_list_and_the_mode_together(cluster):
     assert AclEntry(Tag.GROUP_OBJ, 4) in found, "the mask went, not the group"
 
 
-def test_the_group_bit_goes_when_who_sets_a_list_is_not_in_the_group(cluster):
+def test_setgid_is_cleared_when_a_non_member_sets_an_acl(cluster):
     file = cluster.file()
     cluster.do(SetAttributes(file, mode=0o6755))
     assert put(cluster, file, ACCESS, NAMED).mode == 0o6750
@@ -111,7 +111,7 @@ def test_removing_a_list(cluster):
     assert not put(cluster, file, ACCESS, ()).has_xattrs, "an empty one is none"
 
 
-def test_what_may_have_lists(cluster):
+def test_acls_are_refused_where_they_do_not_apply(cluster):
     file, subdirectory = cluster.file(), directory(cluster)
     link = cluster.do(MakeSymlink(1, b"link", b"to", 1, 2)).attributes.inode
     value = acl.encode(NAMED)
@@ -124,7 +124,7 @@ def test_what_may_have_lists(cluster):
 
 
 @pytest.mark.parametrize("kind", [Kind.FILE, Kind.FIFO, Kind.SOCKET, Kind.CHARACTER_DEVICE])
-def test_what_is_made_inherits(cluster, kind):
+def test_new_inode_inherits_the_default_acl(cluster, kind):
     subdirectory = directory(cluster)
     put(cluster, subdirectory, DEFAULT, NAMED)
     made = create(cluster, subdirectory, 0o666, 0o077, kind)
@@ -134,7 +134,7 @@ def test_what_is_made_inherits(cluster, kind):
     assert made.has_xattrs
 
 
-def test_a_directory_inherits_both(cluster):
+def test_directory_inherits_access_and_default_acl(cluster):
     subdirectory = directory(cluster)
     put(cluster, subdirectory, DEFAULT, NAMED)
     below = directory(cluster, b"below", subdirectory, 0o777, 0o777)
@@ -165,7 +165,7 @@ def test_attributes_are_counted(cluster):
     assert not cluster.do(RemoveXattr(file, b"user.b")).attributes.has_xattrs
 
 
-def test_an_inode_from_before_they_were_counted(cluster):
+def test_inode_from_before_xattrs_were_counted(cluster):
     file = cluster.file()
     put(cluster, file, b"user.a", b"x")
     tables = cluster.state.tables
@@ -187,7 +187,7 @@ def test_an_inode_from_before_they_were_counted(cluster):
         (Kind.FIFO, b"user.x", Code.NOT_PERMITTED),
     ],
 )
-def test_names_that_cannot_be(cluster, kind, name, code):
+def test_invalid_xattr_names_are_refused(cluster, kind, name, code):
     inode = create(cluster, 1, 0o600, 0, kind).inode
     assert cluster.refused(SetXattr(inode, name, b"x", 0)) == code
     assert cluster.refused(RemoveXattr(inode, name)) == code
@@ -198,7 +198,7 @@ def test_names_that_cannot_be(cluster, kind, name, code):
 
 
 @pytest.mark.parametrize("changes", [{"uid": 7}, {"gid": 7}, {"kill_privileges": True}])
-def test_what_takes_privileges_away(cluster, changes):
+def test_chown_and_kill_privileges_clear_privileges(cluster, changes):
     file = cluster.file()
     cluster.do(SetAttributes(file, mode=0o6755))
     put(cluster, file, CAPABILITY, b"all")
@@ -208,7 +208,7 @@ def test_what_takes_privileges_away(cluster, changes):
     assert cluster.do(SetAttributes(file, **changes)).attributes.mode == 0o2745
 
 
-def test_other_changes_leave_them(cluster):
+def test_other_changes_preserve_privileges(cluster):
     file = cluster.file()
     cluster.do(SetAttributes(file, mode=0o6755))
     put(cluster, file, CAPABILITY, b"all")
@@ -216,7 +216,7 @@ def test_other_changes_leave_them(cluster):
     assert (after.mode, after.has_xattrs) == (0o6755, True)
 
 
-def test_a_mode_that_comes_with_the_owner_counts(cluster):
+def test_mode_set_together_with_the_owner_is_applied(cluster):
     file = cluster.file()
     assert cluster.do(SetAttributes(file, mode=0o4755, uid=7)).attributes.mode == 0o4755
 
@@ -247,7 +247,7 @@ def test_a_file_without_a_name(cluster):
     assert cluster.refused(SetAttributes(made.inode)) == Code.STALE_HANDLE
 
 
-def test_it_gets_a_name(cluster):
+def test_unnamed_file_can_be_linked(cluster):
     made = unnamed(cluster)
     linked = cluster.do(Link(made.inode, 1, b"name")).attributes
     assert (linked.links, linked.ctime_ns) == (1, cluster.now)
@@ -258,12 +258,12 @@ def test_it_gets_a_name(cluster):
     assert cluster.refused(Link(made.inode, 1, b"again")) == Code.NO_ENTRY
 
 
-def test_one_that_may_not_get_a_name(cluster):
+def test_unlinkable_unnamed_file_cannot_be_linked(cluster):
     made = unnamed(cluster, linkable=False)
     assert cluster.refused(Link(made.inode, 1, b"name")) == Code.NO_ENTRY
 
 
-def test_it_inherits_as_if_it_were_made_there(cluster):
+def test_unnamed_file_inherits_from_its_directory(cluster):
     subdirectory = directory(cluster, mode=0o2777)
     cluster.do(SetAttributes(subdirectory, gid=9))
     put(cluster, subdirectory, DEFAULT, NAMED)
@@ -298,10 +298,10 @@ def test_a_whiteout_of_a_directory(cluster):
     assert cluster.refused(Rename(1, b"there", 1, b"x", 6)) == Code.INVALID, "with EXCHANGE"
 
 
-# --- readings --------------------------------------------------------------------------------
+# --- atime updates --------------------------------------------------------------------------------
 
 
-def test_readings_move_atime_and_nothing_else(cluster):
+def test_atime_updates_change_only_the_atime(cluster):
     file = cluster.file()
     before = attributes(cluster, file)
     cluster.do(
@@ -319,7 +319,7 @@ def test_readings_move_atime_and_nothing_else(cluster):
     assert attributes(cluster, file) == after, "it never goes back"
 
 
-def test_a_reading_of_what_was_changed_meanwhile_does_not_count(cluster):
+def test_atime_update_of_a_changed_inode_is_ignored(cluster):
     file = cluster.file()
     change = attributes(cluster, file).change
     cluster.do(SetAttributes(file, atime_ns=5))
@@ -327,7 +327,7 @@ def test_a_reading_of_what_was_changed_meanwhile_does_not_count(cluster):
     assert attributes(cluster, file).atime_ns == 5
 
 
-def test_readings_that_cannot_be(cluster):
+def test_invalid_atime_updates_are_refused(cluster):
     file = cluster.file()
     assert cluster.refused(NoteReadings([AtimeUpdate(file, 1, 1 << 63)])) == Code.INVALID
     assert cluster.refused(NoteReadings([AtimeUpdate(file, 1, 1)] * 1025)) == Code.INVALID

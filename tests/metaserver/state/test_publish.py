@@ -1,4 +1,4 @@
-"""Publish: all bytes of a file are replaced in one entry."""
+"""Publish: the contents of a file are replaced in one entry."""
 
 import pytest
 from tidefs.fs.errors import Code
@@ -91,14 +91,14 @@ def test_a_small_source(cluster, file, source):
     assert cluster.state.content(source)[1] == b""
 
 
-def test_a_size_that_is_not_the_sources(cluster, file, source):
+def test_size_differs_from_the_source(cluster, file, source):
     write_chunks(cluster, source, CHUNK_BYTES + 5, 4, 5)
     after = publish(cluster, file, source, size=7)
     assert handles(cluster, file) == [4]
     assert (after.size, cluster.state.chunk(4).cut) == (7, 7)
 
 
-def test_only_in_place_of_what_was_known(cluster, file):
+def test_publish_with_an_outdated_base_is_refused(cluster, file):
     write(cluster, file, b"first")
     version = cluster.state.attributes(file).data_version
     publish(cluster, file, size=1, payload=b"2", base=version)
@@ -106,7 +106,7 @@ def test_only_in_place_of_what_was_known(cluster, file):
     assert cluster.refused(late, b"3") == Code.LAYOUT_CHANGED
 
 
-def test_what_cannot_be_published(cluster, file, source):
+def test_invalid_publish_is_refused(cluster, file, source):
     other = cluster.file(b"other")
     link = cluster.do(MakeSymlink(1, b"link", b"to", 0, 0)).attributes.inode
     assert cluster.refused(Publish(file, other, 0, None, 0)) == Code.INVALID, "it has a name"
@@ -120,7 +120,7 @@ def test_what_cannot_be_published(cluster, file, source):
     assert cluster.refused(Publish(file, 99, 0, None, 0)) == Code.STALE_HANDLE
 
 
-def test_the_source_is_made_beside_a_file_of_a_volume(cluster, file, source):
+def test_source_is_created_in_the_volume_of_the_target(cluster, file, source):
     volume = cluster.do(CreateVolume("work", 1, b"work", 0o755, 0, 0, Settings()))
     inside = cluster.file(b"inside", volume.root)
     beside = cluster.do(CreateUnnamed(inside, 0o600, 0, 0, 0, False)).attributes.inode
@@ -130,7 +130,7 @@ def test_the_source_is_made_beside_a_file_of_a_volume(cluster, file, source):
     assert cluster.refused(Publish(inside, source, 0, None, 0)) == Code.CROSS_DEVICE
 
 
-def test_a_late_commit_brings_no_dropped_chunk_back(cluster, file, source):
+def test_late_commit_does_not_restore_a_dropped_chunk(cluster, file, source):
     """The chunk that came from the source has a lower handle than the one that it replaced."""
     write_chunks(cluster, source, 5, 4)
     write_chunks(cluster, file, 5, 9)

@@ -1,4 +1,4 @@
-"""Punch: holes in files, and what is told of them."""
+"""Punch: holes in files, and the extents that report them."""
 
 import pytest
 from tidefs.fs.errors import Code
@@ -61,7 +61,7 @@ def test_a_range_within_a_chunk_leaves_its_bytes_to_the_client(cluster, file):
 
 
 def test_a_hole_that_reaches_the_end(cluster, file):
-    """It begins with a cut, and needs no zeros from the client."""
+    """The hole starts with a pending truncation, so the client need not write zeros."""
     write_chunks(cluster, file, range(3), 2 * CHUNK_BYTES + 100)
     after = punch(cluster, file, 1000, 2 * CHUNK_BYTES + 100)
     assert indexes(cluster, file) == [0]
@@ -70,7 +70,7 @@ def test_a_hole_that_reaches_the_end(cluster, file):
     assert after.stored_bytes == CHUNK_BYTES
 
 
-def test_a_hole_that_is_the_file(cluster, file):
+def test_hole_covers_the_whole_file(cluster, file):
     write_chunks(cluster, file, range(3), 3 * CHUNK_BYTES)
     after = punch(cluster, file, 0, FILE_MAX_BYTES)
     assert (after.size, after.stored_bytes) == (3 * CHUNK_BYTES, 0)
@@ -112,7 +112,7 @@ def test_inline_bytes(cluster, file, offset, end, left, size):
     assert (after.size, after.stored_bytes) == (size, len(left))
 
 
-def test_who_wrote_into_what_was_dropped_hears_of_it(cluster, file):
+def test_commit_to_a_dropped_chunk_is_refused(cluster, file):
     write_chunks(cluster, file, range(3), 3 * CHUNK_BYTES)
     punch(cluster, file, CHUNK_BYTES, 2 * CHUNK_BYTES)
     late = Commit(file, 0, None, [], [NewChunk(1, 2, 5)], 0, True)
@@ -123,7 +123,7 @@ def test_who_wrote_into_what_was_dropped_hears_of_it(cluster, file):
     assert check(cluster.state) == []
 
 
-def test_who_wrote_into_what_was_cut_hears_of_it(cluster, file):
+def test_commit_to_a_truncated_chunk_is_refused(cluster, file):
     write_chunks(cluster, file, [0], CHUNK_BYTES)
     punch(cluster, file, 10, CHUNK_BYTES)
     late = Commit(file, 0, None, [], [NewChunk(0, 1, 5)], 0, True)
@@ -132,7 +132,7 @@ def test_who_wrote_into_what_was_cut_hears_of_it(cluster, file):
     cluster.do(Commit(file, 0, None, [], [NewChunk(0, 1, 7)], 0, True))
 
 
-def test_holes_that_cannot_be(cluster, file):
+def test_invalid_holes_are_refused(cluster, file):
     assert cluster.refused(Punch(file, -1, 5, 0)) == Code.INVALID
     assert cluster.refused(Punch(file, 6, 5, 0)) == Code.INVALID
     assert cluster.refused(Punch(file, 0, FILE_MAX_BYTES + 1, 0)) == Code.FILE_TOO_LARGE
@@ -140,7 +140,7 @@ def test_holes_that_cannot_be(cluster, file):
     assert cluster.refused(Punch(1, 0, 1, 0)) == Code.IS_A_DIRECTORY
 
 
-# --- where there are bytes
+# --- extents
 
 
 def test_extents_of_an_inline_file(cluster, file):

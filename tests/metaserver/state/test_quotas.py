@@ -110,7 +110,7 @@ def test_the_group_of_a_set_group_id_directory_is_charged(cluster):
     assert cluster.refused(create(b"new", 7, 7, shared)) is Code.OVER_QUOTA
 
 
-def test_a_budget_is_kept_for_its_session(cluster):
+def test_budget_is_reserved_for_its_session(cluster):
     cluster.do(SetQuota(*USER, None, 40))
     session, quotas = cluster.session(), cluster.state.tables.quotas
     begun = in_session(cluster, session, BeginLog(0))
@@ -131,7 +131,7 @@ def test_a_budget_is_kept_for_its_session(cluster):
     cluster.check_twin()
 
 
-def test_a_change_that_budgets_have_kept_out_can_be_repeated(cluster):
+def test_change_refused_because_of_budgets_can_be_retried(cluster):
     cluster.do(SetQuota(*USER, MIB, None))
     holder, writer, file = cluster.session(), cluster.session(b"w" * 16), cluster.file()
     cluster.do(ReserveHandles(10))
@@ -143,7 +143,7 @@ def test_a_change_that_budgets_have_kept_out_can_be_repeated(cluster):
     assert reserve(cluster, holder).stored_bytes == 0
 
 
-def test_the_records_go_with_their_volume(cluster):
+def test_quota_records_are_deleted_with_their_volume(cluster):
     work = cluster.do(CreateVolume("work", ROOT, b"work", 0o755, 0, 0, Settings())).root
     owner = USER._replace(volume=work)
     cluster.do(SetQuota(*owner, MIB, 100))
@@ -205,7 +205,7 @@ def test_the_list_has_pages_and_the_status_names_full_owners(cluster, monkeypatc
     assert "user 1 in volume root is nearly used, 1 of 1 files" in note
 
 
-def test_a_log_gets_inode_numbers_by_what_its_predecessor_has_used(cluster, new_cluster):
+def test_inode_range_of_a_log_depends_on_the_usage_of_its_predecessor(cluster, new_cluster):
     session, counts = cluster.session(), []
     begun = in_session(cluster, session, BeginLog(0))
     for number in range(6):

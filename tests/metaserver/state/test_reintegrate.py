@@ -1,4 +1,4 @@
-"""Changes from modification logs become part of the state: once, in order, with their times."""
+"""Changes from write-back logs are applied once, in order, with their timestamps."""
 
 import pytest
 from tidefs.fs.attributes import Kind
@@ -35,7 +35,7 @@ def log(cluster):
     return cluster.do(BeginLog(0))
 
 
-def test_changes_are_carried_out_in_order_at_their_times(cluster, log):
+def test_changes_are_applied_in_order_with_their_timestamps(cluster, log):
     directory, file = log.first, log.first + 1
     batch = Reintegrate(
         log.log,
@@ -76,7 +76,7 @@ def test_batches_follow_each_other(cluster, log):
     assert cluster.refused(Reintegrate(log.log, 1, [])) is Code.INVALID
 
 
-def test_a_number_is_given_once_and_by_who_has_it(cluster, log):
+def test_inode_number_is_used_once_and_only_by_its_log(cluster, log):
     numbers = [log.first + 5, log.first + 5, log.first, log.first - 1, log.first + log.count]
     steps = [made(create(b"%d" % at), inode=inode) for at, inode in enumerate(numbers)]
     reply = cluster.do(Reintegrate(log.log, 1, steps))
@@ -84,7 +84,7 @@ def test_a_number_is_given_once_and_by_who_has_it(cluster, log):
     assert refused == [(at, Code.INVALID) for at in range(1, 5)]
 
 
-def test_who_was_away_does_not_overwrite_what_others_did(cluster, log):
+def test_offline_changes_do_not_overwrite_remote_changes(cluster, log):
     mine, others = cluster.file(b"mine"), cluster.file(b"others")
     change = cluster.state.attributes(others).change
     steps = [
@@ -109,7 +109,7 @@ def test_who_was_away_does_not_overwrite_what_others_did(cluster, log):
         (made(create(b"f")), b"x", Code.MALFORMED),
     ],
 )
-def test_what_is_no_log_is_refused_as_a_whole(cluster, log, change, payload, code):
+def test_malformed_batch_is_refused_as_a_whole(cluster, log, change, payload, code):
     assert cluster.refused(Reintegrate(log.log, 1, [change]), payload) is code
 
 
@@ -121,12 +121,12 @@ def test_a_change_in_a_batch_is_converted_once():
     assert pack(step) == sent
 
 
-def test_a_batch_has_an_end(cluster, log):
+def test_batch_size_is_limited(cluster, log):
     steps = [made(Unlink(1, b"x"))] * (REINTEGRATED_AT_ONCE_MAX + 1)
     assert cluster.refused(Reintegrate(log.log, 1, steps)) is Code.TOO_LARGE
 
 
-def test_a_log_ends_with_a_session_that_ends_in_order(cluster):
+def test_log_ends_when_its_session_closes_normally(cluster):
     first, second = (cluster.session(name * 16) for name in (b"a", b"b"))
     logs = [cluster.apply(BeginLog(0), session=one, sequence=1).log for one in (first, second)]
     cluster.do(EndSession(first, expired=False))
@@ -146,8 +146,8 @@ def test_a_log_stays_as_long_as_its_session_lives_and_a_day_more(cluster):
     assert list(cluster.state.tables.write_back_logs.all()) == []
 
 
-def test_whose_number_an_inode_is_stays_known(cluster):
-    """Also to a state that was opened after the logs were begun."""
+def test_preallocated_inode_numbers_are_tracked(cluster):
+    """This also holds for a state that is opened after the logs were started."""
     session = cluster.session()
     begun = [cluster.apply(BeginLog(0), session=session, sequence=n) for n in (1, 2, 3)]
     cluster.do(Reintegrate(begun[1].log, 1, [made(create(b"f"), inode=begun[1].first + 5)]))
@@ -163,13 +163,13 @@ def test_whose_number_an_inode_is_stays_known(cluster):
         assert state.sessions_with_logs() == {session}
 
 
-def test_the_next_log_takes_the_place_of_one_that_is_used_up(cluster, log):
+def test_next_log_replaces_an_exhausted_log(cluster, log):
     following = cluster.do(BeginLog(log.log))
     assert following.first == log.first + log.count
     assert [one.number for one in cluster.state.tables.write_back_logs.all()] == [following.log]
 
 
-def test_what_is_overwritten_is_said_anew_with_each_batch(cluster):
+def test_each_batch_replaces_the_list_of_overwritten_files(cluster):
     one, other = cluster.session(b"a" * 16), cluster.session(b"b" * 16)
     number = cluster.apply(BeginLog(0), session=one, sequence=1).log
     cluster.do(Reintegrate(number, 1, [], [7, 9]))
@@ -183,6 +183,6 @@ def test_what_is_overwritten_is_said_anew_with_each_batch(cluster):
     assert cluster.state.overwritten_in(other) == [], "that was another session"
 
 
-def test_what_is_overwritten_is_a_few_files(cluster, log):
+def test_list_of_overwritten_files_is_limited(cluster, log):
     files = list(range(2, 3 + OVERWRITTEN_MAX))
     assert cluster.refused(Reintegrate(log.log, 1, [], files)) is Code.TOO_LARGE

@@ -167,12 +167,12 @@ def test_exchange_needs_both(cluster):
 
 
 @pytest.mark.parametrize("flags", [3, 6, 7, 8, -1])
-def test_flags_that_are_none(cluster, flags):
+def test_invalid_flags_are_refused(cluster, flags):
     cluster.file(b"a")
     assert cluster.refused(Rename(1, b"a", 1, b"b", flags)) == Code.INVALID
 
 
-def test_places_that_are_none(cluster):
+def test_invalid_directories_and_names_are_refused(cluster):
     file = cluster.file(b"a")
     gone = cluster.directory(b"gone")
     cluster.do(RemoveDirectory(1, b"gone"))

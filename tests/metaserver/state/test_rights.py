@@ -1,4 +1,4 @@
-"""A machine that is bound to one user can do what that user can, however it asks."""
+"""A machine that is bound to one user has only that user's rights, with any request."""
 
 import pytest
 from tidefs.fs.access.rights import HiddenError
@@ -24,7 +24,7 @@ LAPTOP = Access(7, "laptop", uid=ANNA, groups=[ANNA])
 
 @pytest.fixture
 def ask(cluster):
-    """Apply a change of the laptop: the reply, or the code of the error."""
+    """Return a function that applies a change of the laptop and returns the reply or error code."""
     cluster.do(SecureCluster(b"certificate", b"key"))
     cluster.do(AddAccess(LAPTOP))
     session = cluster.session(nonce_of(b"n" * 16, LAPTOP.number))
@@ -60,7 +60,7 @@ def test_each_change_of_a_batch_is_checked_after_those_before_it(cluster, ask):
     assert (found.uid, found.mode) == (ANNA, 0o600)
 
 
-def test_a_change_behind_the_removal_of_its_machine_is_refused(cluster, ask):
+def test_change_after_the_removal_of_its_machine_is_refused(cluster, ask):
     common = cluster.directory(mode=0o777)
     cluster.do(RemoveAccess(LAPTOP.name))
     assert ask(create(common)) is Code.ACCESS_DENIED
@@ -76,7 +76,7 @@ def test_a_program_of_others_loses_its_privileges_before_it_is_written(cluster, 
     assert ask(meta.SetAttributes(closed, kill_privileges=True)) is Code.ACCESS_DENIED
 
 
-def test_no_program_is_made_for_the_group_of_a_directory(cluster, ask):
+def test_no_setgid_program_is_created_for_the_group_of_a_directory(cluster, ask):
     common = cluster.directory(mode=0o2777)
     assert ask(create(common, 0o2755)) is Code.NOT_PERMITTED
     assert ask(create(common)).attributes.gid != ANNA
@@ -90,7 +90,7 @@ def test_a_directory_of_others_is_not_moved_by_an_exchange(cluster, ask):
     assert ask(exchange) is Code.NOT_PERMITTED
 
 
-def test_the_sticky_bit_counts_in_the_trash(cluster, ask):
+def test_sticky_bit_applies_in_the_trash(cluster, ask):
     cluster.do(SetTrash(0, 100))
     common = cluster.directory(mode=0o1777)
     file = cluster.file(parent=common)
@@ -102,7 +102,7 @@ def test_the_sticky_bit_counts_in_the_trash(cluster, ask):
     assert ask(Restore(in_trash, b"file", common, b"mine", 0)) is Code.ACCESS_DENIED
 
 
-def test_an_access_list_counts_in_snapshots_and_in_the_trash(cluster):
+def test_acl_applies_in_snapshots_and_in_the_trash(cluster):
     cluster.do(SetTrash(0, 100))
     file = cluster.file()
     others = [AclEntry(tag, 4) for tag in (Tag.GROUP_OBJ, Tag.MASK, Tag.OTHER)]
@@ -119,7 +119,7 @@ def test_an_access_list_counts_in_snapshots_and_in_the_trash(cluster):
             Rights(tables, LAPTOP).check(read)
 
 
-def test_a_guessed_number_in_the_trash_passes_no_closed_directory_and_no_other_volume(cluster):
+def test_guessed_trash_inode_bypasses_no_permission_or_volume_limit(cluster):
     cluster.do(SetTrash(0, 100))
     volume = cluster.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     private = cluster.directory(b"private", mode=0o700)

@@ -1,4 +1,4 @@
-"""Each snapshot reads what it had, and nothing else is held. SNAPSHOT_SEEDS=N runs more seeds."""
+"""Each snapshot preserves its contents, and no more is held. SNAPSHOT_SEEDS=N runs more seeds."""
 
 import os
 import subprocess
@@ -77,7 +77,7 @@ for fields in unpack(sys.stdin.buffer.read()):
 """
 
 
-def test_version_2_has_the_bytes_of_the_last_release(tmp_path, monkeypatch):
+def test_version_2_state_is_identical_to_that_of_the_last_release(tmp_path, monkeypatch):
     model = Model(0, 2, is_exact=False)
     monkeypatch.setattr(model, "verify", lambda number: None)
     model.run(400)

@@ -57,12 +57,12 @@ def volume_in(cluster):
 
 
 def without_comparisons(cluster, monkeypatch):
-    """The comparison with the precheck reads the whole state for each entry."""
+    """Disable the digest for the precheck comparison, which reads the whole state per entry."""
     monkeypatch.setattr(cluster.state, "digest", lambda: 0)
     return cluster
 
 
-def test_data_beside_a_snapshot_is_written_in_place_and_freed_at_once(cluster):
+def test_data_outside_a_snapshot_is_written_in_place_and_freed_at_once(cluster):
     inside, beside = cluster.directory(b"inside"), cluster.directory(b"beside")
     inode, handles = chunked(cluster, beside)
     number = cluster.do(CreateSnapshot(inside, b"one")).number
@@ -109,7 +109,7 @@ def test_detached_chunks_of_a_snapshot_are_no_garbage(monkeypatch, cluster):
     assert all(map(cluster.state.chunk, handles))
 
 
-def test_a_late_cut_of_a_chunk_whose_file_is_gone_does_nothing(cluster):
+def test_late_truncation_of_a_chunk_of_a_deleted_file_does_nothing(cluster):
     inode, handles = chunked(cluster, 1)
     cluster.do(CreateSnapshot(1, b"one"))
     cluster.do(meta.Unlink(1, b"file"))
@@ -204,7 +204,7 @@ def test_the_limit_rises_with_the_migration(new_cluster, monkeypatch):
     assert cluster.refused(CreateSnapshot(1, b"three")) is Code.NO_SPACE
 
 
-def test_many_snapshots_go_with_their_volume_in_steps(monkeypatch, cluster):
+def test_many_snapshots_are_deleted_with_their_volume_in_steps(monkeypatch, cluster):
     monkeypatch.setattr(history, "SNAPSHOTS_MAX", 2)
     volume = volume_in(cluster)
     for number in range(7):

@@ -1,4 +1,4 @@
-"""A snapshot stays as it was made, whatever is done to the files, and costs what changes."""
+"""A snapshot never changes, whatever happens to the files, and costs only what changes."""
 
 import pytest
 from hypothesis import strategies as st
@@ -32,8 +32,7 @@ def ask(state, request):
 
 
 def look(state, inode=1):
-    """All that can be seen from a directory on, with the numbers that inodes have outside of
-    snapshots."""
+    """Return everything visible below a directory, with the inode numbers of the live tree."""
     found, waiting = {}, [inode]
     while waiting:
         number = waiting.pop()
@@ -65,7 +64,7 @@ def in_snapshot(state, name, directory=1):
 
 
 class WithSnapshots:
-    """Snapshots of the whole tree beside all that the other rules do."""
+    """Adds snapshots of the whole tree to the other rules of a state machine."""
 
     def __init__(self):
         super().__init__()
@@ -90,7 +89,7 @@ class WithSnapshots:
 
     @rule()
     def sweep(self):
-        """What removed snapshots had, a few records at a time."""
+        """Delete a few records of removed snapshots."""
         self.cluster.do(Reap([]))
 
     @rule(which=st.integers(0, 9))
@@ -132,7 +131,7 @@ def test_names(new_cluster):
 
 
 class BytesWithSnapshots(WithSnapshots, BytesMachine):
-    """The chunks that go are fewer: those in snapshots stay."""
+    """Fewer chunks are dropped than without snapshots, because snapshots retain theirs."""
 
     @rule(inodes=st.lists(st.integers(0, 99), max_size=6))
     def reap(self, inodes):
@@ -199,7 +198,7 @@ def test_the_snapshots_of_a_directory_are_in_a_hidden_one(cluster):
     assert cluster.refused(RemoveSnapshot(directory, b"second")) is Code.NO_ENTRY
 
 
-def test_what_somebody_has_made_with_that_name_is_found(cluster):
+def test_real_entry_named_snapshots_takes_precedence(cluster):
     own = cluster.directory(b".snapshots")
     cluster.do(CreateSnapshot(1, b"one"))
     assert ask(cluster.state, meta.Lookup(1, b".snapshots")).message.attributes.inode == own
@@ -220,7 +219,7 @@ def test_a_snapshot_cannot_be_changed(cluster):
         assert cluster.refused(request) is Code.READ_ONLY, request
 
 
-def test_it_ends_where_another_volume_begins(cluster):
+def test_snapshot_ends_at_a_volume_boundary(cluster):
     volume = cluster.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     cluster.file(parent=volume)
     cluster.do(CreateSnapshot(1, b"one"))
@@ -233,7 +232,7 @@ def test_it_ends_where_another_volume_begins(cluster):
     assert listed(cluster.state, in_snapshot(cluster.state, b"one", volume)) == [b"file"]
 
 
-def test_the_same_request_again_makes_no_second_one(cluster):
+def test_retry_creates_no_second_snapshot(cluster):
     first = cluster.do(CreateSnapshot(1, b"one", b"nonce"))
     assert cluster.do(CreateSnapshot(1, b"one", b"nonce")) == first
     assert cluster.refused(CreateSnapshot(1, b"one", b"other")) is Code.EXISTS
@@ -263,7 +262,7 @@ def test_a_chunk_is_copied_once_before_it_is_written(cluster):
     assert cluster.state.chunk(handle) is None
 
 
-def test_what_is_written_meanwhile_to_a_chunk_that_was_copied_is_written_again(cluster):
+def test_late_commit_to_a_copied_chunk_is_refused(cluster):
     inode, handle = chunked(cluster)
     cluster.do(CreateSnapshot(1, b"one"))
     copy = cluster.do(ReserveHandles(1)).first
@@ -286,7 +285,7 @@ def test_a_chunk_stays_as_long_as_a_snapshot_has_it(cluster):
 
 
 def test_a_chunk_that_only_a_snapshot_has_keeps_its_length(cluster):
-    """Moves and drains count with it."""
+    """Moves and drains use the length."""
     inode, handle = chunked(cluster)
     cluster.do(CreateSnapshot(1, b"one"))
     cluster.do(meta.SetAttributes(inode, size=0))
@@ -297,7 +296,7 @@ def test_a_chunk_that_only_a_snapshot_has_keeps_its_length(cluster):
     assert cluster.state.length_of_chunk(handle) == 9
 
 
-def test_a_removed_snapshot_goes_little_by_little(cluster, monkeypatch):
+def test_removed_snapshot_is_deleted_incrementally(cluster, monkeypatch):
     monkeypatch.setattr(chunks, "CHUNKS_DROPPED_MAX", 4)
     for number in range(10):
         cluster.file(b"%d" % number)
@@ -310,14 +309,14 @@ def test_a_removed_snapshot_goes_little_by_little(cluster, monkeypatch):
     steps = 0
     while cluster.state.has_leftovers():
         cluster.do(Reap([]))
-        cluster.file(b"new %d" % steps)  # changes go on
+        cluster.file(b"new %d" % steps)  # changes continue
         steps += 1
         assert look(cluster.state, in_snapshot(cluster.state, b"one")) == seen
         assert check(cluster.state) == []
     assert steps > 5
 
 
-def test_the_release_before_reads_the_state_until_all_members_know_snapshots(new_cluster):
+def test_state_stays_readable_by_the_previous_release_until_the_upgrade(new_cluster):
     cluster = new_cluster(version=1)
     assert cluster.refused(CreateSnapshot(1, b"one")) is Code.NOT_SUPPORTED
     assert len(unpack(cluster.state.tables.kv.get(keys.TOTALS))) == 17
@@ -335,7 +334,7 @@ def test_a_directory_with_snapshots_is_not_removed(cluster):
     cluster.do(meta.RemoveDirectory(1, b"moved"))
 
 
-def test_the_snapshots_of_a_volume_go_with_it(cluster):
+def test_snapshots_are_deleted_with_their_volume(cluster):
     volume = cluster.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     cluster.do(CreateSnapshot(volume, b"one"))
     cluster.do(CreateSnapshot(1, b"one"))
@@ -354,7 +353,7 @@ def test_schedules(cluster):
     assert cluster.state.schedules() == []
 
 
-def test_files_that_come_and_go_between_snapshots_take_no_space(cluster):
+def test_files_created_and_deleted_between_snapshots_take_no_space(cluster):
     cluster.do(CreateSnapshot(1, b"before"))
     for number in range(20):
         file = cluster.file(b"%d" % number)

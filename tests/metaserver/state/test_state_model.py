@@ -1,7 +1,7 @@
-"""The state machine against a model: a tree of dicts, moved by the same random operations.
+"""The state machine against a model: a tree of dicts that gets the same random operations.
 
-The model says what POSIX says, in the plainest way; the state must answer with the same success
-or the same error, and look the same after every step.
+The model implements POSIX as simply as possible. The state must return the same success or error,
+and have the same contents after every step.
 """
 
 from contextlib import suppress
@@ -43,7 +43,7 @@ from ..tree_model import Model, RefusedError
 
 NAMES = st.sampled_from([b"a", b"b", b"c"])
 PLACES = st.integers(0, 99)
-"""Which inode: see Machine.some."""
+"""Selects an inode: see ``Pair.some``."""
 SIZES = st.integers(0, 12) | st.sampled_from(
     [
         INLINE_MAX_BYTES - 1,
@@ -58,7 +58,7 @@ SIZES = st.integers(0, 12) | st.sampled_from(
 
 
 class Pair(RuleBasedStateMachine):
-    """The state and the model, side by side: the same steps, the same outcome, the same look."""
+    """The state and the model, which must have the same outcome and contents after each step."""
 
     new_cluster = None
 
@@ -73,7 +73,7 @@ class Pair(RuleBasedStateMachine):
         self.version = 1
 
     def both(self, request, expected, payload=b""):
-        """Apply to both; they agree on the outcome. Then once more: nothing but the same reply."""
+        """Apply a request to both and compare the outcomes. A retry must only repeat the reply."""
         self.sequence += 1
         reply = self.cluster.apply(request, payload, session=self.session, sequence=self.sequence)
         effects = self.cluster.effects
@@ -99,7 +99,8 @@ class Pair(RuleBasedStateMachine):
         assert self.cluster.everything() == before
 
     def some(self, place, *kinds):
-        """An inode's number: mostly of one of the kinds, sometimes any, gone or not."""
+        """Return an inode number: usually of one of ``kinds``, sometimes any, even a deleted
+        one."""
         numbers = [number for number, node in self.model.nodes.items() if node.kind in kinds]
         if place >= 90 or not numbers:
             return place % (self.model.next_inode + 1)
@@ -126,7 +127,7 @@ class Pair(RuleBasedStateMachine):
                 del self.model.nodes[number]
         assert self.cluster.effects == ([ChunksDropped(dropped)] if dropped else [])
 
-    # --- the same after every step
+    # --- invariants
 
     @invariant()
     def consistent(self):
@@ -187,11 +188,11 @@ class Pair(RuleBasedStateMachine):
 
 
 class NamesMachine(Pair):
-    """Everything that moves names."""
+    """All operations on the namespace."""
 
     @initialize()
     def grow(self):
-        """Directories in directories, with a file in each: room for renames that must fail."""
+        """Create nested directories with a file in each, so that some renames must fail."""
         for parent in (1, 2, 4):
             self.both(
                 MakeDirectory(parent, b"a", 0o755, 0, 0),
@@ -295,7 +296,7 @@ class NamesMachine(Pair):
 
 
 class BytesMachine(Pair):
-    """Everything that changes what is in a few files."""
+    """All operations on the contents of a few files."""
 
     @initialize(chunked=st.booleans())
     def grow(self, chunked):
@@ -326,7 +327,7 @@ class BytesMachine(Pair):
 
     @rule(inode=PLACES, source=st.just(0) | PLACES, size=SIZES, content=st.binary(max_size=9))
     def publish(self, inode, source, size, content):
-        """Mostly by a file that has lost its name: there may be none, and then it is refused."""
+        """Publish, usually from an orphan. If there is none, the request is refused."""
         inode = self.file(inode)
         if source:
             nameless = [number for number, node in self.model.nodes.items() if not node.parents]

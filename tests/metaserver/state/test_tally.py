@@ -8,8 +8,8 @@ from tidefs.metaserver.state.check.tally import Tally
 
 
 @pytest.mark.parametrize("ranges_max", [4, 1 << 16])
-def test_what_differs_is_found(ranges_max, monkeypatch):
-    """Errors that cancel each other are no exception."""
+def test_differences_are_found(ranges_max, monkeypatch):
+    """This includes errors that cancel each other out."""
     monkeypatch.setattr(tally, "RANGES_MAX", ranges_max)
     chance = random.Random(7)
     for _ in range(200):
@@ -31,7 +31,7 @@ def test_what_differs_is_found(ranges_max, monkeypatch):
         assert len(found) <= ranges_max
 
 
-def test_a_suspect_is_counted_in_any_case():
+def test_suspect_is_always_recounted():
     counted = Tally(100)
     counted.suspect(7)
     assert [7 in part for part in counted.compare()] == [True]

@@ -55,7 +55,7 @@ def at(cluster, inode, *names):
 
 
 def hours(cluster, volume=1):
-    """The inodes of the hours, the oldest first."""
+    """Return the inodes of the hourly directories, oldest first."""
     try:
         return [one.inode for one in listed(cluster, at(cluster, volume, b".trash")).values()]
     except TideError as error:
@@ -75,7 +75,7 @@ def content_of(cluster, inode):
 
 
 def settle(cluster):
-    """Reap and sweep all that can be; returns the chunks that were dropped."""
+    """Reap and sweep until nothing is left, and return the dropped chunks."""
     dropped = []
     while cluster.state.has_leftovers() or cluster.state.has_orphans():
         cluster.do(Reap(cluster.state.orphans()))
@@ -92,7 +92,7 @@ def purge_all(cluster):
 
 
 def move_back(cluster, parent, name, new_parent, new_name):
-    """The requests of a client for rename(2) out of the trash."""
+    """Send the requests that a client sends for rename(2) out of the trash."""
     restored = cluster.do(Restore(parent, name, new_parent, new_name, 0))
     sources = [restored.source] if restored.attributes.kind is Kind.DIRECTORY else []
     for source in sources:
@@ -156,7 +156,7 @@ def test_every_version_of_a_name_is_listed_and_only_the_last_tree_is_restored(tr
     assert len(listed(trash, at(trash, hour, b"project"))) == 15
 
 
-def test_the_index_names_what_was_deleted_in_pages(trash):
+def test_index_lists_deleted_entries_in_pages(trash):
     subdirectory = trash.directory(b"folder")
     name = b"n" * 255
     for _ in range(120):
@@ -261,7 +261,7 @@ def test_a_purged_hour_frees_its_chunks_in_bounded_steps(trash, monkeypatch):
     assert sorted(settle(trash)) == handles[:5]
 
 
-def test_a_removed_volume_takes_its_trash_along(trash):
+def test_trash_is_deleted_with_its_volume(trash):
     volume = trash.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     trash.file(parent=volume)
     trash.do(meta.Unlink(volume, b"file"))
@@ -288,7 +288,7 @@ def test_a_batch_is_filed_by_the_time_of_the_cluster_in_each_volume(trash, clien
         assert hour.last_ns == trash.now
 
 
-def test_bins_of_version_2_stay_readable_for_the_owner_of_the_volume(new_cluster):
+def test_version_2_trash_stays_readable_for_the_volume_owner(new_cluster):
     cluster = new_cluster(version=2)
     cluster.do(SetTrash(0, DAY_S))
     home = cluster.directory(b"home")
@@ -310,7 +310,7 @@ def test_bins_of_version_2_stay_readable_for_the_owner_of_the_volume(new_cluster
     assert check(cluster.state) == []
 
 
-# --- who may read what
+# --- permissions
 
 USERS = [User(1, [10]), User(2, [10]), User(3, [30])]
 LISTS = [a_list(USER_OBJ=7, USER=(bits, 3), GROUP_OBJ=5, MASK=7, OTHER=5) for bits in (0, 7)]
@@ -377,7 +377,7 @@ def test_each_user_lists_and_reads_exactly_what_was_allowed_at_the_deletion(tras
     assert left[keys.TRASH_LINK] == left[keys.TRASH_INODE] == trash.state.tables.trash.inodes() == 0
 
 
-def test_a_change_of_permissions_within_a_batch_counts_from_then_on(trash):
+def test_permission_change_within_a_batch_applies_to_later_deletions(trash):
     outer = trash.directory(b"outer")
     inner = trash.directory(b"inner", outer)
     trash.file(b"public", inner), trash.file(b"private", inner)

@@ -35,7 +35,7 @@ def cluster(new_cluster):
 
 @pytest.fixture
 def trash(cluster):
-    """A cluster that keeps what is deleted for a day."""
+    """A cluster that retains deleted files for a day."""
     cluster.do(SetTrash(0, DAY_S))
     return cluster
 
@@ -45,7 +45,7 @@ def ask(state, request):
 
 
 def bins(cluster, volume=1):
-    """The inodes of the bins, by name."""
+    """Return the inodes of the hourly directories, by name."""
     if not any(one.volume == volume for one in cluster.state.tables.trash.bins.live):
         with pytest.raises(TideError, match="no such file"):
             ask(cluster.state, meta.Lookup(volume, b".trash"))
@@ -56,7 +56,7 @@ def bins(cluster, volume=1):
 
 
 def look(state, inode):
-    """All names below an inode, with what a program sees."""
+    """Return all entries below an inode, with the attributes and data that a program sees."""
     found = {}
     for entry in ask(state, meta.ReadDirectory(inode, 0, 1000)).message.entries:
         seen, there = entry.attributes, entry.attributes.inode
@@ -76,7 +76,7 @@ def look(state, inode):
 
 
 def remove_all(cluster, directory):
-    """As ``rm -r``; nobody has the files open."""
+    """Remove the contents as ``rm -r`` does, with no file open."""
     for entry in cluster.state.listing(directory, 0, 1000).entries:
         inode = entry.attributes.inode
         if entry.attributes.kind is Kind.DIRECTORY:
@@ -88,7 +88,7 @@ def remove_all(cluster, directory):
 
 
 def grow(cluster, parent, depth, randomness):
-    """A tree with some of everything."""
+    """Create a random tree with files, xattrs, hard links and symbolic links."""
     for number in range(randomness.randrange(1, 4)):
         file = cluster.file(b"file %d" % number, parent)
         content = randomness.randbytes(5)
@@ -106,7 +106,7 @@ def grow(cluster, parent, depth, randomness):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_tree_that_was_removed_is_there_as_it_was(trash, seed):
+def test_removed_tree_appears_unchanged_in_the_trash(trash, seed):
     project = trash.directory(b"project")
     grow(trash, project, 2, random.Random(seed))
     kept = trash.file(b"other")
@@ -121,7 +121,7 @@ def test_a_tree_that_was_removed_is_there_as_it_was(trash, seed):
     assert trash.state.attributes(kept).links == 1
 
 
-def test_only_what_was_removed_is_in_it_and_what_leads_there(trash):
+def test_trash_contains_only_removed_files_and_their_ancestors(trash):
     home, other = trash.directory(b"home"), trash.directory(b"other")
     work = trash.directory(b"work", home)
     trash.file(b"other", other)
@@ -136,7 +136,7 @@ def test_only_what_was_removed_is_in_it_and_what_leads_there(trash):
     assert ask(trash.state, meta.Lookup(root, b"..")).message.attributes.inode == 1
 
 
-def test_a_file_with_another_name_appears_with_the_last_one(trash):
+def test_hard_linked_file_appears_when_its_last_name_is_removed(trash):
     file = trash.file(b"one")
     trash.do(meta.Link(file, 1, b"two"))
     trash.do(meta.Unlink(1, b"one"))
@@ -151,7 +151,7 @@ def test_a_file_with_another_name_appears_with_the_last_one(trash):
     }
 
 
-def test_what_was_replaced_is_there_and_of_many_the_first_ones_and_the_last(trash):
+def test_first_versions_and_last_version_of_a_replaced_file_are_retained(trash):
     for number in range(15):
         new = trash.file(b"new")
         trash.do(meta.Commit(new, 0, None, [meta.Patch(0, 1)], [], 0, False), b"%x" % number)
@@ -164,7 +164,7 @@ def test_what_was_replaced_is_there_and_of_many_the_first_ones_and_the_last(tras
     assert check(trash.state) == []
 
 
-def test_mv_copies_out_of_it_and_removes_what_it_has_copied(trash):
+def test_mv_copies_out_of_the_trash_and_removes_the_source(trash):
     project = trash.directory(b"project")
     inode = trash.file(b"file", project)
     remove_all(trash, project)
@@ -187,7 +187,7 @@ def test_mv_copies_out_of_it_and_removes_what_it_has_copied(trash):
     assert trash.refused(meta.Unlink(found, b"none")) is Code.NO_ENTRY
 
 
-def test_each_hour_has_a_bin_that_is_emptied_little_by_little(trash, monkeypatch):
+def test_each_hour_has_a_directory_that_is_purged_incrementally(trash, monkeypatch):
     monkeypatch.setattr("tidefs.metaserver.state.tables.chunks.CHUNKS_DROPPED_MAX", 4)
     handles = []
     for day in range(2):
@@ -215,7 +215,7 @@ def test_each_hour_has_a_bin_that_is_emptied_little_by_little(trash, monkeypatch
     assert trash.state.totals.stored_bytes == 5 * CHUNK_BYTES
 
 
-def test_a_volume_can_keep_nothing_and_takes_its_trash_along(trash):
+def test_volume_can_disable_its_trash_and_trash_is_deleted_with_it(trash):
     volume = trash.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     file = trash.file(parent=volume)
     trash.do(meta.Unlink(volume, b"file"))
@@ -248,7 +248,7 @@ def test_a_wrong_count_is_found_and_corrected(trash):
     assert check(trash.state) == []
 
 
-def test_without_a_setting_nothing_is_kept(cluster):
+def test_nothing_is_retained_without_a_setting(cluster):
     file = cluster.file()
     cluster.do(meta.Unlink(1, b"file"))
     cluster.do(Reap([file]))

@@ -1,4 +1,4 @@
-"""Members of two releases apply the same log to the same bytes."""
+"""Members of two releases reach identical states from the same log."""
 
 import ast
 import os
@@ -50,7 +50,7 @@ sys.stdout.buffer.write(pack(digests))
 
 @pytest.fixture(scope="module")
 def first_release(tmp_path_factory):
-    """Applies packed entries in the first release: the digests after each."""
+    """Return a function that applies packed entries in the first release and prints each digest."""
     path = source.unpack(source.FIRST_RELEASE, tmp_path_factory.mktemp("released"))
 
     def run(entries):
@@ -66,7 +66,7 @@ def first_release(tmp_path_factory):
 
 
 def log_of_differences(cluster):
-    """What the versions do differently, and the rest of all that there is."""
+    """Build a log with the entries that the versions treat differently, and all other kinds."""
     busy_log(cluster)
     living, dead = cluster.session(b"1" * 16), cluster.session(b"2" * 16)
     cluster.apply(Unlink(1, b"nobody"), session=living, sequence=1)
@@ -89,7 +89,7 @@ def log_of_differences(cluster):
     return cluster.log
 
 
-def test_at_version_0_each_entry_does_what_it_does_in_the_first_release(new_cluster, first_release):
+def test_version_0_applies_each_entry_as_the_first_release_does(new_cluster, first_release):
     entries = log_of_differences(new_cluster(version=0))
     state = State(MemoryKeyValue())
     digests = []
@@ -101,7 +101,7 @@ def test_at_version_0_each_entry_does_what_it_does_in_the_first_release(new_clus
     assert unpack(done.stdout) == digests
 
 
-def test_who_does_not_know_the_version_stops_where_it_is_raised(new_cluster, first_release):
+def test_first_release_stops_at_the_entry_that_raises_the_version(new_cluster, first_release):
     cluster = new_cluster(version=0)
     proposals = Proposals(StoppedClock())
     proposals.waiting.append(Proposal(RaiseVersion(NEWEST), b"", OWN, None))
@@ -136,7 +136,7 @@ class StoppedClock:
         return 500 * 10**9
 
 
-def test_a_later_version_ends_this_release_too(cluster):
+def test_this_release_stops_at_a_later_version(cluster):
     later = Entry(cluster.index + 1, 1, 1, 0, 0, 0, RaiseVersion.METHOD, [NEWEST + 1], b"", 1)
     with pytest.raises(TideError, match="start the release") as caught:
         State(_copy(cluster.state.tables.kv)).apply(later)
@@ -156,8 +156,8 @@ def _copy(kv):
     return copy
 
 
-def test_numbers_that_members_agree_on_do_not_change():
-    """A new value gets a name of its own, and a cluster version from which on it counts."""
+def test_replicated_limits_do_not_change():
+    """A new value needs a new name, and a cluster version from which it applies."""
     agreed = {name: value for name, value in vars(replicated_limits).items() if name.isupper()}
     agreed = {name: value for name, value in agreed.items() if not name.startswith("_")}
     assert agreed == {
@@ -206,8 +206,8 @@ def test_numbers_that_members_agree_on_do_not_change():
     }
 
 
-def test_operations_decide_by_no_other_numbers():
-    """SESSION_LEASE_MS is told, and not kept."""
+def test_operations_depend_on_no_other_limits():
+    """SESSION_LEASE_MS is only returned in a reply, and not stored."""
     state = ROOT / "metaserver" / "state"
     paths = [path for space in ("operations", "tables") for path in (state / space).glob("*.py")]
     paths += [state / "locks" / f"{name}.py" for name in ("table", "wait_queue", "ranges")]

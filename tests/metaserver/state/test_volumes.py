@@ -35,7 +35,7 @@ from tidefs.metaserver.state.machine import State
 
 
 def volume(cluster, name="work", parent=ROOT, entry=None, **settings):
-    """A new one; the number of its root."""
+    """Create a volume and return the inode number of its root."""
     entry = name.encode() if entry is None else entry
     return cluster.do(CreateVolume(name, parent, entry, 0o750, 1, 2, Settings(**settings))).root
 
@@ -57,7 +57,7 @@ def chunked(cluster, inode, index, size, handle=None):
     return Commit(inode, size, None, [], [NewChunk(index, handle or index + 1, 1)], base, False)
 
 
-def test_a_volume_hangs_in_the_tree_and_counts_what_is_its_own(cluster):
+def test_volume_is_mounted_in_the_tree_and_counts_its_own_usage(cluster):
     outside = cluster.file(b"outside")
     work = volume(cluster, bytes_max=100)
     inside = cluster.file(b"inside", work)
@@ -91,7 +91,7 @@ def test_names_stay_within_their_volume(cluster):
     cluster.do(Link(unnamed, work, b"x"))
 
 
-def test_a_mount_point_stays_and_what_it_is_in_may_move(cluster):
+def test_mount_point_cannot_move_but_its_parent_can(cluster):
     above, other = cluster.directory(b"above"), cluster.directory(b"other")
     work = volume(cluster, parent=above)
     assert cluster.refused(RemoveDirectory(above, b"work")) is Code.IN_USE
@@ -229,12 +229,12 @@ def test_the_volume_with_the_root_has_a_quota_too(cluster):
 @pytest.mark.parametrize(
     "settings", [Settings(copies=10), Settings(bytes_max=-1), Settings(mode="a b")]
 )
-def test_settings_that_cannot_be(cluster, settings):
+def test_invalid_settings_are_refused(cluster, settings):
     assert cluster.refused(SetVolume(ROOT, settings)) is Code.INVALID
 
 
 @pytest.mark.parametrize("name", ["", "a/b", "-a", ".", "x" * 65, "a b"])
-def test_names_that_cannot_be(cluster, name):
+def test_invalid_names_are_refused(cluster, name):
     request = CreateVolume(name, 0, b"", 0o755, 0, 0, Settings())
     assert cluster.refused(request) is Code.INVALID
 
@@ -247,7 +247,7 @@ def test_two_volumes_of_one_name(cluster):
 
 
 def test_a_state_from_before_there_were_volumes(cluster):
-    """Records without the fields that volumes brought."""
+    """The records lack the fields that were added for volumes."""
     kv = cluster.state.tables.kv
     file = cluster.file(b"file")
     cluster.do(ReserveHandles(10))

@@ -1,5 +1,8 @@
-"""Any changes in volumes with quotas: what is used is always exact, and refused is only what would
-go beyond, as the same change shows where there is no quota."""
+"""Random changes in volumes with quotas.
+
+Usage is always exact. A change is refused only if it would exceed a quota, which the test verifies
+by applying the same change without quotas.
+"""
 
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -60,7 +63,7 @@ NEWCOMERS = st.sampled_from(
 
 
 class Machine(RuleBasedStateMachine):
-    """The volumes 2 and 3 are mounted in the root; others may come and go."""
+    """Volumes 2 and 3 are mounted in the root. Other volumes may be created and removed."""
 
     new_cluster = None
 
@@ -71,7 +74,7 @@ class Machine(RuleBasedStateMachine):
 
     @initialize(bytes_max=BYTES_MAX, inodes_max=st.integers(0, 8))
     def grow(self, bytes_max, inodes_max):
-        """A large file and room for a little more in each volume."""
+        """Give each volume a chunked file and a quota."""
         self.cluster.do(ReserveHandles(1000))
         chosen = Settings(bytes_max=bytes_max, inodes_max=inodes_max)
         for name in ("two", "three"):
@@ -98,7 +101,7 @@ class Machine(RuleBasedStateMachine):
                 assert not (grows and 0 < getattr(volume, most) < getattr(volume, use)), request
 
     def _goes_beyond(self, pairs, before):
-        """The last entry was refused: without quotas it takes a volume beyond its own."""
+        """Check that the refused last entry would exceed a quota if quotas were not enforced."""
         kv = MemoryKeyValue()
         for key, value in pairs:
             kv.put(key, value)
@@ -116,7 +119,7 @@ class Machine(RuleBasedStateMachine):
         ), entry
 
     def some(self, place, *kinds):
-        """An inode's number: of one of the kinds, in a volume that changes with ``place``."""
+        """Return the number of an inode of one of ``kinds``, in a volume selected by ``place``."""
         inodes = [inode for inode in self.cluster.state.tables.inodes.all() if inode.kind in kinds]
         near = [inode for inode in inodes if inode.volume == VOLUMES[place % 3]]
         chosen = near or inodes or [self.cluster.state.tables.inodes.require(1)]
@@ -156,7 +159,7 @@ class Machine(RuleBasedStateMachine):
 
     @rule(inode=PLACES, source=PLACES, size=SIZES, end=st.sampled_from([1, 50, CHUNK_BYTES]))
     def publish(self, inode, source, size, end):
-        """From a file that is made for it, empty, with little in it, or much."""
+        """Publish from a new staging file that is empty, small or large."""
         target = self.cluster.state.tables.inodes.require(self.file(inode))
         if target.number == 1:
             return
