@@ -1,4 +1,4 @@
-"""A state to try things on: formatted, with one session, checked after every test."""
+"""Fixtures for a formatted state with one session, which is checked after every test."""
 
 import pytest
 from tidefs.fs.attributes import Kind
@@ -16,7 +16,7 @@ SECOND = 1_000_000_000
 
 
 class Cluster:
-    """A state, and the leader that stamps entries for it. One second passes with each entry."""
+    """A state, and a stand-in leader that stamps its entries. Each entry takes one second."""
 
     def __init__(self, version=NEWEST):
         self.state = State(MemoryKeyValue())
@@ -34,11 +34,11 @@ class Cluster:
         return (1_000 + self.index + round(self.days * 24 * 3_600)) * SECOND
 
     def pass_days(self, days):
-        """Nothing happens for so long."""
+        """Advance the clock without applying an entry."""
         self.days += days
 
     def apply(self, request, payload=b"", *, session=0, slot=0, sequence=0):
-        """Apply a request as the next entry; its reply, error or not."""
+        """Apply a request as the next entry and return the reply, which may be an error."""
         self.index += 1
         fields = unpack(pack(request))
         return self.apply_entry(
@@ -77,14 +77,17 @@ class Cluster:
         assert self.state.digest() == before, "a precheck changes nothing"
 
     def do(self, request, payload=b""):
-        """Apply what must succeed."""
+        """Apply a request that must succeed."""
         reply = self.apply(request, payload)
         if isinstance(reply, TideError):
             raise reply
         return reply
 
     def refused(self, request, payload=b""):
-        """Apply what must fail; the code. The state is as before, but for its applied index."""
+        """Apply a request that must fail and return the error code.
+
+        The state must be unchanged, except for its applied index.
+        """
         before = self.everything()
         reply = self.apply(request, payload)
         assert isinstance(reply, TideError), reply
@@ -94,7 +97,7 @@ class Cluster:
         return reply.code
 
     def everything(self):
-        """All pairs of the store but the totals' and the slots'."""
+        """Return all key-value pairs of the store except the totals and the slots."""
         return [pair for pair in self.state.tables.kv.scan(b"") if pair[0][:1] not in (b"T", b"r")]
 
     def session(self, nonce=b"n" * 16):
@@ -107,7 +110,7 @@ class Cluster:
         return self.do(MakeDirectory(parent, name, mode, 1, 2)).attributes.inode
 
     def check_twin(self):
-        """The same entries, applied by another member, give the same bytes."""
+        """Check that another member reaches an identical state from the same entries."""
         twin = State(MemoryKeyValue())
         for entry in self.log:
             twin.apply(entry)
@@ -116,7 +119,7 @@ class Cluster:
 
 @pytest.fixture
 def new_cluster():
-    """What makes one, for tests that need many."""
+    """A cluster factory, for tests that need several clusters."""
     return Cluster
 
 

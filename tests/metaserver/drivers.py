@@ -1,4 +1,4 @@
-"""Drivers over disks that forget: alone, or several that hear each other."""
+"""Drivers on fake disks that lose unsynced data: a single driver, or a connected group."""
 
 import trio
 from tidefs.fs.messages.locations import ServerAddress
@@ -20,7 +20,7 @@ SEGMENT_BYTES = 64 * 1024
 
 
 class FakeClock:
-    """The wall clock is what a test says, the other one trio's."""
+    """A wall clock that the test sets, and trio's monotonic clock."""
 
     def __init__(self):
         self.wall = 1_000
@@ -48,7 +48,7 @@ def config_of(server: int, **options) -> MetaserverConfig:
 
 
 async def start_one(disk, clock, *, server=1, stores=None, founders=None) -> Driver:
-    """What a disk holds, as a driver that does not run yet; by default alone in its group."""
+    """Recover a driver from a disk without running it. The default group has one member."""
     config = config_of(server, log_segment=Size(9 << 20))
     stores = stores or MemoryStores(disk)
     recovered = await recover(disk, stores, "cluster", segment_bytes=SEGMENT_BYTES)
@@ -61,9 +61,10 @@ async def start_one(disk, clock, *, server=1, stores=None, founders=None) -> Dri
 
 
 class Members:
-    """A group whose messages arrive at once, or not at all. For the virtual clock.
+    """A group for the virtual clock, whose messages arrive at once or not at all.
 
-    ``cut`` has the pairs (from, to) between which nothing arrives, ``alive`` who runs.
+    ``cut`` holds the (sender, receiver) pairs whose messages are dropped, and ``drivers`` the
+    running members.
     """
 
     def __init__(self, nursery: trio.Nursery, count: int):
@@ -91,7 +92,7 @@ class Members:
             await driver.run(self.send)
 
     def stop(self, server: int, *, crash: bool = True) -> None:
-        """Its process ends, and with it, unless it is only killed, what was not synced."""
+        """Stop a member. Unsynced data is lost if ``crash`` is true."""
         self._scopes.pop(server).cancel()
         del self.drivers[server]
         disk = self.disks[server]
@@ -112,7 +113,7 @@ class Members:
         self.cut.clear()
 
     async def leader(self, *, but: int = 0) -> Driver:
-        """Whoever leads first, of those that run."""
+        """Return the first running member that becomes leader."""
         found = []
 
         async def wait(driver, scope):
@@ -135,7 +136,7 @@ class Members:
         return [one for one in self.drivers.values() if one is not driver]
 
     async def settle(self) -> None:
-        """Until all that run have applied the same."""
+        """Wait until all running members have applied the same entries."""
         await until(lambda: len({self._reach(driver) for driver in self.drivers.values()}) == 1)
         digests = {driver.state.digest() for driver in self.drivers.values()}
         assert len(digests) == 1
@@ -145,7 +146,7 @@ class Members:
 
 
 async def formatted(members: Members) -> Driver:
-    """The leader of a group whose cluster has its id."""
+    """Start the group, format the cluster and return the leader."""
     await members.start()
     leader = await members.leader()
     await leader.perform(FormatCluster("cluster", 1, 0o755, 0, 0))

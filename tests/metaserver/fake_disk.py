@@ -1,4 +1,4 @@
-"""A disk in memory that forgets what was not synced, and can be full or broken."""
+"""An in-memory disk that loses unsynced data in a crash, and can be full or broken."""
 
 from collections.abc import Sequence
 
@@ -17,7 +17,7 @@ class _Node:
 
 
 class FakeDisk:
-    """Names below one directory. ``capacity_bytes`` can be lowered at any time."""
+    """The files below one directory. ``capacity_bytes`` can be lowered at any time."""
 
     def __init__(self, capacity_bytes: int = 1 << 40):
         self.capacity_bytes = capacity_bytes
@@ -27,10 +27,10 @@ class FakeDisk:
         self.boot = "boot-1"
         self.syncs: list[str] = []
         self.sync_gate: trio.Event | None = None
-        """While set and not set off: syncs wait for it."""
+        """If not None, syncs block until this event is set."""
         self.on_sync = lambda path: None
         self.reserved_bytes = 0
-        """Of somebody else's."""
+        """Space used by other programs."""
 
     # --- the port
 
@@ -95,7 +95,7 @@ class FakeDisk:
         return self.reserved_bytes + sum(len(node.data) for node in self.files.values())
 
     def crash(self) -> "FakeDisk":
-        """What a machine finds after it lost power."""
+        """Return the disk as it is after a power failure."""
         after = FakeDisk(self.capacity_bytes)
         after.boot = self.boot + "+"
         after.directories = set(self.directories)
@@ -106,7 +106,7 @@ class FakeDisk:
         return after
 
     def kill(self) -> "FakeDisk":
-        """What the next process finds when this one was killed."""
+        """Return the disk as the next process finds it after this process is killed."""
         after = FakeDisk(self.capacity_bytes)
         after.boot = self.boot
         after.directories = set(self.directories)
@@ -150,11 +150,11 @@ class FakeFile:
         self._node.synced = bytes(self._node.data)
 
     def sync_nowait(self) -> bool:
-        """This device is never that fast."""
+        """Return False: this device never syncs without blocking."""
         return False
 
     def drop_cached(self) -> None:
-        """What is in memory is what the device has."""
+        """Do nothing: the fake has no cache that could differ from the device."""
 
     def size(self) -> int:
         return len(self._node.data)

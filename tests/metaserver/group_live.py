@@ -25,8 +25,10 @@ EPOCH_NS = time.time_ns() - PatientClock().monotonic_ns()
 
 
 class SetClock(PatientClock):
-    """Those of a machine that may have slept, and whose time of day may be wrong. That one, too,
-    stands still while this process does."""
+    """The clocks of a machine that may have been suspended and whose wall clock may be wrong.
+
+    The wall clock also stops while this process is stalled.
+    """
 
     ahead_ns = 0
     slept_ns = 0
@@ -39,7 +41,7 @@ class SetClock(PatientClock):
 
 
 class Member(Metaserver):
-    """One of the group. Its disk outlives it."""
+    """A member of the group. Its disk survives restarts."""
 
     def __init__(self, directory, server, founders, nursery, **options):
         super().__init__(
@@ -53,7 +55,7 @@ class Member(Metaserver):
                 for n in founders
             ],
             raft_heartbeat=Duration(20),
-            election_timeout=Duration(300),  # a busy machine may take long for each step
+            election_timeout=Duration(300),  # each step can be slow on a busy machine
             session_lease=Duration(5_000),
             **options,
         )
@@ -82,7 +84,7 @@ class Member(Metaserver):
         await super().stop(crash=crash)
 
     async def ask(self, request, timeout_ms=20_000):
-        """Ask it something on a connection of its own."""
+        """Send a request to this member on a new connection."""
         peer = await self.connect()
         try:
             return await peer.call(request, timeout_ms=timeout_ms)
@@ -93,13 +95,14 @@ class Member(Metaserver):
         return await self.tell(raft.GetMember())
 
     async def tell(self, request):
-        """Ask it something of itself, which it answers whoever leads."""
+        """Send a request about the member itself, which it answers in any role."""
         while True:
             try:
                 return await self.ask(request)
             except TideError as error:
                 if error.code is not Code.DISCONNECTED:
-                    raise  # else it has just stopped to lead, and closed its connections
+                    # DISCONNECTED: the member has just stepped down and closed its connections
+                    raise
 
 
 def address_of(directory, server):
@@ -107,7 +110,7 @@ def address_of(directory, server):
 
 
 class LiveGroup:
-    """Its members by number; the first ``count`` found it."""
+    """A group with its members by number. The first ``count`` members are the founders."""
 
     def __init__(self, directory, nursery, count, **options):
         self.directory = directory
@@ -126,7 +129,7 @@ class LiveGroup:
         return self
 
     async def newcomer(self, server):
-        """A further member that waits to be added."""
+        """Start another member, which waits to be added to the group."""
         self.members[server] = member = self._member(server)
         await member.format(join=True)
         return await member.start()
@@ -138,7 +141,7 @@ class LiveGroup:
         return [other for other in self.up() if other is not member]
 
     async def leader(self):
-        """Who leads, as soon as somebody does and serves."""
+        """Wait until a leader serves requests, and return it."""
         with trio.fail_after(TIMEOUT_S):
             for pause_ms in itertools.chain([0, 1, 5], itertools.repeat(10)):
                 await trio.sleep(pause_ms / 1000)
@@ -155,7 +158,7 @@ class LiveGroup:
         raise AssertionError
 
     async def agree(self):
-        """Wait until all that are up have applied the same, and its digest is the same."""
+        """Wait until all running members have the same applied index, and compare their digests."""
         with trio.fail_after(TIMEOUT_S):
             while True:
                 found = [await member.tell(raft.GetDigest()) for member in self.up()]
@@ -165,7 +168,7 @@ class LiveGroup:
                 await trio.sleep(0.01)
 
     async def ask_leader(self, request, timeout_ms=15_000):
-        """As a command does it: whoever leads, as often as needed."""
+        """Send a request to the current leader and retry as needed, as a command does."""
         with trio.fail_after(TIMEOUT_S):
             while True:
                 leader = await self.leader()
@@ -177,7 +180,7 @@ class LiveGroup:
                 await trio.sleep(0.01)
 
     async def hand_over(self, to=None):
-        """Have another one lead, asked again when it has not taken over in time; the new leader."""
+        """Transfer the leadership, retrying after a timeout, and return the new leader."""
         leader = before = await self.leader()
         with trio.fail_after(TIMEOUT_S):
             while leader is not to if to else leader is before:
@@ -196,7 +199,7 @@ class LiveGroup:
 
 
 class GroupClient:
-    """A session that goes on at the next leader, and sends again what was not answered."""
+    """A session that resumes at the next leader and resends unanswered requests."""
 
     def __init__(self, group):
         self.group = group
@@ -210,7 +213,7 @@ class GroupClient:
         self.session = opened.session
 
     async def call(self, request, mutation=None):
-        """The answer of whoever leads, for as long as it takes."""
+        """Return the current leader's reply, retrying until there is one."""
         with trio.fail_after(TIMEOUT_S):
             while True:
                 try:

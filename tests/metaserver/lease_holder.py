@@ -1,4 +1,4 @@
-"""A session that wants promises, and what it makes of recalls is what a test says."""
+"""A session that requests leases and handles recalls as the test directs."""
 
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
@@ -9,14 +9,14 @@ from .live import Client
 
 
 class LeaseHolder(Client):
-    """Believes what was promised until it is recalled; answers at once, or later, or never."""
+    """Caches leased inodes until they are recalled. Answers recalls at once, later or never."""
 
     def __init__(self, server):
         super().__init__(server)
         self.recalled = []
-        """The inodes of each Recall, in their order."""
+        """The inodes of each Recall, in order of arrival."""
         self.believed = {}
-        """Inode to the ``change`` that was promised."""
+        """The cached ``change`` of each leased inode."""
         self.holds_back = False
         self.held_back = []
         self.fails = False
@@ -56,14 +56,14 @@ class LeaseHolder(Client):
         incoming.reply(Done())
 
     def answer_all(self):
-        """What was held back, and from now on at once."""
+        """Answer the deferred recalls, and answer further recalls at once."""
         self.holds_back = False
         held_back, self.held_back = self.held_back, []
         for incoming in held_back:
             self.answer(incoming)
 
     async def leased(self, inode):
-        """Ask for an inode, and have it promised."""
+        """Get the attributes of an inode, and assert that they come with a lease."""
         node = await self.call(meta.GetAttributes(inode))
         assert node.leased
         return node.attributes

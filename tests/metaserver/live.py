@@ -1,4 +1,4 @@
-"""A metaserver in this process, and clients and chunkservers that are only what a test says."""
+"""An in-process metaserver, with fake clients and chunkservers that the test controls."""
 
 import dataclasses
 import itertools
@@ -30,14 +30,14 @@ assert HANDLES_PER_RESERVATION > 1000
 
 
 class Metaserver:
-    """Its disk outlives it: ``stop`` and ``start`` again."""
+    """A metaserver whose disk survives ``stop`` and ``start``."""
 
     def __init__(self, directory, nursery, **options):
         self.address = f"unix:{directory}/meta.sock"
         self.nursery = nursery
         self.disk = FakeDisk()
         self.access = None
-        """The files of a cluster that only machines with access may use."""
+        """The access files of a secured cluster."""
         self.config = MetaserverConfig(
             **{
                 "cluster": CLUSTER,
@@ -57,7 +57,7 @@ class Metaserver:
         self._stopped = trio.Event()
 
     async def start(self):
-        """Formatted if it is not yet, for a group of one."""
+        """Start the server. An unformatted disk is first formatted for a single-member group."""
         if not self.disk.exists(IDENTITY):
             identity = Identity(CLUSTER, "metaserver", self.config.server)
             await format_directory(self.disk, identity, "data", self.config.founders("test"))
@@ -77,14 +77,14 @@ class Metaserver:
         return Ports(PatientClock(), RealRandomness(), self.disk, RealNetwork())
 
     async def stop(self, *, crash=False):
-        """End it; with ``crash``, what was not synced is gone."""
+        """Stop the server. With ``crash``, unsynced data is lost."""
         disk = self.disk.crash() if crash else self.disk.kill()
         self._scope.cancel()
         await self._stopped.wait()
         self.disk = disk
 
     async def connect(self, handler=no_requests, role="client", server=0):
-        """A connection without a session."""
+        """Open a connection without a session."""
         hello = Identity("", role, server).hello()
         return await connect(self.ports(), self.address, hello, handler, self.nursery)
 
@@ -143,7 +143,7 @@ class FakeReplica:
 
 
 class FakeChunkserver:
-    """Answers as a chunkserver would, without bytes."""
+    """Replies like a chunkserver, but stores no data."""
 
     def __init__(
         self, server: Metaserver, number: int, host: str = "", labels: tuple[str, ...] = ()
@@ -157,7 +157,7 @@ class FakeChunkserver:
         self.asked: list[object] = []
         self.failing: set[type] = set()
         self.unheard: set[type] = set()
-        """What it does, and fails to say so."""
+        """Request types that are executed, but whose replies are lost."""
         self.gate: trio.Event | None = None
         self.silent = False
         self.peer = None
@@ -193,7 +193,7 @@ class FakeChunkserver:
         self.peer.close("stopped")
 
     def write(self, place):
-        """What a client's first write does."""
+        """Create the replica, as a client's first write does."""
         self.chunks.setdefault(place.handle, FakeReplica(place.version))
 
     def _handle(self, incoming):
@@ -237,7 +237,7 @@ class FakeChunkserver:
 
 
 TIMEOUT_S = 60
-"""Only a test that fails takes so long."""
+"""Only a failing test reaches this timeout."""
 
 
 async def until(condition):
@@ -252,7 +252,7 @@ async def until(condition):
 
 
 async def eventually(condition):
-    """As ``until``, for a condition that must be asked for."""
+    """Like ``until``, for an asynchronous condition."""
     with trio.fail_after(TIMEOUT_S):
         for pause_ms in itertools.chain([0, 1, 2, 5], itertools.repeat(10)):
             if await condition():

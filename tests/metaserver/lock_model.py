@@ -1,7 +1,7 @@
-"""What locks are, byte by byte: for each owner and byte a mode, and one queue for everything.
+"""A reference model of locks: a mode for each owner and byte, and one global queue.
 
-Made to be obvious, not fast: every question is answered by looking at everything. A file has a
-dozen bytes and one last cell, which is all the rest of it.
+The model is simple rather than fast: every query scans all the state. A file has twelve bytes and a
+last cell that represents the rest of the file.
 """
 
 import dataclasses
@@ -31,7 +31,7 @@ class Cell:
 
 @dataclasses.dataclass(frozen=True)
 class Wish:
-    """``place``: (inode, kind); ``owner``: (session, owner)."""
+    """A lock request. ``place`` is (inode, kind), and ``owner`` is (session, owner)."""
 
     place: tuple
     owner: tuple
@@ -62,7 +62,7 @@ class LockModel:
         self.index = index
         self.granted = []
 
-    # --- who is in whose way
+    # --- conflicts
 
     def holders_against(self, wish):
         return {
@@ -85,7 +85,11 @@ class LockModel:
         ]
 
     def edges(self, older_than):
-        """(who waits, for whom), by what is held, and of the older ones by the queue too."""
+        """Return the wait-for edges as (waiter, blocker).
+
+        All requests wait for conflicting holders. Requests with a ticket below ``older_than`` also
+        wait for conflicting requests ahead in the queue.
+        """
         found = set()
         for wish in self.queue:
             found |= {(wish.who, other) for other in self.holders_against(wish)}
@@ -109,7 +113,7 @@ class LockModel:
     # --- requests
 
     def set_lock(self, wish, *, wait):
-        """What is answered: ("held", token, after_loss) or ("waits", ticket)."""
+        """Return the reply: ("held", token, after_loss) or ("waits", ticket)."""
         kind = wish.place[1]
         own = self.held.get((wish.place, wish.owner), {})
         now = [own.get(number) for number in wish.cells]
@@ -138,7 +142,7 @@ class LockModel:
         self.settle()
 
     def withdraw(self, inode, session, ticket):
-        """The tokens of what is held under this ticket; none: it waits no longer."""
+        """Withdraw a waiting request. If it was granted, return the tokens of its locks."""
         for wish in self.queue:
             if (wish.place[0], wish.owner[0], wish.ticket) == (inode, session, ticket):
                 self.queue.remove(wish)
@@ -180,7 +184,7 @@ class LockModel:
 
     @staticmethod
     def unite(own):
-        """What lies side by side, in one mode and of one ticket, is one lock."""
+        """Merge adjacent cells with the same mode and ticket into one lock."""
         numbers = sorted(own)
         runs = []
         for number in numbers:
@@ -197,7 +201,7 @@ class LockModel:
                 own[number] = dataclasses.replace(own[number], token=token, after_loss=after_loss)
 
     def settle(self):
-        """Whoever can have what he waits for, anywhere, has it; the oldest first."""
+        """Grant every waiting request that can be granted, on any file, oldest first."""
         while True:
             wish = next((one for one in self.queue if self.may_have(one)), None)
             if wish is None:
@@ -206,10 +210,10 @@ class LockModel:
             self.grant(wish)
             self.granted.append((wish.owner[0], wish.ticket, self.index))
 
-    # --- what must hold
+    # --- invariants
 
     def circles(self):
-        """Owners that wait for themselves, by what is held and by the queue as it counts."""
+        """Return the owners in a wait-for cycle, through held locks and effective queue order."""
         edges = self.edges(0)
         for wish in self.queue:
             of_older = self.edges(wish.ticket)
@@ -221,7 +225,7 @@ class LockModel:
         return {who for who, _ in edges if who in reached(edges, who)}
 
     def together(self):
-        """Pairs of owners that hold what excludes each other."""
+        """Return the pairs of owners that hold conflicting locks."""
         return [
             (one, other, number)
             for (one, cells), (other, others) in itertools.combinations(self.held.items(), 2)
@@ -232,7 +236,7 @@ class LockModel:
 
 
 def reached(edges, start):
-    """Everything that can be reached from ``start`` in one step or more."""
+    """Return all nodes that are reachable from ``start`` in one or more steps."""
     found = set()
     todo = [start]
     while todo:

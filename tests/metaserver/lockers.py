@@ -1,4 +1,4 @@
-"""Owners of locks on a state, as a test wants to speak of them."""
+"""Test helpers that act as lock owners on a state."""
 
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
@@ -8,7 +8,7 @@ from tidefs.metaserver.state.locks.queries import blocking_lock, list_locks, ses
 
 SHARED, EXCLUSIVE = False, True
 QueryLock = TestLock
-"""A name that pytest does not take for a test."""
+"""An alias that pytest does not collect as a test."""
 
 
 class Process:
@@ -22,19 +22,19 @@ class Process:
         self.owner = owner
 
     def apply(self, request):
-        """The reply, error or not."""
+        """Apply a request and return the reply, which may be an error."""
         Process.sequence += 1
         return self.cluster.apply(
             request, session=self.session, slot=self.owner % 64, sequence=Process.sequence
         )
 
     def ask(self, request):
-        """The reply, or the code of the error."""
+        """Apply a request and return the reply or the error code."""
         reply = self.apply(request)
         return reply.code if isinstance(reply, TideError) else reply
 
     def lock(self, inode, exclusive, start=0, end=LOCK_END, *, wait=False, kind=LockKind.RANGE):
-        """ "held", or the ticket under which it waits, or the code of an error."""
+        """Return "held", the ticket of the waiting request, or an error code."""
         request = SetLock(inode, kind, self.owner, exclusive, start, end, wait, 40 + self.owner)
         self.answer = reply = self.ask(request)
         if not isinstance(reply, LockAnswer):
@@ -45,7 +45,7 @@ class Process:
         return self.lock(inode, exclusive, wait=wait, kind=LockKind.WHOLE)
 
     def unlock(self, inode, start=0, end=LOCK_END, *, kind=LockKind.RANGE):
-        """Whoever was granted something by that: (session, ticket)."""
+        """Unlock, and return (session, ticket) of each request that is granted as a result."""
         reply = self.apply(Unlock(inode, kind, self.owner, start, end))
         assert not isinstance(reply, TideError), reply
         return granted(self.cluster)
@@ -57,7 +57,7 @@ class Process:
         return self.apply(Withdraw(inode, ticket))
 
     def test(self, inode, exclusive, start=0, end=LOCK_END, *, kind=LockKind.RANGE):
-        """(exclusive, start, end, pid) of what is in the way, or None."""
+        """Return (exclusive, start, end, pid) of the conflicting lock, or None."""
         request = QueryLock(self.session, inode, kind, self.owner, exclusive, start, end)
         found = blocking_lock(self.cluster.state.tables, request).locks
         if not found:
@@ -65,7 +65,7 @@ class Process:
         return found[0].exclusive, found[0].start, found[0].end, found[0].pid
 
     def held(self, inode, *, kind=LockKind.RANGE):
-        """(exclusive, start, end) of what it holds."""
+        """Return (exclusive, start, end) of each lock that this owner holds."""
         return [
             (lock.exclusive, lock.start, lock.end)
             for lock in list_locks(self.cluster.state.tables, inode, 0, 100).locks
@@ -78,7 +78,7 @@ class Process:
 
 
 def granted(cluster):
-    """(session, ticket) of whoever was granted something by the last entry; tokens are its own."""
+    """Return (session, ticket) of each grant of the last entry, whose index must be the token."""
     found = []
     for effect in cluster.effects:
         if isinstance(effect, LocksGranted):

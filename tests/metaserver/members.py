@@ -1,4 +1,4 @@
-"""Members of a group for tests: what each hears, over sockets of this machine."""
+"""Test members that record the messages they receive over local sockets."""
 
 from contextlib import asynccontextmanager
 
@@ -24,7 +24,7 @@ def place(server, *addresses):
 
 
 class TestMember:
-    """One member: a listener and a group, and nothing behind them."""
+    """A member that consists only of a listener and a transport."""
 
     __test__ = False
 
@@ -37,7 +37,7 @@ class TestMember:
         self.heard = []
         self.peers = []
         self.others = {}
-        """What else is asked: request type -> handler."""
+        """Handlers for other requests, by request type."""
 
     @property
     def place(self):
@@ -52,7 +52,7 @@ class TestMember:
         return self.others[type(incoming.request)](incoming)
 
     def deliver(self, envelope):
-        """What it hears on a connection that it has opened itself."""
+        """Record a message received on an outgoing connection."""
         self.heard.append(envelope)
 
     def messages(self):
@@ -60,7 +60,7 @@ class TestMember:
 
     @asynccontextmanager
     async def living(self):
-        """Until the block ends, as if the process was killed then."""
+        """Run the member until the block ends, then stop it as if its process were killed."""
         async with trio.open_nursery() as nursery:
             listener = await self.ports.network.listen(self.address)
             self.group = Transport(self.ports, self.identity, self.directory, self.deliver, nursery)
@@ -82,7 +82,8 @@ class TestMember:
 
 
 def members_of(directory, count):
-    """So many members below a directory for their sockets, each told of all."""
+    """Return ``count`` members with sockets in ``directory``, each configured with all
+    addresses."""
     places = [place(n, f"unix:{directory}/{n}.sock") for n in range(1, count + 1)]
     return [TestMember(one.server, one.addresses[0], places) for one in places]
 
@@ -90,4 +91,5 @@ def members_of(directory, count):
 async def until(condition):
     with trio.fail_after(60):
         while not condition():  # noqa: ASYNC110
-            await trio.sleep(0.001)  # also where time is virtual, and passes only while all wait
+            # also works with virtual time, which advances only while all tasks wait
+            await trio.sleep(0.001)

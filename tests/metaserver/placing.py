@@ -1,4 +1,4 @@
-"""What tests of layouts and grants have in common: chunkservers that hold what the test says."""
+"""Helpers for tests of layouts and grants, with fake chunkservers."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -22,7 +22,7 @@ async def refused(code: Code, awaitable) -> TideError:
 
 
 def write(servers, place):
-    """A client's first write reaches every replica of a layout."""
+    """Simulate a client's first write on every replica of a layout."""
     numbers = {replica.server for replica in place.replicas}
     for one in servers:
         if one.number in numbers:
@@ -30,7 +30,7 @@ def write(servers, place):
 
 
 async def written_file(server, servers, size=1 * MIB):
-    """A client, a file with one committed chunk, and its layout."""
+    """Return a client, a file with one committed chunk, and the chunk's location."""
     client = await server.client()
     inode = await client.create("file")
     (place,) = await client.layout(inode, write=True)
@@ -48,7 +48,7 @@ def numbers(place):
 
 
 async def again(server, one):
-    """The same chunkserver connects again."""
+    """Reconnect a chunkserver with the same chunks."""
     found = FakeChunkserver(server, one.number, one.place.host)
     found.chunks = one.chunks
     return await found.start()

@@ -20,11 +20,11 @@ from tidefs.tests.metaserver.members import TestMember, until
 CLUSTER = "cluster"
 SEGMENT_BYTES = 64 * 1024
 ELECTION_MS = 600
-"""Long enough for a machine that does much else."""
+"""Long enough for a heavily loaded machine."""
 
 
 class Member(TestMember):
-    """A member with a driver. ``stop`` ends its life as if the process was killed."""
+    """A member with a driver. ``stop`` ends it as if its process were killed."""
 
     def __init__(self, server, address, founders, nursery, *, election_ms=ELECTION_MS, ports=None):
         super().__init__(server, address, founders, cluster=CLUSTER, ports=ports)
@@ -96,7 +96,7 @@ class Member(TestMember):
         self.group.send(envelopes)
 
     async def make_checkpoint(self):
-        """And keep nothing of the log that is in it."""
+        """Create a checkpoint and drop all log entries that it covers."""
         totals = self.driver.state.totals
         await self.checkpoints.make(self.driver.store, totals.applied_index, totals.applied_term)
         self.driver.drop_log_before(totals.applied_index + 1)
@@ -112,7 +112,7 @@ class Member(TestMember):
 
 
 async def started(*members):
-    """The one of them that leads and serves."""
+    """Start the members and return the leader once it serves requests."""
     for member in members:
         await member.start()
     return await leader_of(*members)
@@ -134,7 +134,7 @@ async def leader_of(*members):
 
 
 async def fill(leader, count, prefix="d", size_bytes=0):
-    """So many directories, made by ``leader``."""
+    """Create ``count`` directories through ``leader``."""
     if not leader.driver.state.totals.cluster:
         await leader.driver.perform(FormatCluster(CLUSTER, 1, 0o755, 0, 0))
     for number in range(count):
@@ -146,7 +146,7 @@ async def fill(leader, count, prefix="d", size_bytes=0):
 
 
 async def agree(*members):
-    """All have applied the same, and have the same state."""
+    """Wait until all members have the same applied index, and compare their states."""
     await until(lambda: len({m.driver.state.totals.applied_index for m in members}) == 1)
     digests = {await member.driver.store.digest() for member in members}
     assert len(digests) == 1

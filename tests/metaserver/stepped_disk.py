@@ -1,4 +1,4 @@
-"""A disk that forgets, and dies at one of its calls: for crashes at every step."""
+"""A disk that loses unsynced data and fails at a chosen call, to test a crash at every step."""
 
 import random
 
@@ -17,7 +17,7 @@ class Dice:
 
 
 class SteppedDisk(CrashDisk):
-    """Dies at its call number ``die_at`` (0: never)."""
+    """Fails at call number ``die_at`` (0 for never)."""
 
     def __init__(self):
         super().__init__(Dice(0))
@@ -31,7 +31,7 @@ class SteppedDisk(CrashDisk):
         super().check_alive()
 
     def fail(self, seed: object, *, crash: bool) -> None:
-        """The machine loses power, or only the process has died."""
+        """Simulate a power failure if ``crash`` is true, and otherwise a killed process."""
         self.die_at = 0
         if crash:
             self.crash(Dice(seed))
@@ -40,7 +40,7 @@ class SteppedDisk(CrashDisk):
 
 
 def died(error: BaseException) -> bool:
-    """Whether it was the death of the disk, and what follows from it, and nothing else."""
+    """Return whether the error consists only of the disk's failure and resulting cancellations."""
     if isinstance(error, BaseExceptionGroup):
         return all(died(one) for one in error.exceptions)
     return isinstance(error, Died | trio.Cancelled)

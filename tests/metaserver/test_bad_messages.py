@@ -1,7 +1,7 @@
-"""What bad input gets from a member: refused in words, logged once, nothing harmed.
+"""A member refuses bad input with a reason, logs it once, and is not harmed.
 
-The member that is looked at is the second of three, with a driver and a disk. The first one, which
-leads, and the third one are only voices.
+The member under test is the second of three, with a driver and a disk. The first (the leader) and
+the third are stubs that only send messages.
 """
 
 import pytest
@@ -38,7 +38,7 @@ PATIENT_MS = 60_000
 
 @pytest.fixture
 async def member(tmp_path, nursery):
-    """It follows the leader, and has two records."""
+    """A member that follows the leader and has two records."""
     places = [place(n, f"unix:{tmp_path}/{n}") for n in (LEADER, MEMBER, OTHER)]
     member = Member(MEMBER, places[1].addresses[0], places, nursery, election_ms=PATIENT_MS)
     await member.start()
@@ -56,7 +56,7 @@ def noop(index, term=TERM):
 
 
 async def append(member, *records, previous=(0, 0), commit_index=0):
-    """The answer to an Append of the leader."""
+    """Send an Append as the leader and return the reply."""
     heard = member.leader.heard
     heard.clear()
     message = Append(TERM, *previous, commit_index, len(records), [])
@@ -66,7 +66,7 @@ async def append(member, *records, previous=(0, 0), commit_index=0):
 
 
 async def still_well(member):
-    """It follows the same leader in the same term, and takes the next record."""
+    """Check that the member has the same leader and term, and accepts the next record."""
     core, last_index = member.driver.core, member.last_index
     assert (core.term, core.leader) == (TERM, LEADER)
     assert core.role in (Role.FOLLOWER, Role.LEARNER)
@@ -84,7 +84,7 @@ async def speaking_as(member, server, run=7):
 
 
 async def tell(peer, *notices, payload=b""):
-    """Tell all of them, three times, and wait until they were heard."""
+    """Send all notices three times, and wait until the member has processed them."""
     for _ in range(3):
         for notice in notices:
             assert peer.notify(notice, [payload] if payload else ())
@@ -109,7 +109,7 @@ async def test_a_member_of_another_cluster(member, caplog):
 
 
 @pytest.mark.parametrize("term", [TERM_MAX + 1, (1 << 63) + 1, -1])
-async def test_a_term_that_cannot_be(member, caplog, term):
+async def test_invalid_term(member, caplog, term):
     kinds = (
         RequestVote(term, 1000, 1, False, False),
         VoteReply(term, False, True),
@@ -127,15 +127,15 @@ async def test_a_term_that_cannot_be(member, caplog, term):
         assert f"term {term}" in text
 
 
-async def test_an_append_behind_what_is_not_there(member, caplog):
-    """A hole is no fault of the sender's: the answer says where to go on."""
+async def test_append_after_a_gap_in_the_log(member, caplog):
+    """A gap is not an error of the sender: the reply says where to continue."""
     answer = await append(member, noop(51), previous=(50, TERM))
     assert not answer.accepted
     assert (answer.index, answer.hint_index, answer.hint_term) == (50, 2, TERM)
     assert member.last_index == 2
 
 
-async def test_an_append_from_who_does_not_lead(member, caplog):
+async def test_append_from_a_non_leader(member, caplog):
     peer = await speaking_as(member, OTHER)
     await tell(peer, Append(TERM, 2, TERM, 0, 1, [(TERM, 1, 0)]), Heartbeat(TERM, 0, 9))
     assert "has another leader" in said_once(caplog, "Append of 0000000000000003 is refused")
@@ -163,7 +163,7 @@ async def test_records_that_contradict_what_is_committed(member, caplog):
         ([(TERM, 7, 89)], b"x" * 89, "the unknown kind 7"),
     ],
 )
-async def test_an_append_whose_parts_do_not_fit(member, caplog, records, payload, words):
+async def test_append_with_inconsistent_records(member, caplog, records, payload, words):
     peer = await speaking_as(member, LEADER, member.leader.group._run)
     for _ in range(3):
         peer.notify(Append(TERM, 2, TERM, 0, len(records), records), [payload])
@@ -182,7 +182,7 @@ async def test_an_append_whose_parts_do_not_fit(member, caplog, records, payload
         (["five", 2, TERM, 0, 0, []], "Append: "),
     ],
 )
-async def test_an_append_of_another_shape(member, caplog, fields, words):
+async def test_malformed_append(member, caplog, fields, words):
     peer = await speaking_as(member, OTHER)
     for _ in range(3):
         peer._connection._put(encode((NOTICE, Append.METHOD, fields)))
@@ -190,7 +190,7 @@ async def test_an_append_of_another_shape(member, caplog, fields, words):
     assert "metaserver 0000000000000003" in said_once(caplog, words)
 
 
-async def test_a_stream_that_is_cut_off_or_flipped(member, caplog):
+async def test_truncated_or_corrupted_stream(member, caplog):
     for cut in (True, False):
         peer = await speaking_as(member, OTHER)
         frame = b"".join(encode((NOTICE, Append.METHOD, [TERM, 2, TERM, 0, 0, []]), [b"abcdef"]))
@@ -218,7 +218,7 @@ async def test_a_removed_member(member, caplog):
     )
     assert answer.accepted
     await until(lambda: member.group._addresses.was_removed(OTHER))
-    # On a connection that it has, consensus refuses it; on a new one, it is not even greeted.
+    # Consensus refuses the member on an existing connection. On a new one, the greeting fails.
     await tell(early, RequestVote(TERM + 9, 1000, TERM, False, False))
     assert "was removed" in said_once(caplog, "RequestVote of 0000000000000003 is refused")
     for _ in range(3):
@@ -229,7 +229,7 @@ async def test_a_removed_member(member, caplog):
     said_once(caplog, "metaserver 0000000000000003 was removed")
 
 
-async def test_one_with_the_same_id(member, caplog):
+async def test_peer_with_the_same_id(member, caplog):
     for _ in range(3):
         with pytest.raises(TideError) as caught:
             await speaking_as(member, MEMBER)
@@ -250,7 +250,7 @@ async def test_a_second_process_of_the_leader(member, caplog):
     said_once(caplog, "two processes claim to be metaserver 0000000000000001")
 
 
-async def test_a_client_that_speaks_like_a_member(member, caplog):
+async def test_client_that_sends_member_messages(member, caplog):
     hello = Identity(CLUSTER, "client", 0).hello()
     peer = await connect(member.ports, member.address, hello, no_requests, member.nursery)
     for _ in range(3):
@@ -266,7 +266,7 @@ async def test_a_client_that_speaks_like_a_member(member, caplog):
 
 
 async def offered(member, data, digest, server=LEADER):
-    """What a snapshot of that content and that checksum gets: the last answer."""
+    """Transfer a snapshot with this content and checksum, and return the last reply's offset."""
     peer = await speaking_as(member, server, member.leader.group._run if server == LEADER else 7)
     offer = OfferSnapshot(index=100, term=TERM, length=len(data), checksum=digest)
     assert (await peer.call(offer)).offset == 0
@@ -274,7 +274,7 @@ async def offered(member, data, digest, server=LEADER):
     return (await peer.call(piece, payload=[data])).offset
 
 
-async def test_a_snapshot_that_is_not_what_its_checksum_says(member, caplog):
+async def test_snapshot_with_a_wrong_checksum(member, caplog):
     assert await offered(member, b"not a state", 12345) == 0
     text = said_once(caplog, "discarded, and the transfer restarts")
     assert "metaserver 0000000000000001" in text
@@ -291,7 +291,7 @@ async def test_a_snapshot_that_holds_no_state(member, caplog):
     assert member.last_index == 2
 
 
-async def test_a_snapshot_from_who_does_not_lead(member, caplog):
+async def test_snapshot_from_a_non_leader(member, caplog):
     with pytest.raises(TideError) as caught:
         await offered(member, b"abc", checksum(b"abc"), server=OTHER)
     assert caught.value.code is Code.NOT_LEADER

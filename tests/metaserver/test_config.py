@@ -1,4 +1,4 @@
-"""What a configuration may say of the group, and in which words the rest is refused."""
+"""Valid configurations of the group, and the messages for invalid ones."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -58,7 +58,7 @@ def test_refusals_name_file_key_and_reason(text, words):
     assert words in detail
 
 
-def test_founders_are_an_odd_number_and_oneself_among_them():
+def test_founders_are_an_odd_number_and_include_this_server():
     def founders(text):
         return read(text).founders("file")
 

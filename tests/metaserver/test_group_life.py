@@ -1,4 +1,4 @@
-"""A group of metaservers at work: elected, served, killed, replaced; nothing promised is lost."""
+"""A running group: elections, service, crashes and replacements lose no acknowledged change."""
 
 import itertools
 
@@ -18,7 +18,7 @@ async def group(tmp_path, nursery):
     return await LiveGroup(tmp_path, nursery, 3).start()
 
 
-async def test_one_is_elected_and_serves(group):
+async def test_leader_is_elected_and_serves(group):
     leader = await group.leader()
     client = await group.client()
     await client.create("file")
@@ -42,7 +42,7 @@ async def test_a_group_of_one_leads_itself(tmp_path, nursery):
     assert (await member.status()).configuration.voters == [1]
 
 
-async def test_when_the_leader_dies_another_one_has_everything(group):
+async def test_next_leader_has_all_changes_after_a_leader_crash(group):
     client = await group.client()
     for number in range(6):
         await client.create(f"f{number}")
@@ -54,7 +54,7 @@ async def test_when_the_leader_dies_another_one_has_everything(group):
     await group.agree()
 
 
-async def test_everybody_loses_power_at_once(group):
+async def test_all_members_lose_power_at_once(group):
     client = await group.client()
     await client.create("before")
     for member in group.up():
@@ -66,7 +66,7 @@ async def test_everybody_loses_power_at_once(group):
     await group.agree()
 
 
-async def test_who_does_not_lead_says_who_does(group):
+async def test_follower_names_the_leader(group):
     leader = await group.leader()
     follower = group.others(leader)[0]
     with pytest.raises(TideError) as caught:
@@ -87,7 +87,7 @@ async def test_a_follower_answers_strong_reads(group):
     assert caught.value.code is Code.NO_ENTRY
 
 
-async def test_alone_it_answers_nothing_but_is_there(group):
+async def test_member_without_a_majority_runs_but_serves_nothing(group):
     leader = await group.leader()
     for other in group.others(leader):
         await other.stop()
@@ -98,14 +98,14 @@ async def test_alone_it_answers_nothing_but_is_there(group):
     await eventually(stepped_down)
     for request in (meta.Lookup(1, b"file"), meta.GetStatus(), raft.TransferLeadership(0)):
         code = Code.DISCONNECTED
-        while code is Code.DISCONNECTED:  # its last term may be ending just now
+        while code is Code.DISCONNECTED:  # the member's last term may be just ending
             with pytest.raises(TideError) as caught:
                 await leader.ask(request)
             code = caught.value.code
         assert code in (Code.NOT_LEADER, Code.UNAVAILABLE)
 
 
-async def test_who_was_away_catches_up(group):
+async def test_member_catches_up_after_downtime(group):
     client = await group.client()
     away = group.others(await group.leader())[0]
     await away.stop()
@@ -115,7 +115,7 @@ async def test_who_was_away_catches_up(group):
     await group.agree()
 
 
-async def test_who_was_away_for_long_gets_a_snapshot(tmp_path, nursery):
+async def test_member_gets_a_snapshot_after_long_downtime(tmp_path, nursery):
     group = LiveGroup(tmp_path, nursery, 3, checkpoint_entries=50, log_segment=Size(8_192))
     await group.start()
     client = await group.client()
@@ -142,7 +142,7 @@ async def test_who_was_away_for_long_gets_a_snapshot(tmp_path, nursery):
 # --- members -----------------------------------------------------------------------------------
 
 
-async def test_a_leader_tells_whom_it_serves_who_the_members_are_until_it_is_none_itself(group):
+async def test_leader_notifies_clients_of_membership_changes_until_it_is_removed(group):
     leader = await group.leader()
     told = []
     peer = await leader.connect(lambda incoming: told.append(incoming.request.status))
@@ -187,7 +187,7 @@ async def test_a_lost_disk_is_replaced_by_a_new_member(group):
     new = await group.newcomer(9)
     change = raft.ChangeMembers([new.place], [lost.server])
     await group.ask_leader(change)
-    await group.ask_leader(change)  # again: it is done already
+    await group.ask_leader(change)  # the retry has nothing to do
     await group.agree()
     status = await new.status()
     assert status.configuration.removed == [lost.server]
@@ -195,7 +195,7 @@ async def test_a_lost_disk_is_replaced_by_a_new_member(group):
     assert len(await client.names()) == 20
 
 
-async def test_changes_that_would_hurt_are_refused(group):
+async def test_harmful_membership_changes_are_refused(group):
     async def refused(add, remove):
         with pytest.raises(TideError) as caught:
             await (await group.leader()).ask(raft.ChangeMembers(add, remove))
@@ -220,7 +220,7 @@ async def test_changes_that_would_hurt_are_refused(group):
     assert f"{down.server:016x} on here is not" in error.detail
 
 
-async def test_a_learner_that_never_comes_up_can_be_taken_away(group):
+async def test_learner_that_never_starts_can_be_removed(group):
     places = [ServerAddress(n, "here", [f"unix:/nowhere/{n}"]) for n in (8, 9)]
     leader = await group.leader()
     peer = await leader.connect()
@@ -270,10 +270,10 @@ async def test_the_leader_can_remove_itself(group):
     assert await client.names() == {"file"}
 
 
-# --- what is told ------------------------------------------------------------------------------
+# --- status and metrics ---------------------------------------------------------------------------
 
 
-async def test_status_tells_of_each_member(group):
+async def test_status_reports_each_member(group):
     leader = await group.leader()
     status = await leader.ask(meta.GetStatus())
     states = {s.server: s.state for s in status.servers if s.role == "metaserver"}
@@ -304,7 +304,7 @@ async def test_metrics_have_names(group):
     assert sum(leaders) == 1
 
 
-async def test_it_is_ready_before_anybody_leads(tmp_path, nursery):
+async def test_member_is_ready_before_a_leader_is_elected(tmp_path, nursery):
     group = LiveGroup(tmp_path, nursery, 3)
     member = group.members[1]
     await member.format()
@@ -315,7 +315,7 @@ async def test_it_is_ready_before_anybody_leads(tmp_path, nursery):
     assert status.role in ("follower", "pre-candidate")
 
 
-# --- all of it at once -------------------------------------------------------------------------
+# --- everything combined --------------------------------------------------------------------------
 
 
 async def _keep_creating(client, prefix, created, stopping):

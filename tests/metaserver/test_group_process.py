@@ -1,4 +1,4 @@
-"""Three processes as a group: formatted, elected, killed, started again."""
+"""A group of three processes: formatting, elections, kills and restarts."""
 
 import itertools
 import signal
@@ -45,7 +45,7 @@ pytestmark = pytest.mark.timeout(400)
 
 
 class Processes:
-    """The members as processes; killed at the end."""
+    """The members as processes, which are killed at the end of the test."""
 
     nursery: trio.Nursery
 
@@ -70,7 +70,7 @@ class Processes:
         return [sys.executable, "-m", "tidefs.deploy", "metaserver", "--config", config, *more]
 
     def run(self, server, *more):
-        """To its end: exit code and all that it said."""
+        """Run the command to completion, and return its exit code and output."""
         done = subprocess.run(
             self.command(server, *more),
             capture_output=True,
@@ -113,7 +113,7 @@ class Processes:
             peer.close("asked")
 
     async def tell(self, server, request):
-        """Ask one something of itself, also when its connections end just now, with its term."""
+        """Query a member about itself, retrying if the end of its term closes the connection."""
         with trio.fail_after(TIMEOUT_S):
             while True:
                 try:
@@ -123,7 +123,7 @@ class Processes:
                         raise
 
     async def leader(self):
-        """Who leads and serves."""
+        """Return the id of the leader, once it serves requests."""
         with trio.fail_after(TIMEOUT_S):
             for server in itertools.cycle(list(self.running)):
                 try:
@@ -148,7 +148,7 @@ def group(tmp_path):
 
 
 class Caller:
-    """A session that goes on at whoever leads."""
+    """A session that resumes at the current leader."""
 
     def __init__(self, group):
         self.group = group
@@ -193,7 +193,7 @@ class Caller:
         return {entry.name.decode() for entry in listing.entries}
 
 
-async def test_a_killed_leader_is_followed_by_another_that_has_everything(group, nursery):
+async def test_successor_of_a_killed_leader_has_all_changes(group, nursery):
     group.nursery = nursery
     for server in SERVERS:
         assert group.run(server, "--format") == (0, "formatted\n")
@@ -224,10 +224,10 @@ async def test_a_killed_leader_is_followed_by_another_that_has_everything(group,
     assert len({one.digest for one in await agree()}) == 1
 
 
-async def test_a_leader_that_is_asked_to_end_hands_over(group, nursery):
+async def test_terminated_leader_hands_over(group, nursery):
     group.nursery = nursery
     for server in SERVERS:
-        group.configure(server, election_timeout="4s")  # so nobody stands unasked
+        group.configure(server, election_timeout="4s")  # so that no election starts by timeout
         group.run(server, "--format")
         await group.start(server)
     caller = Caller(group)

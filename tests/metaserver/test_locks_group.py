@@ -1,4 +1,4 @@
-"""Locks over real connections: granted by notice, and kept when the leader dies."""
+"""Locks over real connections: grants are notified, and locks survive a leader failure."""
 
 import pytest
 import trio
@@ -32,7 +32,7 @@ def given_back(inode, start=0, end=LOCK_END):
 
 
 class Listener:
-    """A session that hears what it was granted."""
+    """Records the grant notifications of a session."""
 
     def __init__(self):
         self.told = {}
@@ -49,7 +49,7 @@ class Listener:
 # --- one metaserver
 
 
-async def test_who_waits_is_told_on_its_sessions_connection(metaserver):
+async def test_waiter_is_notified_on_the_connection_of_its_session(metaserver):
     one, two = await metaserver.client(), await metaserver.client()
     heard = Listener()
     await heard.resume(two, metaserver)
@@ -78,7 +78,7 @@ async def test_waiting_costs_no_slot(metaserver):
     assert await two.create("other")
 
 
-async def test_what_would_block_leaves_no_entry(metaserver):
+async def test_request_that_would_block_adds_no_log_entry(metaserver):
     one, two = await metaserver.client(), await metaserver.client()
     inode = await one.create("file")
     await one.change(exclusive(inode))
@@ -89,8 +89,8 @@ async def test_what_would_block_leaves_no_entry(metaserver):
     assert (await one.call(raft.GetMember())).applied_index == before
 
 
-async def test_a_delayed_repetition_of_what_would_block_does_not_lock(metaserver):
-    """Exactly once holds for refusals as well: the client was told that it has no lock."""
+async def test_delayed_retry_of_a_request_that_would_block_does_not_lock(metaserver):
+    """Exactly-once also applies to refusals: the client has been told that it has no lock."""
     one, two = await metaserver.client(), await metaserver.client()
     inode = await one.create("file")
     await one.change(exclusive(inode))
@@ -118,7 +118,7 @@ async def test_a_repeated_conversion_that_failed_fails_again(metaserver):
     assert (await one.call(ListLocks(0, 0, 10))).locks == []
 
 
-async def test_a_repeated_lock_is_one(metaserver):
+async def test_retried_lock_is_granted_once(metaserver):
     one = await metaserver.client()
     inode = await one.create("file")
     first = await one.change(exclusive(inode), sequence=5)
@@ -196,8 +196,8 @@ async def test_locks_and_waits_outlive_their_leader(group):
 
 
 async def test_a_lock_is_taken_once_though_the_leader_dies(group):
-    """Whether or not the dying leader had logged it: the same request, sent again, is one lock, one
-    place in the queue, one unlock."""
+    """A retry yields one lock, one queue position and one unlock, whether or not the failing leader
+    logged the first attempt."""
     one, two = await group.client(), await group.client()
     inode = await one.create("file")
     tokens = []
@@ -223,7 +223,7 @@ async def test_a_lock_is_taken_once_though_the_leader_dies(group):
 
 
 async def _cast(client, request):
-    """Send the client's next change to whoever led, and do not care for the answer."""
+    """Send the client's next change to its last known leader, and ignore the reply."""
     client.sequence += 1
     mutation = Mutation(client.session, 0, client.sequence)
     try:
@@ -234,12 +234,12 @@ async def _cast(client, request):
 
 
 async def _again(client, request):
-    """The client's last change, sent once more."""
+    """Resend the client's last change."""
     return await client.call(request, Mutation(client.session, 0, client.sequence))
 
 
 async def test_a_counter_under_a_lock_while_the_leader_is_killed(group):
-    """What locks are for: nobody is in there together, nobody is forgotten."""
+    """The lock provides mutual exclusion, and every waiter is eventually granted it."""
     clients = [await group.client() for _ in range(3)]
     inode = await clients[0].create("file")
     inside, counter, tokens = [], [0], []
@@ -279,7 +279,7 @@ async def test_a_counter_under_a_lock_while_the_leader_is_killed(group):
     await group.agree()
 
 
-async def test_a_snapshot_carries_them(tmp_path, nursery):
+async def test_snapshot_carries_locks(tmp_path, nursery):
     group = LiveGroup(tmp_path, nursery, 3, checkpoint_entries=50)
     await group.start()
     one, two = await group.client(), await group.client()

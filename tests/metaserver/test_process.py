@@ -1,4 +1,4 @@
-"""A metaserver as a process of its own: started, killed, started again, refused."""
+"""A metaserver as a separate process: start, kill, restart, and refusal to start."""
 
 import json
 import os
@@ -41,7 +41,7 @@ pytestmark = pytest.mark.timeout(400)
 
 
 def start(directory, config=CONFIG):
-    """As a process; its directory is formatted when there is none."""
+    """Start the process, after formatting the data directory if it does not exist."""
     (directory / "ready").unlink(missing_ok=True)
     (directory / "config.toml").write_text(config.format(directory=directory))
     command = [sys.executable, "-m", "tidefs.deploy", "metaserver"]
@@ -71,7 +71,7 @@ async def ready(directory, process):
 
 
 def ended(process):
-    """Its exit code."""
+    """Wait for the process and return its exit code."""
     return process.wait(timeout=TIMEOUT_S)
 
 
@@ -128,7 +128,7 @@ async def test_nothing_acknowledged_is_lost_by_a_kill(tmp_path, nursery):
                 tasks.start_soon(_create_until_killed, caller, f"life{life}", acknowledged)
                 await until(lambda life=life: len(acknowledged) > 200 * (life + 1))
                 process.send_signal(signal.SIGKILL)
-        caller.sequence += 1  # what was in flight may have happened
+        caller.sequence += 1  # the request in flight may have been applied
     with running(tmp_path) as process:
         await ready(tmp_path, process)
         await caller.connect()
@@ -153,7 +153,7 @@ async def _create_until_killed(caller, prefix, acknowledged):
         number += 1
 
 
-async def test_it_ends_cleanly_when_asked_to(tmp_path, nursery):
+async def test_exits_cleanly_on_sigterm(tmp_path, nursery):
     with running(tmp_path) as process:
         await ready(tmp_path, process)
         told = json.loads((tmp_path / "ready").read_text())
@@ -207,13 +207,13 @@ async def test_two_processes_do_not_share_a_directory(tmp_path):
         (CONFIG.replace("unix:", "tcp:1.2.3.4.5:"), 7, ""),
     ],
 )
-def test_a_bad_configuration_is_refused_in_words(tmp_path, config, code, words):
+def test_bad_configuration_is_refused_with_a_reason(tmp_path, config, code, words):
     process = start(tmp_path, config)
     assert ended(process) == code, (tmp_path / "log").read_text()
     assert words in (tmp_path / "log").read_text()
 
 
-def test_somebody_elses_directory_is_refused(tmp_path):
+def test_foreign_directory_is_refused(tmp_path):
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "thesis.tex").write_text("x")
     process = start(tmp_path)
@@ -222,9 +222,9 @@ def test_somebody_elses_directory_is_refused(tmp_path):
     assert sorted(os.listdir(tmp_path / "data")) == ["lock", "thesis.tex"]
 
 
-async def test_it_takes_as_many_descriptors_as_it_may(tmp_path):
+async def test_descriptor_limit_is_raised_to_the_hard_limit(tmp_path):
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))  # what it is started with
+    resource.setrlimit(resource.RLIMIT_NOFILE, (256, hard))  # inherited by the server
     try:
         process = start(tmp_path)
     finally:
@@ -268,7 +268,7 @@ async def _fill_and_recover(directory, nursery):
 
 
 async def _refusal(caller):
-    """The error, as soon as the server has looked at the disk again."""
+    """Create files until the server has rechecked its disk, and return the error."""
     with trio.fail_after(TIMEOUT_S):
         for number in range(10_000):
             try:

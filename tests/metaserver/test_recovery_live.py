@@ -31,7 +31,7 @@ async def alerts(peer):
     return {alert.name for alert in (await peer.call(meta.GetStatus())).alerts}
 
 
-async def test_a_backup_is_of_one_moment_and_serves_one_reader(tmp_path, nursery, monkeypatch):
+async def test_backup_is_consistent_and_serves_one_reader(tmp_path, nursery, monkeypatch):
     monkeypatch.setattr(backups, "PIECE_PAIRS", 2)
     server = await Metaserver(tmp_path, nursery).start()
     client, reader, other = await server.client(), await server.connect(), await server.connect()

@@ -1,4 +1,4 @@
-"""A batch whose answer was lost is sent again, and others have gone on meanwhile."""
+"""A batch whose reply was lost is resent after other sessions have made changes."""
 
 import pytest
 import trio
@@ -17,7 +17,7 @@ async def server(tmp_path, nursery):
     return await Metaserver(tmp_path, nursery).start()
 
 
-async def test_what_a_repeated_batch_made_is_being_changed_by_somebody_else(server, nursery):
+async def test_retried_batch_gets_no_lease_on_an_inode_changed_by_another_session(server, nursery):
     ann, bob = await LeaseHolder.begin(server), await server.client()
     log = await ann.change(BeginLog(0))
     create = meta.Create(1, b"file", Kind.FILE, 0o644, 0, 0, 0, True, False)

@@ -33,7 +33,7 @@ class Mixed(Processes):
         self.old = set(SERVERS)
 
     def configure(self, server):
-        """Patient, as it is about what they do and not how soon."""
+        """Use a long election timeout, because these tests check behaviour and not speed."""
         super().configure(server, election_timeout="1s")
 
     def command(self, server, *more):
@@ -56,9 +56,9 @@ class Mixed(Processes):
                 await trio.sleep(0.02)
 
     async def lead(self, server):
-        """Have that one lead."""
+        """Transfer the leadership to ``server``."""
         while await self.leader() != server:
-            with contextlib.suppress(TideError):  # nobody has taken over yet: again
+            with contextlib.suppress(TideError):  # no member has taken over yet: retry
                 await self.ask(await self.leader(), raft.TransferLeadership(server))
 
     def says(self, server, words):

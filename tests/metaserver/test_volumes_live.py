@@ -1,4 +1,4 @@
-"""Volumes as a leader keeps them: copies, room, and what is removed goes by itself."""
+"""Volumes on a running leader: replica counts, space, and background deletion."""
 
 import pytest
 import trio
@@ -41,7 +41,7 @@ def holding(servers, place):
     return sum(place.handle in one.chunks for one in servers)
 
 
-async def test_a_volume_says_how_many_copies_there_are(server):
+async def test_volume_sets_the_replica_count(server):
     servers = await chunkservers(server, 4)
     client = await server.client()
     single = await volume(client, "single", copies=1)
@@ -72,7 +72,7 @@ async def test_space_is_that_of_the_volume(server):
 
 
 async def full_of_what_is_deleted(server):
-    """A client whose volume has room for one file, and had one that is still open."""
+    """Create a volume with quota for one file, which a deleted but open file uses up."""
     client = await server.client()
     work = await volume(client, "work", inodes_max=2)
     old = await client.create("old", parent=work, opened=True)
@@ -82,7 +82,7 @@ async def full_of_what_is_deleted(server):
 
 
 async def outcome_of(client, request):
-    """Of the last mutation, sent once more."""
+    """Resend the last mutation, and return its error code or None."""
     try:
         await client.change(request, sequence=client.sequence)
     except TideError as error:
@@ -94,7 +94,7 @@ def create(parent, name):
     return meta.Create(parent, name, Kind.FILE, 0o644, 0, 0, 0, True, False)
 
 
-async def test_what_was_just_deleted_makes_space(server):
+async def test_recently_deleted_file_frees_quota(server):
     client, work, old = await full_of_what_is_deleted(server)
     new = create(work, b"new")
     assert await outcome_of(client, new) is Code.BUSY
@@ -106,7 +106,7 @@ async def test_what_was_just_deleted_makes_space(server):
     await refused(Code.OVER_QUOTA, client.create("more", parent=work))
 
 
-async def test_a_layout_is_given_while_space_is_being_made(server):
+async def test_layout_is_granted_while_space_is_being_freed(server):
     servers = await chunkservers(server, 1)
     client = await server.client()
     work = await volume(client, "work", bytes_max=1 * MIB, copies=1)
@@ -117,7 +117,7 @@ async def test_a_layout_is_given_while_space_is_being_made(server):
     await client.layout(new, write=True)
 
 
-async def test_who_keeps_a_deleted_file_open_holds_nobody_up_for_long(server):
+async def test_deleted_open_file_delays_a_refusal_only_briefly(server):
     client, work, _ = await full_of_what_is_deleted(server)
     outcomes = [Code.BUSY]
     with trio.fail_after(TIMEOUT_S):
@@ -127,7 +127,7 @@ async def test_who_keeps_a_deleted_file_open_holds_nobody_up_for_long(server):
     assert outcomes[-1] is Code.OVER_QUOTA
 
 
-async def test_a_removed_volume_is_deleted_but_for_what_is_open_or_mounted_in_it(server):
+async def test_removed_volume_is_deleted_except_for_open_files_and_inner_volumes(server):
     client = await server.client()
     work = await volume(client, "work")
     for directory in ("a", "b"):
@@ -160,7 +160,7 @@ async def test_a_removed_volume_is_deleted_but_for_what_is_open_or_mounted_in_it
     await eventually(gone)
 
 
-async def test_a_new_leader_goes_on_with_what_is_removed(server):
+async def test_new_leader_continues_deleting_a_removed_volume(server):
     client = await server.client()
     work = await volume(client, "work")
     for file in range(300):

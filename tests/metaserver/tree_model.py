@@ -1,4 +1,4 @@
-"""A file system as a tree of dicts: what POSIX says, in the plainest way."""
+"""A file system as a tree of dicts: the simplest implementation of the POSIX semantics."""
 
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code
@@ -33,7 +33,7 @@ class Chunk:
         self.handle = handle
         self.version = version
         self.cut = -1
-        self.tainted = 0  # what was written up to this version may have been cut off
+        self.tainted = 0  # data written up to this version may have been truncated
 
 
 class Model:
@@ -173,7 +173,7 @@ class Model:
         node.size = size
 
     def cut(self, node, size):
-        """What lies in the middle chunk behind ``size`` is to go."""
+        """Record a pending truncation of the chunk that contains offset ``size``."""
         middle = node.chunks.get(size // CHUNK_BYTES)
         if middle is not None and size % CHUNK_BYTES:
             cuts = [size % CHUNK_BYTES, middle.cut]
@@ -259,7 +259,7 @@ class Model:
         self.nodes[number].parents.remove((parent, name))
 
     def _change(self, parent, name, number):
-        """Another inode under a name that keeps its place in the listing."""
+        """Point a name at another inode, without changing its position in the listing."""
         old = self.nodes[parent].entries[name]
         self.nodes[parent].entries[name] = number
         self.nodes[old].parents.remove((parent, name))
