@@ -1,4 +1,4 @@
-"""Programs that work on a mount again and again, and check their bytes."""
+"""Workloads that run repeatedly on a mount and verify their data."""
 
 import shutil
 import subprocess
@@ -8,7 +8,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 class Repeated(threading.Thread):
-    """Does a round of work again and again; ``work(number)`` returns what went wrong."""
+    """Repeats a round of work in a thread; ``work(number)`` returns a failure message, if any."""
 
     def __init__(self, work):
         super().__init__(daemon=True)
@@ -28,7 +28,7 @@ class Repeated(threading.Thread):
 
 
 def unpacking(directory, point):
-    """An archive is unpacked and compared with what comes out."""
+    """Return a workload that unpacks an archive and compares the result with the archive."""
     archive = directory / "source.tar"
     packed = ["docs", "fs", "metaserver"]
     subprocess.run(
@@ -48,7 +48,8 @@ def unpacking(directory, point):
 
 
 def fio(point):
-    """fio(1) writes blocks with checksums at random places, and verifies them."""
+    """Return a workload in which fio(1) writes and verifies checksummed blocks at random
+    offsets."""
 
     def work(number):
         job = ["--name=verified", f"--directory={point}", "--size=16m", "--bsrange=4k-256k"]
@@ -66,7 +67,7 @@ def fio(point):
 
 
 def run(*command, only_if_it_fails=False):
-    """What a program says."""
+    """Run a program and return its output."""
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     said = done.stderr + done.stdout
     return "" if only_if_it_fails and done.returncode == 0 else said

@@ -33,11 +33,11 @@ from tidefs.tests import patient_clock
 CLUSTER = "0123456789abcdef"
 
 Rule = Callable[["FakeMember", Request[Any]], Message | TideError | None]
-"""What a member answers; None: nothing, for ever."""
+"""Computes the reply of a member; None means that the member never replies."""
 
 
 class FakeMember:
-    """One metaserver. ``rules`` come first, then what a good one answers."""
+    """One metaserver. ``rules`` override the replies of a healthy member."""
 
     def __init__(self, group: "FakeGroup", server: int) -> None:
         self.group = group
@@ -47,7 +47,7 @@ class FakeMember:
         self.match = 100
         self.digest = 7
         self.spare_bytes = 0
-        self.claims: str | None = None  # to be in this role, whatever the group says
+        self.claims: str | None = None  # the role to report, regardless of the group's state
         self.term: int | None = None
         self.rules: dict[type[Request[Any]], Rule] = {}
         self.asked: list[Request[Any]] = []
@@ -62,7 +62,7 @@ class FakeMember:
         return ServerAddress(self.server, "here", [self.address])
 
     def stop(self) -> None:
-        """As if it was killed."""
+        """Stop serving, as if the process had been killed."""
         trio.from_thread.run_sync(self.scope.cancel, trio_token=self.group.token)
 
     def status(self) -> MemberStatus:
@@ -132,7 +132,8 @@ class FakeMember:
 
 
 class FakeGroup:
-    """Members 1, 2, ... of which the first leads; ``with`` it they answer."""
+    """Members 1, 2, ..., with member 1 as the leader. They serve requests inside a ``with``
+    block."""
 
     def __init__(self, directory: Path, size: int, joining: int = 0) -> None:
         self.directory = directory
@@ -156,12 +157,12 @@ class FakeGroup:
         self._thread.join()
 
     def elect(self, server: int) -> None:
-        """It leads, in a new term; 0: nobody does."""
+        """Make ``server`` the leader of a new term; 0 means no leader."""
         self.term += 1
         self.leader = server
 
     def change(self, request: ChangeMembers) -> None:
-        """As one that was committed."""
+        """Apply a membership change as if it had been committed."""
         self.voters = [one for one in self.voters if one not in request.remove]
         self.voters += [one.server for one in request.add if one.server not in self.voters]
         self.removed += request.remove

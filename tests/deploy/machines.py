@@ -1,4 +1,4 @@
-"""Machines with TideFS, as network namespaces: all that is done there are `tidefs` commands."""
+"""Machines as network namespaces, operated only through `tidefs` commands."""
 
 import os
 import subprocess
@@ -7,7 +7,7 @@ from tidefs.tests.conftest import TIDEFS
 
 
 class Machine:
-    """One namespace, with a host name of its own: else its programs would use Unix sockets."""
+    """A namespace with its own host name, without which its programs would use Unix sockets."""
 
     def __init__(self, net, name, directory):
         self.net = net
@@ -44,7 +44,7 @@ class Machine:
 
 
 def fails(work):
-    """Whether something that needs the servers fails."""
+    """Return whether ``work``, an operation that needs the servers, raises OSError."""
     try:
         work()
     except OSError:

@@ -1,7 +1,8 @@
-"""Mounts and processes of our own: namespaces in which everything ends when the test does.
+"""Private mount and PID namespaces, whose mounts and processes end with the test.
 
-In there /dev/fuse is open to all users, mount(8) finds our helpers, and an ordinary user may reach
-this tree and its Python, wherever they lie. Nothing of that is seen outside.
+In these namespaces, all users can open /dev/fuse, mount(8) finds the TideFS helpers, and an
+ordinary user can reach this tree and its Python, wherever they are installed. None of these changes
+is visible outside.
 """
 
 import os
@@ -16,7 +17,7 @@ import tidefs
 
 TREE = Path(tidefs.__file__).parent
 USER = pwd.getpwnam("nobody")
-"""fusermount3 wants one that has a name."""
+"""fusermount3 requires a user that has a name."""
 COMMAND_TIMEOUT_S = 100
 FIRST = """if True:
     import signal, sys
@@ -27,7 +28,7 @@ FIRST = """if True:
 
 
 class Machine:
-    """``directory`` belongs to USER, and is of this test alone."""
+    """A private machine. ``directory`` is owned by USER and used only by this test."""
 
     def __init__(self):
         self.directory = Path(tempfile.mkdtemp(prefix="tidefs-machine-"))
@@ -49,7 +50,7 @@ class Machine:
             raise
 
     def close(self):
-        """All processes in there are killed, and with them go the mounts."""
+        """Kill all processes in the namespaces, which also removes the mounts."""
         self._holder.kill()
         self._holder.communicate()
         shutil.rmtree(self.directory)
@@ -59,7 +60,7 @@ class Machine:
         return self._run([], words, check, **options)
 
     def user(self, *words, check=True, **options):
-        """Run one as USER."""
+        """Run a command as USER."""
         identity = ["--setuid", str(USER.pw_uid), "--setgid", str(USER.pw_gid)]
         return self._run(identity, words, check, **options)
 
@@ -80,7 +81,7 @@ class Machine:
         return done
 
     def _furnish(self):
-        # What others have mounted outside must not live on here after they have unmounted it.
+        # Drop inherited mounts, which would otherwise outlive an unmount outside the namespace.
         away = "grep -w fuse.tidefs /proc/self/mounts | cut -d' ' -f2 | xargs -r umount -l"
         self.root("sh", "-c", away)
         number = os.stat("/dev/fuse").st_rdev
@@ -96,7 +97,7 @@ class Machine:
         self._open_the_way({TREE, Path(sys.prefix), Path(sys.base_prefix)})
 
     def _open_the_way(self, paths):
-        """Let the user reach directories that lie in closed ones, such as root's home."""
+        """Let the user reach directories below inaccessible parents, such as root's home."""
         blocked = {path: closed for path in paths if (closed := _closed_above(path))}
         for number, path in enumerate(blocked):
             self.root("mkdir", f"/mnt/{number}")
@@ -107,28 +108,28 @@ class Machine:
             self.root("mkdir", "-p", path)
             self.root("mount", "--bind", f"/mnt/{number}", path)
 
-    # --- words
+    # --- commands
 
     def tidefs(self, *words, by=None, check=True):
-        """Run ``tidefs``, as USER unless told."""
+        """Run ``tidefs``, as USER unless ``by`` is given."""
         return (by or self.user)(sys.executable, "-m", "tidefs.deploy", *words, check=check)
 
     def kill(self, pid):
-        """kill -9, and wait until it is gone."""
+        """Send SIGKILL, and wait until the process has exited."""
         self.root("sh", "-c", f"kill -9 {pid}; while kill -0 {pid} 2>&1; do sleep 0.05; done")
 
     def fstab(self, *lines):
-        """Say what stands in /etc/fstab."""
+        """Replace the contents of /etc/fstab."""
         self.root("tee", "/etc/fstab", input="".join(f"{line}\n" for line in lines))
 
     def mounted(self, point):
-        """The line of the kernel's list about a mount point; empty when it is none."""
+        """Return the mountinfo line of a mount point, or an empty string if it is not mounted."""
         lines = self.root("cat", "/proc/self/mountinfo").stdout.splitlines()
         return next((line for line in lines if f" {point} " in line), "")
 
 
 def _closed_above(path):
-    """The topmost directory above ``path`` that others may not pass."""
+    """Return the topmost ancestor of ``path`` that other users cannot traverse."""
     for directory in reversed(path.parents):
         if not directory.stat().st_mode & 0o001:
             return directory

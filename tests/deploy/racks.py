@@ -1,4 +1,4 @@
-"""A cluster whose chunkservers are in racks, on one machine: racks are switched off and on."""
+"""A cluster on one machine whose chunkservers are in racks that can be switched off and on."""
 
 import contextlib
 import json
@@ -24,7 +24,8 @@ class Racks:
         self._command = command
 
     def build(self, racks: Sequence[str], metaservers: int = 1, **settings: str) -> None:
-        """Make the cluster, with a chunkserver in each of these. ``settings``: of chunkservers."""
+        """Create the cluster with one chunkserver per item of ``racks``, configured by
+        ``settings``."""
         shape = ["--metaservers", metaservers, "--chunkservers", len(racks), "--replicas", 3]
         self._command("up", self.directory, *shape)
         self._command("down", self.directory)
@@ -51,11 +52,11 @@ class Racks:
             wait_for_end([pid], ENDS_MS)
 
     def switch_on(self) -> None:
-        """Start what does not run."""
+        """Start the servers that are not running."""
         self._command("up", self.directory)
 
     def copies(self) -> dict[str, list[str]]:
-        """For each chunk the racks of its copies, from the disks."""
+        """Return the racks of the replicas of each chunk, as found on the disks."""
         found = defaultdict(list)
         for name, label in self.of_members().items():
             for path in (self.directory / name / "data" / "chunks").glob("*/*"):
@@ -63,7 +64,7 @@ class Racks:
         return found
 
     def have_three_copies_without(self, rack: str) -> bool:
-        """Whether the copies that were lost with a rack are replaced."""
+        """Return whether the replicas that were lost with a rack have been replaced."""
         found = self.copies().values()
         return all(sum(label != f"rack={rack}" for label in labels) >= 3 for labels in found)
 
@@ -72,7 +73,8 @@ class Racks:
         return json.loads(self._command("status", self.directory, "--json", check=False).stdout)
 
     def are_apart(self, only: set[str] | None = None) -> bool:
-        """Whether each chunk has three copies, each in another rack, and nothing is wrong."""
+        """Return whether each chunk has three replicas in distinct racks, with no problem
+        reported."""
         status = self.status()
         copies = {name: racks for name, racks in self.copies().items() if not only or name in only}
         return (

@@ -34,7 +34,7 @@ class Disk:
         self.replace()
 
     def replace(self):
-        """Put an empty disk in place of this one."""
+        """Replace this disk with an empty disk."""
         self.unmount()
         self._image.unlink(missing_ok=True)
         with self._image.open("wb") as image:
@@ -50,7 +50,7 @@ class Disk:
         run("mount", "-o", "loop,noinit_itable", self._image, self.point)
 
     def fail(self):
-        """Lose what was not synced, and refuse all further work."""
+        """Discard unsynced data, and fail all further I/O."""
         descriptor = os.open(self.point, os.O_RDONLY)
         try:
             flags = struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH)
@@ -124,7 +124,7 @@ class Server(Machine):
         self.power_on()
 
     def lose_metaserver(self):
-        """The machine reboots, and the directory of its metaserver is gone."""
+        """Reboot the machine, and delete the directory of its metaserver."""
         self.power_off()
         self.power_on()
         for directory in self.cluster_directory.glob("meta-*"):

@@ -33,7 +33,7 @@ class SyncedFiles:
         self._thread.start()
 
     def cancel(self):
-        """End after the present file, without waiting for it."""
+        """Stop after the current file, without waiting for the thread."""
         self._stopping.set()
 
     def stop(self):

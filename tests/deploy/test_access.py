@@ -1,5 +1,7 @@
-"""A laptop gets access to a cluster on another machine, works, and loses it. Both are network
-namespaces, and all that is done with TideFS are `tidefs` commands."""
+"""A laptop is enrolled in a cluster on another machine, works, and has its access revoked.
+
+Both machines are network namespaces, operated only through `tidefs` commands.
+"""
 
 import os
 import re
@@ -27,7 +29,7 @@ def machines(tmp_path, stage):
         server.tidefs("down", server.directory / "cluster", "--force", check=False)
 
 
-def test_a_laptop_is_let_in_works_and_is_shut_out(machines, wait_until):
+def test_a_laptop_is_enrolled_works_and_is_revoked(machines, wait_until):
     server, laptop = machines
     cluster, here, there = (
         server.directory / "cluster",

@@ -73,7 +73,7 @@ class Host(Machine):
 
 @contextmanager
 def another_cluster(host, address):
-    """The metaserver of another cluster listens at an address of this host."""
+    """Run the metaserver of another cluster at an address of this host."""
     other = host.directory / "other"
     host.run(f"up {other} --chunkservers 1 --address {address.partition(':')[0]}")
     host.run(f"down {other}")
@@ -194,7 +194,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
         lost.run("chunkserver remove DIR", old)
 
     delta.run("down DIR")
-    (delta.cluster_directory / "access" / "members").unlink()  # the chunkserver has its own memory
+    (delta.cluster_directory / "access" / "members").unlink()  # the chunkserver has a copy
     delta.run("up DIR")
     wait_until(lambda: delta.all_work(7))
     assert laptop.reads(original)

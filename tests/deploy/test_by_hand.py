@@ -1,4 +1,4 @@
-"""Metaservers with configuration files of a person, as on several machines."""
+"""Metaservers with manually written configuration files, as on several machines."""
 
 import json
 import subprocess
@@ -9,7 +9,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import free_ports
 
 pytestmark = pytest.mark.timeout(400)
-"""They start dozens of processes, and a busy machine takes seconds for each."""
+"""These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 CLUSTER = "b9f1c2d3e4a50617"
 
@@ -63,7 +63,7 @@ class Server:
 
 @pytest.fixture
 def servers(tmp_path):
-    """Five metaservers that nobody has formatted."""
+    """Five unformatted metaservers."""
     ports = free_ports(5)
     made = [Server(tmp_path, 0x1111 * number, port) for number, port in enumerate(ports, 1)]
     yield made
@@ -110,7 +110,7 @@ def test_a_group_of_three_and_a_new_machine(servers, tidefs_command, wait_until)
 
     wait_until(lambda: are(founders[0], founders[1], joiners[0]))
 
-    lost.start()  # it comes back, though it is no longer a member
+    lost.start()  # the removed member restarts
     wait_until(lost.is_ready)
     refused = cluster(
         "add", "--address", lost.address, "--address", joiners[1].address, check=False

@@ -1,4 +1,4 @@
-"""The command line: each mistake gets one sentence and its exit code, and leaves nothing behind."""
+"""The command line: each mistake gives a one-line error and an exit code, and creates nothing."""
 
 import json
 import os
@@ -18,12 +18,12 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 def run(*arguments):
-    """The command's result; its output with what stands on standard error."""
+    """Run a command; the output of the result includes standard error."""
     return CliRunner().invoke(tidefs, [str(argument) for argument in arguments])
 
 
 def refused(exit_code, *arguments):
-    """The one sentence of a command that must fail with that code."""
+    """Return the one-line error of a command that must fail with ``exit_code``."""
     result = run(*arguments)
     assert result.exit_code == exit_code, result.output
     lines = [line for line in result.output.splitlines() if line]
@@ -86,7 +86,7 @@ def test_version():
         ["chunkserver"],
     ],
 )
-def test_what_is_not_understood_is_a_usage_error(arguments, tmp_path, monkeypatch):
+def test_invalid_arguments_are_usage_errors(arguments, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = run(*arguments)
     assert result.exit_code == Exit.USAGE, result.output
@@ -123,19 +123,19 @@ def test_a_foreign_directory_is_left_alone(command, tmp_path):
     assert os.listdir(tmp_path) == ["thesis.tex"]
 
 
-def test_a_file_is_no_directory(tmp_path):
+def test_a_file_is_refused_as_a_cluster_directory(tmp_path):
     path = tmp_path / "file"
     path.write_text("")
     assert "is not a directory" in refused(Exit.FOREIGN, "up", path)
 
 
-def test_the_directory_above_must_exist(tmp_path):
+def test_the_parent_directory_must_exist(tmp_path):
     sentence = refused(Exit.FOREIGN, "up", tmp_path / "a" / "b")
     assert "its parent directory does not exist" in sentence
 
 
 @pytest.mark.parametrize("command", ["down", "status"])
-def test_no_cluster_there(command, tmp_path):
+def test_a_missing_cluster_is_reported(command, tmp_path):
     sentence = refused(Exit.FOREIGN, command, tmp_path / "none")
     assert "there is no cluster" in sentence
     assert "tidefs up" in sentence
@@ -143,7 +143,7 @@ def test_no_cluster_there(command, tmp_path):
 
 @pytest.fixture
 def nobody(tmp_path):
-    """Be somebody who may not look into ``tmp_path``."""
+    """Run as a user who cannot access ``tmp_path``."""
     tmp_path.chmod(0)
     if is_root := os.geteuid() == 0:
         os.seteuid(65534)
@@ -181,13 +181,13 @@ def test_bad_sources(source, words, tmp_path, monkeypatch):
     assert words is None or words in result.output
 
 
-def test_status_of_nobody():
+def test_status_of_an_unreachable_address():
     result = run("status", "127.0.0.1:1")
     assert result.exit_code == Exit.UNREACHABLE
     assert "Connection refused" in result.output
 
 
-def test_status_of_nobody_as_json():
+def test_status_of_an_unreachable_address_as_json():
     result = run("status", "127.0.0.1:1", "--json")
     assert result.exit_code == Exit.UNREACHABLE
     report = json.loads(result.output)
@@ -196,12 +196,12 @@ def test_status_of_nobody_as_json():
     assert "Connection refused" in report["problems"][0]
 
 
-def test_errors_from_below_have_an_exit_code():
+def test_lower_layer_errors_have_an_exit_code():
     assert failure_of(TideError(Code.BAD_CONFIG, "x")).exit_code == Exit.CONFIG
     assert failure_of(TideError(Code.INTERNAL, "x")).exit_code == Exit.FAILURE
 
 
-def test_an_error_from_below_becomes_a_sentence(tmp_path, monkeypatch):
+def test_a_lower_layer_error_becomes_a_one_line_message(tmp_path, monkeypatch):
     def start(self, say):
         raise TideError(Code.NO_SPACE, "/data/log")
 

@@ -65,8 +65,10 @@ class Site:
         return {alert["name"] for alert in self.status(server)["alerts"]}
 
     def wait_healthy(self, server):
-        """Until the workload advances, and `status` on a server finds six healthy servers. A read
-        from a failing disk is reported for ten minutes."""
+        """Wait until the workload advances and `status` on a server shows six healthy servers.
+
+        A read error of a failing disk stays reported for ten minutes.
+        """
         self.work.advance()
         told = None
 
@@ -166,7 +168,7 @@ def replace_the_disks_of_a_machine(site):
 
 
 def lose_two_metaservers(site):
-    """One after the other, so that the survivor has every acknowledged record."""
+    """Lose the metaservers in sequence, so that the survivor has every acknowledged record."""
     alpha, beta, gamma = site.servers
     refused = gamma.tidefs("cluster", "recover", gamma.cluster_directory, "--yes", check=False)
     assert refused.returncode

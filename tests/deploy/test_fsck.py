@@ -31,19 +31,19 @@ FLIPS = 1_000
 
 
 def fsck(cluster, *options):
-    """Its exit code and its report."""
+    """Run fsck; return its exit code and its report."""
     done = cluster.call("fsck", cluster.directory, "--json", *options, check=False)
     return done.returncode, json.loads(done.stdout)
 
 
 def kill(pid):
-    """kill -9, and wait until it is gone."""
+    """Send SIGKILL, and wait until the process has exited."""
     os.kill(pid, signal.SIGKILL)
     wait_for_end([pid], 10_000)
 
 
 class Reader:
-    """Reads all files again and again. ``paused`` is held by whoever wants a moment without it."""
+    """Reads all files repeatedly. Holding the lock ``paused`` suspends the reads."""
 
     def __init__(self, point, contents):
         self.point = point
@@ -76,13 +76,13 @@ class Reader:
 
 
 def restart(cluster):
-    """Afterwards all data is in the chunk files, and none in the journals."""
+    """Restart the cluster, which moves all data from the journals into the chunk files."""
     cluster.down()
     cluster.up()
 
 
 def flip(path, offset, bit=0):
-    """One bit of a file."""
+    """Flip one bit of a file."""
     with path.open("r+b") as file:
         file.seek(offset)
         byte = file.read(1)[0]
@@ -91,7 +91,7 @@ def flip(path, offset, bit=0):
 
 
 def flip_bits(directory, count):
-    """One bit in each of so many blocks, of one copy each."""
+    """Flip one bit in each of ``count`` blocks, in one replica of each block."""
     chance = random.Random(5)
     copies = {}
     for path in sorted(directory.glob("chunk-*/data/chunks/*/*")):
@@ -107,7 +107,7 @@ def flip_bits(directory, count):
         flip(path, start + chance.randrange(length), bit=chance.randrange(8))
 
 
-def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
+def test_unreachable_servers_are_reported_as_not_checked(make_cluster, wait_until):
     cluster = make_cluster(chunkservers=3, replicas=3)
     point = cluster.mount()
     (point / "file").write_bytes(b"x" * MIB)
@@ -131,7 +131,7 @@ def test_what_cannot_be_looked_at_is_named(make_cluster, wait_until):
     wait_until(lambda: fsck(cluster)[0] == Exit.OK)
 
 
-def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until):
+def test_a_server_that_starts_during_the_check_is_reported_as_skipped(make_cluster, wait_until):
     cluster = make_cluster(chunkservers=2, replicas=2)
     kill(cluster.pids()["chunk-2"])
     wait_until(lambda: "down" in cluster.call("chunkserver", "list", cluster.directory).stdout)
@@ -150,7 +150,7 @@ def test_a_server_that_comes_up_meanwhile_was_not_read(make_cluster, wait_until)
     assert [target.with_names(one.thing) for one in report.skipped] == ["the data on chunk-2"]
 
 
-def test_there_is_no_such_cluster(stage, tidefs_command):
+def test_a_missing_cluster_is_reported(stage, tidefs_command):
     done = tidefs_command("fsck", stage / "nothing", check=False)
     assert done.returncode == Exit.FOREIGN
     assert "nothing" in done.stderr
@@ -158,7 +158,7 @@ def test_there_is_no_such_cluster(stage, tidefs_command):
 
 
 def damage(directory):
-    """Wrong counters, links and names in the state of a metaserver that does not run."""
+    """Corrupt counters, link counts and directory entries in the state of a stopped metaserver."""
     kv = LmdbKeyValue(str(directory / "data/working/database"))
     tables = Tables(kv)
     inner, file = (
@@ -177,7 +177,7 @@ def damage(directory):
 
 
 def test_wrong_counters_links_and_names(make_cluster, wait_until):
-    """They are the same on all members, and are corrected on all."""
+    """The damage is the same on all members, and is repaired on all members."""
     cluster = make_cluster(metaservers=3)
     point = cluster.mount()
     for name in ("one", "two"):
@@ -242,7 +242,7 @@ def test_each_metaserver_checks_its_own_state(make_cluster, wait_until):
 
 
 class Workload:
-    """Changes names, links, sizes and bytes all the time."""
+    """Continuously changes directory entries, links, sizes and data."""
 
     def __init__(self, point):
         self.point = point
@@ -280,7 +280,7 @@ class Workload:
             self.rounds += 1
 
 
-def test_nothing_is_wrong_while_files_are_changed(make_cluster):
+def test_concurrent_changes_cause_no_findings(make_cluster):
     cluster = make_cluster(chunkservers=3, replicas=3)
     with Workload(cluster.mount()) as workload:
         for number in range(6):
@@ -291,8 +291,8 @@ def test_nothing_is_wrong_while_files_are_changed(make_cluster):
     cluster.umount(workload.point)
 
 
-def test_bytes_that_are_lost(make_cluster):
-    """All copies have the same damaged block. They are kept until the file is written again."""
+def test_a_block_damaged_in_all_replicas_is_reported_as_lost(make_cluster):
+    """All replicas have the same damaged block. They are retained until the file is rewritten."""
     cluster = make_cluster(chunkservers=2, replicas=2)
     content = random.Random(6).randbytes(MIB)
     point = cluster.mount()
@@ -317,8 +317,8 @@ def test_bytes_that_are_lost(make_cluster):
 
 
 @pytest.mark.slow
-def test_the_leader_changes_meanwhile(make_cluster):
-    """The check begins again where it has to, and finds nothing wrong."""
+def test_the_leader_changes_during_the_check(make_cluster):
+    """The check restarts where necessary, and reports no findings."""
     cluster = make_cluster(metaservers=3, chunkservers=3, replicas=3)
     with Workload(cluster.mount()) as workload:
         for _ in range(3):
@@ -333,7 +333,7 @@ def test_the_leader_changes_meanwhile(make_cluster):
 
 @pytest.mark.slow
 def test_a_thousand_flipped_bits(make_cluster):
-    """They are found and repaired while somebody reads, who never gets a wrong byte."""
+    """The bits are found and repaired while a concurrent reader never receives wrong data."""
     cluster = make_cluster(chunkservers=3, replicas=3)
     chance = random.Random(4)
     contents = {f"file-{number}": chance.randbytes(FILE_BYTES) for number in range(FILES)}
@@ -367,7 +367,7 @@ def test_a_thousand_flipped_bits(make_cluster):
 
 @pytest.mark.slow
 def test_servers_of_a_release_without_fsck(stage, tmp_path, wait_until):
-    """What they cannot do is said in words."""
+    """The command reports which checks these servers do not support."""
     release = unpack(AT_CLUSTER_VERSION_1, tmp_path / "release")
     old = LiveCluster(stage / "cluster", release)
     old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)

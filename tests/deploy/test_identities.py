@@ -1,4 +1,4 @@
-"""Servers that run by configuration files get identities; and what a wrong identity is told."""
+"""Identities for servers with configuration files, and the errors for an invalid identity."""
 
 import re
 import subprocess
@@ -14,7 +14,7 @@ from tidefs.tests.mount.laptop import Laptop
 
 @pytest.fixture
 def processes():
-    """They are ended after the mounts."""
+    """Server processes, which are stopped after the mounts."""
     running = []
     yield running
     for process in running:
@@ -24,7 +24,7 @@ def processes():
 
 @pytest.fixture
 def source(processes, stage, monkeypatch, wait_until):
-    """The address of a closed cluster."""
+    """The address of a secured cluster."""
     monkeypatch.setenv("XDG_CONFIG_HOME", str(stage))
     first, second = (f"tcp:127.0.0.1:{port}" for port in free_ports(2))
     texts = {
@@ -46,7 +46,7 @@ def source(processes, stage, monkeypatch, wait_until):
 
 @pytest.mark.mount
 @needs_fuse
-def test_a_laptop_is_let_in_while_a_metaserver_is_down(source, stage):
+def test_a_laptop_is_enrolled_while_a_metaserver_is_down(source, stage):
     assert "enrolled machines" in call("status", source).stdout
     token = re.search(r"(\w+)@", call("access", "add", source, "laptop").stdout)[1]
     laptop, (down,) = Laptop(stage, "laptop"), free_ports(1)
@@ -58,7 +58,7 @@ def test_a_laptop_is_let_in_while_a_metaserver_is_down(source, stage):
     assert "laptop  has access" in call("access", "list", source).stdout
 
 
-def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
+def test_an_invalid_identity_is_reported_with_its_remedy(source, stage):
     own = stage / "tidefs" / "identities" / "sea"
     foreign = new_authority("sea").certificate
 
@@ -90,7 +90,7 @@ def test_what_is_wrong_with_an_identity_is_said_with_its_remedy(source, stage):
         (own / name).chmod(0o600)
 
 
-def test_an_address_that_others_cannot_use_is_refused_before_anything_is_made(stage):
+def test_an_unusable_address_is_refused_before_anything_is_created(stage):
     done = call("up", stage / "cluster", "--address", "0.0.0.0", check=False)
     assert done.returncode == Exit.USAGE
     assert not (stage / "cluster").exists()

@@ -1,4 +1,4 @@
-"""Clusters of real processes: up, status, down, and what kills and mistakes do to them."""
+"""Clusters of real processes: up, status and down, also after kills and with invalid input."""
 
 import json
 import os
@@ -14,7 +14,7 @@ from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.deploy.local_cluster.processes import wait_for_end
 
 pytestmark = pytest.mark.timeout(400)
-"""They start dozens of processes, and a busy machine takes seconds for each."""
+"""These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 NAMES = ["meta-1", "chunk-1", "chunk-2", "chunk-3"]
 
@@ -25,7 +25,7 @@ def cluster(make_cluster):
 
 
 def kill(pid):
-    """kill -9, and wait until it is gone."""
+    """Send SIGKILL, and wait until the process has exited."""
     os.kill(pid, signal.SIGKILL)
     wait_for_end([pid], 10_000)
 
@@ -64,14 +64,14 @@ def test_up_status_down(cluster, tidefs_command, wait_until):
     assert "chunk-2 does not run: `tidefs up" in done.stdout
 
 
-def test_up_again_starts_what_is_not_running(cluster, tidefs_command, wait_until):
+def test_a_second_up_starts_the_stopped_servers(cluster, tidefs_command, wait_until):
     before = cluster.pids()
     kill(before["chunk-2"])
 
     def told():
         done = tidefs_command("status", cluster.directory, check=False)
         assert "chunk-2 does not run" in done.stdout
-        return done.returncode == Exit.FAILURE  # and not that the metaserver has yet to answer
+        return done.returncode == Exit.FAILURE  # not UNREACHABLE: the metaserver has answered
 
     wait_until(told)
     assert "started chunk-2\n" in cluster.up().stdout
@@ -81,7 +81,7 @@ def test_up_again_starts_what_is_not_running(cluster, tidefs_command, wait_until
     assert "everything was running already" in cluster.up().stdout
 
 
-def test_everything_killed_comes_up_again(cluster, wait_until):
+def test_the_cluster_restarts_after_all_servers_are_killed(cluster, wait_until):
     for pid in cluster.pids().values():
         kill(pid)
     cluster.up()
@@ -109,7 +109,7 @@ def test_addresses_are_sources_too(cluster, tidefs_command, address, wait_until)
     wait_until(lambda: tidefs_command("status", source, check=False).returncode == 0)
 
 
-def test_a_chunkserver_is_no_metaserver(cluster, tidefs_command, wait_until):
+def test_a_chunkserver_address_is_refused_as_a_source(cluster, tidefs_command, wait_until):
     port = open_cluster(cluster.directory).file.members[1].port
 
     def answered():
@@ -164,7 +164,7 @@ def test_one_server_in_the_foreground_and_its_port_in_use(role, cluster, tidefs_
 
 @pytest.mark.parametrize("role", ["metaserver", "chunkserver"])
 def test_two_servers_on_one_directory(role, cluster):
-    """The second must not touch the first one's data."""
+    """The second server must not touch the data of the first."""
     found = open_cluster(cluster.directory)
     member = found.file.of(role)[0]
     home = found.member_directory(member)
@@ -183,7 +183,7 @@ def test_two_servers_on_one_directory(role, cluster):
     assert "Traceback" not in done.stderr
 
 
-def test_a_server_that_cannot_start_is_named(cluster, tidefs_command):
+def test_a_server_that_cannot_start_is_reported(cluster, tidefs_command):
     cluster.down()
     data = open_cluster(cluster.directory).directory / "chunk-3" / "data"
     data.rename(data.with_name("kept"))
@@ -197,7 +197,7 @@ def test_a_server_that_cannot_start_is_named(cluster, tidefs_command):
     assert "started chunk-3\n" in cluster.up().stdout
 
 
-def test_ups_at_once_start_one_cluster(stage, tidefs_command):
+def test_concurrent_up_commands_start_one_cluster(stage, tidefs_command):
     directory = stage / "cluster"
     done = []
 
@@ -214,7 +214,7 @@ def test_ups_at_once_start_one_cluster(stage, tidefs_command):
     assert len(started) == 1
 
 
-def test_a_moved_cluster_starts_at_its_new_place(cluster, wait_until):
+def test_a_moved_cluster_starts_at_its_new_path(cluster, wait_until):
     cluster.down()
     new = cluster.directory.with_name("moved")
     cluster.directory.rename(new)

@@ -28,7 +28,9 @@ def listed(chunkserver, cluster):
 
 
 @pytest.mark.mount
-def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tidefs_command):
+def test_servers_are_added_and_removed_while_files_are_used(
+    make_cluster, chunkserver, tidefs_command
+):
     cluster = make_cluster(chunkservers=2, replicas=2, background=True)
     point = cluster.mount()
     bytes_of = {name: name.encode() * MIB for name in ("a", "b", "c")}
@@ -56,7 +58,7 @@ def test_servers_come_and_go_while_files_are_used(make_cluster, chunkserver, tid
     assert cluster.healthy()
 
 
-def test_what_makes_no_sense_is_refused_before_anything_is_begun(make_cluster, chunkserver):
+def test_invalid_arguments_are_refused_before_any_change(make_cluster, chunkserver):
     cluster = make_cluster(chunkservers=1)
     before = read(cluster.directory)
     for words, why in {
@@ -89,7 +91,7 @@ def test_a_label_that_all_share_is_refused(make_cluster, chunkserver, tidefs_com
 
 
 @pytest.mark.mount
-def test_an_interrupted_drain_goes_on(make_cluster, chunkserver, wait_until):
+def test_an_interrupted_drain_continues(make_cluster, chunkserver, wait_until):
     cluster = make_cluster(chunkservers=2, move_rate="2MiB")
     point = cluster.mount()
     for number in range(24):

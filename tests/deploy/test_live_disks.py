@@ -77,9 +77,7 @@ def test_disks_are_added_drained_and_lost_under_a_verifying_workload(make_cluste
 
 
 @pytest.mark.mount
-def test_the_last_replicas_on_a_failed_disk_are_not_given_up_without_consent(
-    make_cluster, tmp_path
-):
+def test_removing_a_failed_disk_with_last_replicas_needs_confirmation(make_cluster, tmp_path):
     cluster = make_cluster()
     first, second = cluster.directory / "chunk-1/data", tmp_path / "second"
     second.mkdir()
@@ -135,7 +133,7 @@ def test_an_unmounted_file_system_fails_and_its_mount_point_stays_empty():
 
 
 @pytest.mark.mount
-def test_a_copied_cluster_takes_the_disks_only_when_the_original_is_gone(make_cluster, tmp_path):
+def test_a_copied_cluster_takes_the_disks_only_after_the_original_is_moved(make_cluster, tmp_path):
     cluster = make_cluster(chunkservers=1, replicas=1)
     disk, copy, point = tmp_path / "disk", tmp_path / "copy", cluster.mount()
     disk.mkdir()

@@ -1,4 +1,4 @@
-"""Three metaservers as real processes: started, lost, replaced, more and fewer of them."""
+"""Three metaservers as real processes: starting, losing, replacing, adding and removing members."""
 
 import contextlib
 import json
@@ -15,10 +15,10 @@ from tidefs.deploy.local_cluster.processes import wait_for_end
 from tidefs.tests.conftest import LiveCluster
 
 pytestmark = pytest.mark.timeout(400)
-"""They start dozens of processes, and a busy machine takes seconds for each."""
+"""These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 STOP_S = 20
-"""How long an application may take to end what it does."""
+"""The time that an application may take to finish its current operation."""
 
 METAS = ["meta-1", "meta-2", "meta-3"]
 
@@ -41,7 +41,7 @@ def members(group, tidefs_command):
 
 @pytest.fixture
 def leader(members, wait_until):
-    """The name of who leads, as soon as somebody does."""
+    """Return a function that waits for a leader and returns its name."""
 
     def find():
         found = []
@@ -57,19 +57,19 @@ def leader(members, wait_until):
 
 
 def kill(pid):
-    """kill -9, and wait until it is gone."""
+    """Send SIGKILL, and wait until the process has exited."""
     os.kill(pid, signal.SIGKILL)
     wait_for_end([pid], 10_000)
 
 
 def wipe(cluster, name):
-    """Lose a metaserver with its disk."""
+    """Kill a metaserver and delete its data directory."""
     kill(cluster.pids()[name])
     shutil.rmtree(cluster.directory / name / "data")
 
 
 def agree(cluster, tidefs_command):
-    """All members have the same state."""
+    """Return whether all members have the same state."""
     done = tidefs_command("cluster", "status", cluster.directory, "--verify", check=False)
     return done.returncode == 0 and "are the same after log entry" in done.stdout
 
@@ -81,7 +81,7 @@ def test_up_status_down(stage, tidefs_command, wait_until):
     assert sentence.split()[0] in METAS
 
     def well():
-        """All are there and told of, and one leads; while another one is elected, nobody does."""
+        """Return whether all members are listed and one leads; none leads during an election."""
         done = tidefs_command("status", directory, "--json", check=False)
         found = [one for one in json.loads(done.stdout)["servers"] if one["role"] == "metaserver"]
         assert [one["name"] for one in found] == METAS
@@ -116,7 +116,7 @@ def test_up_status_down(stage, tidefs_command, wait_until):
 
 
 def test_a_lost_disk(group, members, tidefs_command, wait_until):
-    """It is not made anew by itself; the others go on; a command puts a new one there."""
+    """The member is not recreated automatically; the others continue; a command replaces it."""
     old = members()["meta-2"]["id"]
     wipe(group, "meta-2")
 
@@ -170,8 +170,8 @@ def test_two_lost_disks_are_too_many(group, tidefs_command):
     assert "Traceback" not in done.stderr
 
 
-def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
-    """3 to 5, the leader and another one removed, leadership handed over."""
+def test_members_are_added_and_removed(group, members, leader, tidefs_command, wait_until):
+    """Grow from 3 to 5 members, remove the leader and another member, transfer the leadership."""
     refused = tidefs_command("cluster", "add", group.directory, "--count", 1, check=False)
     assert refused.returncode == Exit.USAGE
     assert "have 3 or 5" in refused.stderr
@@ -195,7 +195,7 @@ def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
     assert (group.directory / f"removed-{first}").is_dir()
     wait_until(lambda: agree(group, tidefs_command))
 
-    # The busy machine may elect another one at any time, also right after the command.
+    # On a busy machine, a new leader may be elected at any time, even right after the command.
     def transferred(*to):
         before = leader()
         done = tidefs_command("cluster", "transfer", group.directory, *to)
@@ -206,7 +206,7 @@ def test_more_and_fewer(group, members, leader, tidefs_command, wait_until):
 
 
 def test_an_interrupted_addition_is_completed(group, members, tidefs_command, wait_until):
-    """The command was killed when the new ones ran, and nobody had been asked yet."""
+    """The command was killed after starting the new servers, before any request to the group."""
     new = member_slots.add_members(open_cluster(group.directory), 2)
     done = tidefs_command("up", group.directory)
     assert "started meta-4, meta-5" in done.stdout
@@ -219,7 +219,7 @@ def test_an_interrupted_addition_is_completed(group, members, tidefs_command, wa
     assert "completes its addition" not in tidefs_command("up", group.directory).stderr
 
 
-def test_one_becomes_three(make_cluster, tidefs_command, wait_until):
+def test_a_group_of_one_grows_to_three(make_cluster, tidefs_command, wait_until):
     cluster = make_cluster()
     tidefs_command("cluster", "add", cluster.directory)
     wait_until(lambda: agree(cluster, tidefs_command))
@@ -234,7 +234,8 @@ def test_one_becomes_three(make_cluster, tidefs_command, wait_until):
 
 
 class Load:
-    """Somebody who makes, renames and removes files, and counts what an application would see."""
+    """A workload that creates, renames and removes files, and records application-visible
+    errors."""
 
     def __init__(self, point):
         self.point = point
@@ -274,7 +275,9 @@ class Load:
 
 @pytest.mark.mount
 @pytest.mark.smoke
-def test_under_load_no_application_notices(group, leader, tidefs_command, wait_until):
+def test_member_changes_under_load_cause_no_application_errors(
+    group, leader, tidefs_command, wait_until
+):
     load = Load(group.mount())
     with load.running():
         wait_until(lambda: load.rounds > 5)
@@ -295,7 +298,7 @@ def test_under_load_no_application_notices(group, leader, tidefs_command, wait_u
 
 
 @pytest.mark.mount
-def test_a_mount_goes_on_without_one_metaserver(stage, tidefs_command):
+def test_a_mount_continues_without_one_metaserver(stage, tidefs_command):
     directory, point = stage / "cluster", stage / "mnt"
     point.mkdir()
     tidefs_command("up", directory, "--metaservers", 3, "--chunkservers", 1)

@@ -1,4 +1,4 @@
-"""`tidefs mount` and `umount`: the cluster behind a directory comes and goes with its mounts."""
+"""`tidefs mount` and `umount`: the cluster of a directory starts and stops with its mounts."""
 
 import os
 import signal
@@ -20,7 +20,7 @@ both_drivers = pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
 
 @both_drivers
 @pytest.mark.smoke
-def test_a_directory_is_mounted_and_is_all_there_the_next_time(driver, embedded, tidefs_command):
+def test_files_persist_across_mounts_of_a_directory(driver, embedded, tidefs_command):
     point = embedded.mount("mnt", "-o", f"driver={driver}")
     assert os.path.ismount(point)
     assert embedded.status()["mounts"][0]["driver"] == driver
@@ -35,7 +35,7 @@ def test_a_directory_is_mounted_and_is_all_there_the_next_time(driver, embedded,
     assert (point / "hello").read_text() == "world"
 
 
-def test_what_it_says(embedded, tidefs_command):
+def test_mount_messages(embedded, tidefs_command):
     point = embedded.directory.parent / "mnt"
     point.mkdir()
     done = tidefs_command("mount", embedded.directory, point)
@@ -44,7 +44,7 @@ def test_what_it_says(embedded, tidefs_command):
     assert f"tidefs umount {point}" in done.stdout
 
 
-def test_the_last_of_two_mounts_ends_it(embedded):
+def test_the_last_unmount_stops_the_cluster(embedded):
     one, two = embedded.mount("one"), embedded.mount("two")
     (one / "file").write_text("x")
     assert (two / "file").read_text() == "x"
@@ -55,7 +55,7 @@ def test_the_last_of_two_mounts_ends_it(embedded):
     assert embedded.pids() == {}
 
 
-def test_mounts_at_once(embedded, tidefs_command):
+def test_concurrent_mounts(embedded, tidefs_command):
     points = [embedded.directory.parent / f"m{number}" for number in range(3)]
     done = []
 
@@ -74,7 +74,7 @@ def test_mounts_at_once(embedded, tidefs_command):
     assert [(point / "file").read_text() for point in points] == ["x"] * 3
 
 
-def test_one_that_up_started_stays(make_cluster):
+def test_a_cluster_started_by_up_keeps_running(make_cluster):
     cluster = make_cluster()
     point = cluster.mount()
     cluster.umount(point)
@@ -88,7 +88,7 @@ def test_down_is_refused_while_it_is_mounted(embedded, tidefs_command):
     assert str(point) in done.stderr
 
 
-def test_files_wait_while_the_servers_are_down(make_cluster):
+def test_writes_block_while_the_servers_are_down(make_cluster):
     cluster = make_cluster()
     point = cluster.mount()
     (point / "before").write_text("x")
@@ -110,7 +110,7 @@ def test_a_busy_mount_point(embedded, tidefs_command):
     assert os.path.ismount(point)
 
 
-def test_a_mount_point_of_somebody_else(embedded, tidefs_command):
+def test_a_mount_point_of_another_file_system_is_refused(embedded, tidefs_command):
     done = tidefs_command("mount", embedded.directory, "/proc", check=False)
     assert done.returncode == Exit.BUSY
     assert "proc" in done.stderr
@@ -118,7 +118,7 @@ def test_a_mount_point_of_somebody_else(embedded, tidefs_command):
 
 
 @pytest.mark.parametrize("kind", ["missing", "file"])
-def test_a_mount_point_that_is_none(kind, embedded, tidefs_command):
+def test_an_invalid_mount_point_is_refused(kind, embedded, tidefs_command):
     point = embedded.directory.parent / "point"
     if kind == "file":
         point.write_text("")
@@ -147,7 +147,7 @@ def test_a_foreign_directory(stage, tidefs_command):
     assert os.listdir(stage / "mine") == ["thesis.tex"]
 
 
-def test_nobody_at_that_address(stage, tidefs_command):
+def test_an_unreachable_address(stage, tidefs_command):
     (stage / "mnt").mkdir()
     done = tidefs_command("mount", "127.0.0.1:1", stage / "mnt", check=False)
     assert done.returncode == Exit.UNREACHABLE
@@ -167,13 +167,13 @@ def test_unknown_options(options, embedded, tidefs_command):
     assert not embedded.directory.exists()
 
 
-def test_umount_of_what_is_not_mounted(stage, tidefs_command):
+def test_umount_of_a_directory_that_is_not_mounted(stage, tidefs_command):
     done = tidefs_command("umount", stage, check=False)
     assert done.returncode == Exit.FAILURE
     assert "not mounted" in done.stderr
 
 
-def test_umount_of_somebody_elses(tidefs_command):
+def test_umount_of_another_file_system_is_refused(tidefs_command):
     done = tidefs_command("umount", "/proc", check=False)
     assert done.returncode != 0
     assert "proc" in done.stderr
@@ -204,7 +204,7 @@ def test_a_killed_client_is_replaced_by_the_next_mount(driver, embedded):
 
 
 @pytest.mark.smoke
-def test_everything_killed_at_once_is_mounted_again(embedded):
+def test_mounting_succeeds_after_all_processes_are_killed(embedded):
     point = embedded.mount()
     with (point / "synced").open("w") as file:
         file.write("x" * 100_000)
@@ -264,7 +264,7 @@ def test_without_pyfuse3_the_kernel_driver_mounts(embedded, stage, options):
 
 
 class Listener:
-    """What sd_notify(3) talks to."""
+    """A socket that receives sd_notify(3) messages."""
 
     def __init__(self, path):
         self.path = str(path)
@@ -282,7 +282,7 @@ class Listener:
 
 
 @both_drivers
-def test_in_the_foreground_until_it_is_told_to_end(driver, embedded, stage):
+def test_a_foreground_mount_runs_until_sigterm(driver, embedded, stage):
     point = stage / "mnt"
     point.mkdir()
     listener = Listener(stage / "notify")
@@ -312,7 +312,7 @@ def test_in_the_foreground_until_it_is_told_to_end(driver, embedded, stage):
 
 
 def kill_while_writing(cluster, point):
-    """The servers are away, and whoever has written 5,000,000 bytes dies before it closes."""
+    """Kill the servers, then kill a process that has written 5,000,000 bytes and not closed."""
     script = "import signal, sys; f = open(sys.argv[1], 'wb', 0); f.write(b'x' * 5_000_000)"
     script += "; print('written', flush=True); signal.pause()"
     pids = cluster.pids().values()
@@ -321,13 +321,13 @@ def kill_while_writing(cluster, point):
     )
     with writer:
         assert writer.stdout.readline() == "written\n"
-        for pid in pids:  # before the mount writes them out by itself
+        for pid in pids:  # before the mount's own write-back
             os.kill(pid, signal.SIGKILL)
         cluster.down("--force")
         writer.kill()
 
 
-def test_umount_says_what_it_waits_for(make_cluster):
+def test_umount_reports_pending_writes(make_cluster):
     cluster = make_cluster()
     point = cluster.mount("mnt", "-o", "mode=nfs,driver=kernel")
     kill_while_writing(cluster, point)
@@ -346,7 +346,7 @@ def test_umount_says_what_it_waits_for(make_cluster):
     assert (point / "file").read_bytes() == b"x" * 5_000_000
 
 
-def test_umount_fails_when_something_is_lost(make_cluster, tidefs_command):
+def test_umount_fails_when_data_is_lost(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount("mnt", "-o", "mode=nfs,soft,timeout=5s,driver=kernel")
     kill_while_writing(cluster, point)

@@ -38,7 +38,7 @@ def machine():
 
 @pytest.fixture
 def point(machine):
-    """Where the user mounts; unmounted at the end."""
+    """The user's mount point, which is unmounted at the end of the test."""
     point = machine.directory / "mnt"
     machine.user("mkdir", "-p", point)
     yield point
@@ -47,7 +47,7 @@ def point(machine):
 
 
 def kill_client(machine, directory):
-    """kill -9 of the only client."""
+    """Send SIGKILL to the only client."""
     done = machine.tidefs("status", directory, "--json", check=False)
     (mount,) = json.loads(done.stdout)["mounts"]
     machine.kill(mount["pid"])
@@ -76,7 +76,7 @@ def test_a_user_mounts_works_and_unmounts(driver, machine, point):
 @pytest.mark.parametrize(
     ("driver", "by"), [("kernel", "user"), ("pyfuse3", "user"), ("kernel", "root")]
 )
-def test_what_a_users_crashed_client_left_is_replaced(driver, by, machine, point):
+def test_the_stale_mount_of_a_users_crashed_client_is_replaced(driver, by, machine, point):
     directory = machine.directory / f"crash-{driver}-{by}"
     machine.tidefs("mount", directory, point, "-o", f"driver={driver}")
     machine.user("touch", point / "file")
@@ -88,8 +88,8 @@ def test_what_a_users_crashed_client_left_is_replaced(driver, by, machine, point
     machine.tidefs("umount", point, by=who)
 
 
-def test_root_unmounts_what_a_user_has_mounted(machine, point):
-    """And waits for the user's process as if it were its own."""
+def test_root_unmounts_the_mount_of_a_user(machine, point):
+    """The command also waits for the user's mount process, as it would for root's."""
     directory = machine.directory / "by-root"
     machine.tidefs("mount", directory, point)
     machine.tidefs("umount", point, by=machine.root)
@@ -100,7 +100,7 @@ def test_root_unmounts_what_a_user_has_mounted(machine, point):
 
 @pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
 @pytest.mark.parametrize("word", ["suid", "dev"])
-def test_what_only_root_may_ask_for(word, driver, machine, point):
+def test_options_for_root_only_are_refused(word, driver, machine, point):
     directory = machine.directory / "refused"
     words = ["mount", directory, point, "-o", f"{word},driver={driver}"]
     done = machine.tidefs(*words, check=False)
@@ -110,7 +110,7 @@ def test_what_only_root_may_ask_for(word, driver, machine, point):
 
 
 @pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
-def test_what_fusermount_refuses_is_said_in_its_words(driver, machine, point):
+def test_the_error_message_of_fusermount_is_reported(driver, machine, point):
     directory = machine.directory / "refused"
     closed = machine.directory / "closed"
     machine.root("mkdir", "-p", closed)
@@ -120,7 +120,7 @@ def test_what_fusermount_refuses_is_said_in_its_words(driver, machine, point):
     assert str(closed) in done.stderr
 
 
-def test_a_user_sees_what_sharing_means(machine, point):
+def test_a_user_runs_the_semantics_command(machine, point):
     directory = machine.directory / "shared"
     chosen = ["--only", "read-after-close", "--rounds", "1", "--modes", "nfs"]
     machine.tidefs("mount", directory, point)

@@ -129,7 +129,7 @@ def test_the_survivor_with_the_newest_log_is_chosen(make_cluster):
 
 @pytest.mark.mount
 @pytest.mark.parametrize("mode", ["strict", "afs", "coda"])
-def test_a_restore_keeps_chunks_names_losses_and_invalidates_caches(make_cluster, stage, mode):
+def test_a_restore_keeps_chunks_reports_losses_and_invalidates_caches(make_cluster, stage, mode):
     cluster = make_cluster(trash="0s", garbage_grace="1s")
     directory, file = cluster.directory, stage / "backup"
     point, other = cluster.mount("mnt", "--mode", mode), cluster.mount("other")
@@ -200,7 +200,7 @@ def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
 
 
 @pytest.mark.mount
-def test_a_closed_cluster_is_restored_twice_on_new_machines(stage):
+def test_a_secured_cluster_is_restored_twice_on_new_machines(stage):
     first, file, data = stage / "first", stage / "backup", os.urandom(CHUNKED)
     call("up", first, "--chunkservers", 1, "--address", "127.0.0.1")
     (point := stage / "mnt").mkdir()

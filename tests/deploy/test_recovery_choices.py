@@ -51,7 +51,7 @@ DIRECTORIES = {
     ],
 )
 def test_the_authority_of_a_new_group(tmp_path, state, directories, expected, keeps_keys):
-    """``expected`` None: one that did not exist."""
+    """``expected`` is None where a newly created authority is expected."""
     for directory in directories:
         tables = Tables(MemoryKeyValue())
         saved, rotation = STATES[state]

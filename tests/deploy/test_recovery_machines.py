@@ -51,7 +51,7 @@ def add(source, *waiting):
 
 
 def founder(stage):
-    """A closed cluster with one file."""
+    """Create a secured cluster with one file."""
     call("up", alpha := stage / "alpha", "--chunkservers", 1, "--address", "127.0.0.1")
     (point := stage / "mnt").mkdir()
     call("mount", alpha, point)
@@ -77,7 +77,8 @@ def rejoin_with_token(directory, group, address):
 
 
 def replace_authority(source):
-    """It ends only if every server and machine has a key that the group accepts."""
+    """Replace the authority, which completes only if all servers and machines have accepted
+    keys."""
     call("access", "replace-authority", source, "--yes")
 
 
@@ -174,7 +175,7 @@ def test_a_backup_from_before_a_replacement_does_not_revive_the_retired_key(stag
     lose(LiveCluster(alpha), "meta-1")
     restore = "backup", "restore", file, stage / "new", "--address", "127.0.0.2"
     refused(Exit.USAGE, "retired key becomes valid again", *restore)
-    done = call("backup", "restore", file, beta, "--yes")  # it has the authority, but not its key
+    done = call("backup", "restore", file, beta, "--yes")  # beta has the authority, but not its key
     assert authority(beta) not in (old, new)
     rejoin_with_token(alpha, beta, found(r"rejoin DIR (\S+)", done))
     wait_chunkservers(beta, 2)
@@ -217,8 +218,8 @@ def test_a_replacement_that_is_in_progress_is_completed(stage, command):
     assert authority(beta) != old
     address = found(r"rejoin DIR (\S+)", done)
     rejoin_with_token(alpha, beta, address)
-    call("cluster", "rejoin", offline, address)  # its key is recorded
-    if command == "restore":  # it has pinned the keys of the lost metaservers
+    call("cluster", "rejoin", offline, address)  # the key of this machine is recorded
+    if command == "restore":  # gamma has pinned the keys of the lost metaservers
         rejoin_with_token(gamma, beta, address)
     else:
         call("cluster", "rejoin", gamma, address)
@@ -234,7 +235,7 @@ def test_a_refused_key_is_reported_until_it_is_readmitted(stage):
     call("down", beta, "--force")
     principal = holder_of((beta / "chunk-1/identity/certificate.pem").read_bytes())
     access.store_identity(beta / "chunk-1", *access.issued(alpha, principal))
-    call("up", beta)  # the chunkserver asks the follower in its own directory
+    call("up", beta)  # the chunkserver queries the follower in its own directory
     wait_until(lambda: says("KEY_REFUSED", "status", alpha))
     done = call("status", alpha, check=False)
     assert f"chunkserver {principal.number:016x} on beta is refused" in done.stdout
@@ -280,7 +281,7 @@ def test_a_joined_machine_restores_two_backups_and_its_keys_stay_accepted(stage)
 
 
 @pytest.mark.parametrize("code", [Code.TIMED_OUT, Code.BAD_CONFIG])
-def test_a_member_that_answers_only_strangers_does_not_count_as_lost(stage, monkeypatch, code):
+def test_a_member_that_answers_only_anonymous_requests_is_not_lost(stage, monkeypatch, code):
     """The renewal of a command's identity can outlast the timeout of a request, or can fail."""
     call("up", stage / "alpha", "--chunkservers", 1, "--address", "127.0.0.1")
     cluster = open_cluster(stage / "alpha")
@@ -335,7 +336,7 @@ def test_a_server_beside_a_removed_metaserver_follows_a_replacement(stage):
     alpha, beta, gamma = founder(stage), stage / "beta", stage / "gamma"
     add(alpha, join(alpha, beta, *BOTH), join(alpha, gamma, "--metaserver"))
     call("down", beta, "--force")
-    call("up", beta)  # the chunkserver asks the metaserver in its own directory
+    call("up", beta)  # the chunkserver queries the metaserver in its own directory
     wait_until(lambda: says(": healthy", "status", alpha))
     members = [open_cluster(one).file.of("metaserver")[0] for one in (beta, gamma)]
     call("cluster", "remove", alpha, *(f"{one.server:016x}" for one in members))

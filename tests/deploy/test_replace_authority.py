@@ -43,7 +43,7 @@ def authority_in(directory):
 
 
 def let_in(cluster, name, *options, limits=(), release=None):
-    """A machine with a mount, and the SOURCE for its later mounts."""
+    """Enrol and mount a machine; return the machine and the SOURCE for its later mounts."""
     laptop = Laptop(cluster.directory.parent, name)
     said = cluster.call("access", "add", cluster.directory, name, *limits).stdout
     source = re.search(r"tidefs mount (\S+)", said)[1]
@@ -70,7 +70,8 @@ def ports_with(network=None):
 
 
 class Retired:
-    """A machine with the old key, which signs the name of each identity of a test's own cluster."""
+    """A machine with the old authority key, which forges each identity of the test's own
+    cluster."""
 
     def __init__(self, cluster, clients):
         local = open_cluster(cluster.directory)
@@ -92,7 +93,7 @@ class Retired:
             self.forged[role, number] = IdentityFiles(directory, directory)
 
     def network(self, name):
-        """It believes any server, so only the other side can refuse a connection."""
+        """Return a network that accepts any server, so only the server can refuse a connection."""
         files = self.forged[name]
         return TlsNetwork(RealNetwork(), files.credentials(files.read())._replace(authority=""))
 
@@ -101,8 +102,11 @@ class Retired:
         return await connect(ports_with(self.network(name)), address, hello, no_requests, nursery)
 
     async def accepted(self):
-        """Which roles of servers accept which forged roles. Clients need capabilities at a
-        chunkserver, which therefore refuses them only at the end."""
+        """Return the pairs of server role and forged role whose connections are accepted.
+
+        Clients need capabilities at a chunkserver, which therefore refuses them only at the end of
+        the replacement.
+        """
         found = set()
         async with trio.open_nursery() as nursery:
             for name in self.forged:
@@ -116,7 +120,7 @@ class Retired:
         return found
 
     async def renewals(self):
-        """The outcomes of asking each metaserver for a certificate under each name."""
+        """Request a certificate for each identity from each metaserver; return the outcomes."""
         found = set()
         for files in self.forged.values():
             for address in self.metaservers:
@@ -198,12 +202,12 @@ def test_everything_is_renewed_while_files_are_written(embedded):
     embedded.healthy()
 
 
-def test_an_offline_laptop_is_named_and_catches_up_with_its_work(embedded):
+def test_an_offline_laptop_is_reported_and_catches_up_with_its_work(embedded):
     embedded.up("--metaservers", 3, "--chunkservers", 1, "--address", "127.0.0.1")
     laptop, source = let_in(embedded, "laptop", "--mode", "coda")
     call("disconnect", laptop.point)
     (laptop.point / "offline").write_text("kept")
-    call("umount", laptop.point, check=False)  # it reports the unsent change
+    call("umount", laptop.point, check=False)  # umount reports the unsent change
     assert not os.path.ismount(laptop.point)
     retired = Retired(embedded, [identity_of(laptop).read().own().principal.number])
 
@@ -269,7 +273,7 @@ def test_removing_a_machine_with_a_metaserver_recommends_a_replacement(embedded)
     assert "authority is known to beta" in status_of(embedded)
 
 
-def test_a_mount_of_release_0_2_is_named_refused_and_readmitted(stage):
+def test_a_mount_of_release_0_2_is_reported_refused_and_readmitted(stage):
     release = unpack("0.2", stage / "release")
     cluster = LiveCluster(stage / "cluster", release)
     cluster.up("--chunkservers", 1, "--address", "127.0.0.1")

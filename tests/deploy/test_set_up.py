@@ -1,4 +1,4 @@
-"""The set-up of a machine: what is missing is installed where that can be, and named elsewhere."""
+"""The set-up script installs missing system packages where it can, and otherwise lists them."""
 
 import os
 import shutil
@@ -18,7 +18,7 @@ for name in gcc pkg-config fusermount3; do ln -s "$(command -v true)" {directory
 
 
 class Machine:
-    """A PATH with only what is put into it."""
+    """A PATH with only the programs that the test provides."""
 
     def __init__(self, directory):
         self.directory = directory / "bin"
@@ -30,7 +30,7 @@ class Machine:
         self.put("id", "#!/bin/sh\necho 0\n")
 
     def put(self, name, text):
-        """A program of our own."""
+        """Add a stub program to the PATH."""
         path = self.directory / name
         path.unlink(missing_ok=True)
         path.write_text(text)
@@ -52,7 +52,7 @@ def machine(tmp_path):
     return Machine(tmp_path)
 
 
-def test_what_is_missing_is_installed(machine):
+def test_missing_packages_are_installed(machine):
     machine.put("apt-get", APT_GET.format(log=machine.log, directory=machine.directory))
     done = machine.set_up("pyfuse3")
     assert done.returncode == 0, done.stderr
@@ -81,7 +81,7 @@ def test_an_ordinary_user_needs_fusermount_and_no_compiler(machine):
     assert "(names as in Debian): fuse3\n" in done.stderr
 
 
-def test_without_rights_it_says_what_to_install(machine):
+def test_without_privileges_the_missing_packages_are_listed(machine):
     machine.put("apt-get", "#!/bin/sh\nexit 1\n")
     machine.put("id", "#!/bin/sh\necho 1000\n")
     done = machine.set_up("pyfuse3")
@@ -90,21 +90,21 @@ def test_without_rights_it_says_what_to_install(machine):
     assert "libfuse3-dev" in done.stderr
 
 
-def test_without_apt_it_says_what_to_install(machine):
+def test_without_apt_the_missing_packages_are_listed(machine):
     done = machine.set_up("pyfuse3")
     assert done.returncode == 1
     assert "apt-get is not available" in done.stderr
     assert "libfuse3-dev" in done.stderr
 
 
-def test_what_apt_said_is_shown_when_it_fails(machine):
+def test_the_output_of_a_failed_apt_is_shown(machine):
     machine.put("apt-get", "#!/bin/sh\necho no such mirror >&2\nexit 100\n")
     done = machine.set_up("pyfuse3")
     assert done.returncode == 1
     assert "no such mirror" in done.stderr
 
 
-def test_a_python_that_is_too_old_is_named(machine):
+def test_a_python_that_is_too_old_is_reported(machine):
     done = machine.set_up(python=str(machine.directory / "python2"))
     assert done.returncode == 1
     assert "older than 3.11" in done.stderr

@@ -1,5 +1,4 @@
-"""A cluster on three machines and a laptop, which are network namespaces. All that is done with
-TideFS are `tidefs` commands."""
+"""A cluster on three machines and a laptop: network namespaces operated by `tidefs` commands."""
 
 import os
 import re
@@ -37,7 +36,7 @@ def found(pattern, text):
     return re.search(pattern, text)[1]
 
 
-def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
+def test_machines_join_and_a_client_works_until_revoked(machines, wait_until):
     alpha, beta, gamma, laptop = machines.values()
     tide = alpha.directory / "tide"
     alpha.tidefs("up", tide, "--metaservers", 1, "--chunkservers", 1)
@@ -53,7 +52,7 @@ def test_machines_join_a_client_works_and_is_shut_out(machines, wait_until):
     assert "has 3 members" in beta.tidefs("cluster", "add", beta.directory / "tide", *more).stdout
     alpha.tidefs("volume", "set", tide, "root", "--copies", 3)
 
-    # The machine that began is not needed: others lead, let in, and have all bytes.
+    # The founding machine is not needed: the others can lead and enrol, and store all data.
     source = found(
         r"tidefs mount (\S+) MOUNT",
         beta.tidefs("access", "add", beta.directory / "tide", "laptop").stdout,
@@ -104,7 +103,7 @@ def status(machine):
     return machine.tidefs("status", machine.directory / "tide", check=False).stdout
 
 
-def test_the_first_machine_is_retired_and_loses_its_power(machines, wait_until):
+def test_the_first_machine_is_retired_and_loses_its_privileges(machines, wait_until):
     alpha, beta, gamma, fourth = machines.values()
     tide = {machine: machine.directory / "tide" for machine in machines.values()}
     alpha.tidefs("up", tide[alpha], "--chunkservers", 1, "--address", alpha.net.address("alpha"))

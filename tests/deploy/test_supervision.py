@@ -28,7 +28,7 @@ class Service:
         self.receiver.start()
 
     def _receive(self):
-        """A full socket would block the supervisor."""
+        """Drain the socket continuously: a full socket would block the supervisor."""
         while message := self.socket.recv(4096):
             self.messages.put(message.decode())
 

@@ -1,5 +1,4 @@
-"""A program that writes, syncs and reads on a mount, checks each byte, and notes the time of each
-call."""
+"""A workload that writes, syncs and reads on a mount, verifies all data, and times each call."""
 
 import os
 import random
@@ -21,8 +20,7 @@ class Call(NamedTuple):
 
 
 class VerifyingWriter(threading.Thread):
-    """Works on a few large files and many small ones in a directory until it is told to stop, or
-    finds something wrong."""
+    """Works on a few large files and many small files until it is stopped or detects an error."""
 
     def __init__(
         self, directory: Path, *, files: int = 3, blocks: int = 6_000, seed: int = 1
@@ -34,7 +32,7 @@ class VerifyingWriter(threading.Thread):
         self._random = random.Random(seed)
         self._blocks = blocks
         self._written = [[0] * blocks for _ in range(files)]
-        """By file and block: how often it was written."""
+        """The number of writes, by file and block."""
         self._stop_asked = threading.Event()
 
     def prepare(self) -> None:
@@ -47,12 +45,12 @@ class VerifyingWriter(threading.Thread):
                 os.fsync(written.fileno())
 
     def _content(self, file: int, block: int) -> bytes:
-        """What a block should have now: no two are equal at any time."""
+        """Return the expected content of a block, which is unique to the block and its version."""
         stamp = b"%d/%d/%d" % (file, block, self._written[file][block])
         return stamp.ljust(STAMP_BYTES, b".") * (BLOCK_BYTES // STAMP_BYTES)
 
     def run(self) -> None:
-        """For ever, until ``stop``."""
+        """Repeat rounds of work until ``stop`` is called."""
         try:
             while not self._stop_asked.is_set():
                 self._round()
@@ -96,7 +94,7 @@ class VerifyingWriter(threading.Thread):
         return result
 
     def stop(self) -> None:
-        """Wait for its end, then read all that it has written."""
+        """Stop the thread and wait for it, then verify all data that it has written."""
         self._stop_asked.set()
         self.join()
         if self.failure:

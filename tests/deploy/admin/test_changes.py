@@ -20,7 +20,7 @@ from tidefs.tests.metaserver.conftest import Cluster
 
 
 class Leader:
-    """Answers from a state. ``names``: at how many each request could look."""
+    """A leader that answers from a state. ``names`` has the name scan limit of each request."""
 
     def __init__(self, cluster, after=lambda request: None):
         self.names = []
@@ -44,7 +44,7 @@ class Leader:
 
 
 def grow(cluster, widths):
-    """A tree with so many directories in each one of a level; those of the last, by path."""
+    """Build a tree with the given fan-out at each level; return the leaf directories by path."""
     level = {b"": 1}
     for width in widths:
         level = {
@@ -60,7 +60,7 @@ def snapshot(cluster, name):
 
 
 @pytest.mark.parametrize("widths", [[150], [2] * 7, [15, 10]])
-def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
+def test_directory_paths_are_resolved_in_batches(widths, monkeypatch):
     monkeypatch.setattr(paths, "NAMES_SCANNED_MAX", 50)
     cluster = Cluster(BACK_REFERENCES - 1)
     leaves = grow(cluster, widths)
@@ -78,7 +78,7 @@ def test_directories_are_not_looked_for_one_by_one(widths, monkeypatch):
     assert max(leader.names) <= 50
 
 
-def test_what_was_read_or_changed_back_between_other_snapshots_is_no_change():
+def test_atime_updates_and_reverted_changes_are_not_listed():
     cluster = Cluster()
     read, back, changed = (cluster.file(name) for name in (b"read", b"back", b"changed"))
     since = snapshot(cluster, b"since")
@@ -92,7 +92,7 @@ def test_what_was_read_or_changed_back_between_other_snapshots_is_no_change():
     assert [(one.path, one.what) for one in found] == [(b"/changed", ChangeKind.CHANGED)]
 
 
-def test_directories_that_are_gone_or_elsewhere_have_no_path():
+def test_missing_and_outside_directories_have_no_path():
     cluster = Cluster()
     top, beside = cluster.directory(b"top"), cluster.directory(b"beside")
     one, two = (cluster.directory(name, top) for name in (b"one", b"two"))
@@ -102,7 +102,7 @@ def test_directories_that_are_gone_or_elsewhere_have_no_path():
 
 
 @pytest.mark.parametrize(("version", "asked"), [(2, FindNames), (BACK_REFERENCES, GetNames)])
-def test_directories_that_change_places_meanwhile_lead_in_no_circle(version, asked):
+def test_concurrent_directory_renames_cause_no_path_cycle(version, asked):
     cluster = Cluster(version)
     outer = cluster.directory(b"outer")
     inner = cluster.directory(b"inner", outer)
@@ -115,7 +115,7 @@ def test_directories_that_change_places_meanwhile_lead_in_no_circle(version, ask
     assert trio.run(Directories(Leader(cluster, swap), 1).paths, [inner]) == {}
 
 
-def test_a_snapshot_that_is_removed_meanwhile_gives_no_short_list():
+def test_concurrent_snapshot_removal_fails_the_listing():
     cluster = Cluster()
     directory = cluster.directory(b"folder")
     since = snapshot(cluster, b"since")
@@ -131,7 +131,7 @@ def test_a_snapshot_that_is_removed_meanwhile_gives_no_short_list():
 
 
 def count_reads(cluster, monkeypatch):
-    """A list that grows by one for each record that is read from now on."""
+    """Return a list that receives the key of each record read after this call."""
     kv, reads = cluster.state.tables.kv, []
     get, scan = kv.get, kv.scan
 
@@ -169,7 +169,7 @@ def test_the_work_depends_on_the_changes_and_not_on_the_size_of_the_tree(monkeyp
     assert work(400) == small
 
 
-def test_changes_outside_the_directory_do_not_leave_the_leader():
+def test_the_leader_omits_changes_outside_the_directory():
     cluster = Cluster()
     top, beside = cluster.directory(b"top"), cluster.directory(b"beside")
     volume = cluster.do(CreateVolume("inner", top, b"inner", 0o755, 0, 0, Settings())).root

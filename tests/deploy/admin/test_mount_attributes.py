@@ -1,4 +1,4 @@
-"""`tidefs stats` and `tidefs why`: what a mount tells of itself."""
+"""`tidefs stats` and `tidefs why`: the statistics and the cache state that a mount reports."""
 
 import json
 import os
@@ -22,7 +22,7 @@ STATS = {
 }
 
 
-def test_numbers_for_a_person():
+def test_statistics_as_text():
     text = "\n".join(lines(STATS))
     assert "mode nfs; 3 files are open, 4,096 bytes not yet on the servers, 1 recalls" in text
     assert "lookup            1,000  99.5 %" in text
@@ -30,12 +30,12 @@ def test_numbers_for_a_person():
     assert text.index("Lookup  ") < text.index("GetAttributes")
 
 
-def test_what_was_done_between_two_looks():
+def test_difference_between_two_samples():
     later = {**STATS, "operations": {"lookup": 1100}, "waited": {"lookup": 30}, "recalls": 4}
     assert line(STATS, later).split() == ["90", "72.2", "%", "0", "3", "4,096"]
 
 
-def test_a_belief_for_a_person():
+def test_cache_validity_as_text():
     told = {
         "inode": 7,
         "mode": "nfs",
@@ -66,7 +66,7 @@ def test_a_belief_for_a_person():
 
 @pytest.mark.mount
 @pytest.mark.parametrize("driver", ["kernel", "pyfuse3"])
-def test_a_mount_tells(driver, embedded, tidefs_command):
+def test_a_mount_reports_statistics_and_cache_validity(driver, embedded, tidefs_command):
     point = embedded.mount("mnt", "-o", f"mode=nfs,driver={driver}")
     before = _stats(tidefs_command, point)
     for number in range(5):
@@ -89,7 +89,7 @@ def test_a_mount_tells(driver, embedded, tidefs_command):
 
 
 @pytest.mark.mount
-def test_it_goes_on_telling(embedded):
+def test_watch_reports_until_interrupted(embedded):
     point = embedded.mount()
     command = [sys.executable, "-m", "tidefs.deploy", "stats", str(point), "--watch", "50ms"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as watching:
@@ -101,7 +101,7 @@ def test_it_goes_on_telling(embedded):
         assert watching.wait(60) == Exit.INTERRUPTED
 
 
-def test_what_is_no_mount(tmp_path, tidefs_command):
+def test_a_path_outside_a_mount_is_refused(tmp_path, tidefs_command):
     for command in ("stats", "why"):
         done = tidefs_command(command, tmp_path, check=False)
         assert done.returncode == Exit.FAILURE

@@ -1,4 +1,4 @@
-"""A command waits for the log of a mount: real control handlers and reintegration, virtual time."""
+"""A command waits for the offline log: real control handlers and reintegration, virtual time."""
 
 from types import SimpleNamespace
 
@@ -17,7 +17,7 @@ from tidefs.tests.client.reintegration.conftest import laptops
 
 
 class Mount:
-    """The control socket of a laptop, without the socket."""
+    """The control handlers of a laptop, called directly instead of through the socket."""
 
     point = "/mnt"
 
@@ -71,7 +71,7 @@ async def test_the_wait_ends_with_the_reason_when_sending_fails(autojump_clock, 
 
 
 @pytest.mark.parametrize("order", [Order.DISCONNECT, Order.WEAK])
-async def test_an_order_survives_a_kill(autojump_clock, order):
+async def test_a_connection_setting_survives_a_kill(autojump_clock, order):
     async with laptops("anna") as (anna,):
         await anna.tree()
         Mount(anna).parts.order(order)

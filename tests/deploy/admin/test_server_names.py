@@ -35,7 +35,7 @@ def test_each_name_that_is_shown_selects_its_server(names):
 
 
 @pytest.mark.parametrize("word", ["manual", "10.0.0.5", "0700"])
-def test_a_host_or_the_beginning_of_an_id_selects_a_server(names, word):
+def test_a_host_or_an_id_prefix_selects_a_server(names, word):
     assert names.find(word, IDS, "") == IDS[6]
 
 

@@ -1,4 +1,4 @@
-"""``tidefs access`` on a cluster whose servers do not run: what it does, says and refuses."""
+"""``tidefs access`` on a stopped cluster: effects, messages and refusals."""
 
 import re
 import shlex
@@ -14,7 +14,7 @@ from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
 
 @pytest.fixture
 def directory(tmp_path):
-    """That of a cluster with ports."""
+    """The directory of a cluster with TCP ports."""
     directory = make_directory(tmp_path / "cluster")
     open_or_create(directory, EMBEDDED._replace(tcp=True))
     return directory
@@ -27,7 +27,7 @@ def run(*words, code=Exit.OK):
     return done.output
 
 
-def test_a_machine_is_let_in_for_some_time_and_removed(directory):
+def test_a_machine_is_enrolled_for_a_limited_time_and_removed(directory):
     assert "anyone who can reach the ports" in run("list", directory)
     assert "secure it first" in run("add", directory, "laptop", code=Exit.FAILURE)
     assert "--address HOST" in run("enable", directory)
@@ -58,13 +58,13 @@ def test_a_machine_is_let_in_for_some_time_and_removed(directory):
         (["laptop", "--for", "0d"], Exit.USAGE, "such as 12h or 30d"),
     ],
 )
-def test_what_cannot_be_is_refused_in_words(directory, words, code, said):
+def test_invalid_arguments_are_refused_with_a_message(directory, words, code, said):
     run("enable", directory)
     assert said in run("add", directory, *words, code=code)
     assert "no other machine" in run("list", directory)
 
 
-def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
+def test_a_cluster_without_ports_cannot_enrol_machines(tmp_path):
     directory = make_directory(tmp_path / "cluster")
     open_or_create(directory, EMBEDDED)
     run("enable", directory)
@@ -72,7 +72,7 @@ def test_a_cluster_without_ports_has_nothing_to_close(tmp_path):
     assert "no other machine" in run("list", directory)
 
 
-def test_there_must_be_a_cluster(tmp_path):
+def test_a_directory_without_a_cluster_is_refused(tmp_path):
     assert "there is no cluster" in run("list", tmp_path, code=Exit.FOREIGN)
 
 

@@ -50,7 +50,7 @@ def closes(file):
 @pytest.mark.parametrize(
     "mode", ["strict", *(pytest.param(one, marks=pytest.mark.full) for one in ("afs", "coda"))]
 )
-def test_an_evicted_mount_loses_its_lock_reports_it_and_comes_back(make_cluster, mode):
+def test_an_evicted_mount_loses_its_lock_reports_it_and_reconnects(make_cluster, mode):
     cluster = make_cluster().start(session_lease="1h")
     assert run("list", cluster.directory) == "no clients\n"
     ann, bob = cluster.mount("ann", "--mode", mode), cluster.mount("bob")
@@ -100,14 +100,14 @@ def test_the_eviction_of_a_frozen_mount_waits_for_its_lease(make_cluster):
 
 
 @pytest.mark.mount
-def test_a_mount_point_stands_for_its_cluster(make_cluster):
+def test_a_mount_point_selects_its_cluster(make_cluster):
     cluster = make_cluster().start()
     point = cluster.mount("ann")
     [client] = json.loads(run("list", point, "--json"))["clients"]
     assert client["session"] == listed(cluster)[0]["session"]
 
 
-def test_an_address_names_its_sessions_and_no_host_of_that_name():
+def test_an_address_selects_sessions_by_address_not_by_host_name():
     real = SimpleNamespace(session=1, access="", host="a", address="tcp:10.0.0.5:4711")
     other = SimpleNamespace(session=2, access="", host="10.0.0.5", address="tcp:10.0.0.55:1")
     for word in ("10.0.0.5", "10.0.0.5:4711", real.address):

@@ -1,4 +1,4 @@
-"""``tidefs cluster``, asked of a scripted group: what it says, refuses, and follows."""
+"""``tidefs cluster`` against a scripted group: output, refusals and changes of leader."""
 
 import json
 import signal
@@ -35,7 +35,7 @@ from tidefs.tests.deploy.fake_group import CLUSTER, FakeGroup
 
 @pytest.fixture
 def group_of(tmp_path, monkeypatch):
-    """Make a group: ``group_of(3, joining=2)``. It and who asks it go by the same clock."""
+    """Create a group: ``group_of(3, joining=2)``. The group and its clients use the same clock."""
     monkeypatch.setattr(trio, "run", patient_clock.run)
     monkeypatch.setattr(rpc_client, "RealClock", patient_clock.PatientClock)
     made = []
@@ -57,7 +57,7 @@ def run(command, group, *arguments, of=1):
 
 
 def refused(exit_code, command, group, *arguments):
-    """The one sentence of a command that fails; nothing was asked of the leader."""
+    """Return the one-line error of a command that must fail without requesting a member change."""
     result = run(command, group, *arguments)
     assert result.exit_code == exit_code, result.output
     assert len(result.output.splitlines()) == 1, result.output
@@ -71,7 +71,7 @@ def report_of(group, *arguments, of=1):
 
 
 class TestStatus:
-    """What is seen."""
+    """The output of the status commands."""
 
     def test_one_address_shows_all(self, group_of):
         group = group_of(3)
@@ -86,7 +86,7 @@ class TestStatus:
         assert (first["term"], first["commit"], first["applied"]) == (3, 100, 100)
         assert all(one["vote"] for one in report["members"])
 
-    def test_for_a_person(self, group_of):
+    def test_text_output(self, group_of):
         group = group_of(3)
         group.members[1].match = 90
         lines = run("status", group).output.splitlines()
@@ -95,7 +95,7 @@ class TestStatus:
         assert row.split()[2:7] == ["4000002", "follower", "3", "100", "100"]
         assert row.split()[7] == "10", "its lag"
 
-    def test_one_that_is_down(self, group_of):
+    def test_a_member_that_is_down(self, group_of):
         group = group_of(3)
         group.members[2].stop()
         report, exit_code = report_of(group)
@@ -104,7 +104,7 @@ class TestStatus:
         assert (down["role"], down["pid"]) == ("down", 0)
         assert group.members[2].id in report["problems"][0]
 
-    def test_one_that_does_not_speak(self, group_of, monkeypatch):
+    def test_an_unresponsive_member(self, group_of, monkeypatch):
         monkeypatch.setattr(group_view, "VIEW_TIMEOUT_MS", 100)
         group = group_of(3)
         group.members[2].rules[GetMember] = lambda member, request: None
@@ -122,8 +122,8 @@ class TestStatus:
         assert report["leader"] == ""
         assert "1 of 3 answer, and a majority is 2" in report["problems"][0]
 
-    def test_a_majority_that_does_not_speak_is_not_waited_for(self, group_of, monkeypatch):
-        """`tidefs status` looks once: nobody can be elected meanwhile."""
+    def test_an_unresponsive_majority_is_not_waited_for(self, group_of, monkeypatch):
+        """`tidefs status` polls only once, because no leader can be elected without a majority."""
         monkeypatch.setattr(group_view, "VIEW_TIMEOUT_MS", 100)
         monkeypatch.setattr(group_view, "STATUS_TIMEOUT_MS", 1_000_000)
         group = group_of(3)
@@ -155,13 +155,13 @@ class TestStatus:
         assert alert["cause"] == "no metaserver can lead: 1 of 3 answer, and a majority is 2"
         assert "tidefs cluster recover" in alert["remedy"]
 
-    def test_a_leader_that_only_its_followers_hear(self, group_of):
+    def test_a_leader_that_only_its_followers_reach(self, group_of):
         group = group_of(3)
         group.members[0].stop()
         report, _ = report_of(group, of=2)
         assert f"the leader, metaserver {group.members[0].id}, does not" in report["problems"][0]
 
-    def test_only_an_absence_in_maintenance_is_healthy(self, group_of):
+    def test_a_down_member_is_healthy_only_in_maintenance(self, group_of):
         group = group_of(5)
         planned = replace(group.cluster_status(), in_maintenance=[3])
         group.members[0].rules[GetStatus] = lambda member, request: planned
@@ -173,7 +173,7 @@ class TestStatus:
         group.members[3].stop()
         assert report_of(group)[1] == Exit.FAILURE
 
-    def test_one_whose_disk_is_full(self, group_of):
+    def test_a_member_with_a_full_disk(self, group_of):
         group = group_of(3)
         group.members[2].spare_bytes = -5 * 2**20 - 1
         report, exit_code = report_of(group)
@@ -183,14 +183,14 @@ class TestStatus:
         assert result.exit_code == Exit.FAILURE
         assert f"of metaserver {group.members[2].id} is full: free 6 MiB" in result.output
 
-    def test_nobody_there(self, group_of):
+    def test_no_member_is_reachable(self, group_of):
         group = group_of(1)
         group.members[0].stop()
         report, exit_code = report_of(group)
         assert exit_code == Exit.UNREACHABLE
         assert not report["reachable"]
 
-    def test_of_two_leaders_the_later_one_counts(self, group_of):
+    def test_the_leader_with_the_higher_term_counts(self, group_of):
         group = group_of(3)
         group.members[0].claims, group.members[0].term = "leader", 3
         group.elect(2)
@@ -199,7 +199,7 @@ class TestStatus:
         assert report["leader"] == group.members[1].id
         assert "still acts as the leader of term 3" in report["problems"][0]
 
-    def test_one_that_waits_to_join(self, group_of):
+    def test_a_server_that_waits_to_join(self, group_of):
         group = group_of(1, joining=1)
         source = ",".join(one.address for one in group.members)
         result = CliRunner().invoke(tidefs, ["cluster", "status", source])
@@ -207,8 +207,8 @@ class TestStatus:
         assert "is not a member of the group" in result.output
 
 
-def test_whose_address_is_anothers_now_is_down(group_of):
-    """A new member has taken the place of one that is lost, and its port."""
+def test_a_member_whose_address_was_reused_is_down(group_of):
+    """A new member has replaced a lost member, and uses its port."""
     group = group_of(3)
     lost = ServerAddress(9, "here", [group.members[2].address])
 
@@ -221,8 +221,8 @@ def test_whose_address_is_anothers_now_is_down(group_of):
     assert view.up() == {1, 2, 3}
 
 
-def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeypatch):
-    """What an interrupted addition left is removed without asking the group for anything."""
+def test_a_member_that_never_joined_is_dropped(tmp_path, group_of, monkeypatch):
+    """The remains of an interrupted addition are removed without a request to the group."""
     group = group_of(1)
     cluster, _ = open_or_create(make_directory(tmp_path / "tide"), EMBEDDED)
     new = member_slots.add_members(cluster, 2)
@@ -244,15 +244,15 @@ def test_a_member_that_was_never_taken_in_is_dropped(tmp_path, group_of, monkeyp
 
 
 class TestVerify:
-    """Whether the states agree."""
+    """Comparison of the states of the members."""
 
-    def test_they_do(self, group_of):
+    def test_equal_states(self, group_of):
         report, exit_code = report_of(group_of(3), "--verify")
         assert exit_code == Exit.OK
         assert report["verification"]["agree"] is True
         assert len(report["verification"]["digests"]) == 3
 
-    def test_they_differ(self, group_of):
+    def test_different_states(self, group_of):
         group = group_of(3)
         group.members[2].digest = 8
         report, exit_code = report_of(group, "--verify")
@@ -260,7 +260,7 @@ class TestVerify:
         assert report["verification"]["agree"] is False
         assert "the states differ after log entry 100" in report["problems"][0]
 
-    def test_one_is_behind_for_ever(self, group_of, monkeypatch):
+    def test_a_member_never_catches_up(self, group_of, monkeypatch):
         monkeypatch.setattr("tidefs.deploy.admin.state_digests.VERIFY_PAUSE_MS", 0)
         group = group_of(3)
         group.members[2].applied = 99
@@ -269,7 +269,7 @@ class TestVerify:
         assert report["verification"]["agree"] is None
         assert "could not be compared" in report["problems"][0]
 
-    def test_one_catches_up_meanwhile(self, group_of, monkeypatch):
+    def test_a_member_catches_up_during_verification(self, group_of, monkeypatch):
         monkeypatch.setattr("tidefs.deploy.admin.state_digests.VERIFY_PAUSE_MS", 0)
         group = group_of(3)
         late = group.members[2]
@@ -284,7 +284,7 @@ class TestVerify:
         report, _ = report_of(group, "--verify")
         assert report["verification"]["agree"] is True
 
-    def test_alone_it_agrees_with_itself(self, group_of):
+    def test_a_single_member_passes(self, group_of):
         report, exit_code = report_of(group_of(1), "--verify")
         assert exit_code == Exit.OK
         assert report["verification"]["agree"] is True
@@ -297,9 +297,9 @@ def members_digest():
 
 
 class TestAdd:
-    """New members that run elsewhere."""
+    """Adding members that run on other machines."""
 
-    def test_two_more(self, group_of):
+    def test_two_members_are_added(self, group_of):
         group = group_of(1, joining=2)
         new = [f"--address={one.address}" for one in group.members[1:]]
         result = run("add", group, *new)
@@ -316,20 +316,20 @@ class TestAdd:
         assert "adding 1 to a group of 1: the number of metaservers must be odd" in words
         assert "use 1 or 3" in words
 
-    def test_one_that_is_not_waiting(self, group_of, tmp_path_factory):
+    def test_a_server_that_is_not_waiting_to_join_is_refused(self, group_of, tmp_path_factory):
         group = group_of(1)
         with FakeGroup(tmp_path_factory.mktemp("other"), 3) as other:
             new = [f"--address={one.address}" for one in other.members[1:]]
             assert "--format --join" in refused(Exit.USAGE, "add", group, *new)
 
-    def test_one_that_nobody_reaches(self, group_of, tmp_path):
+    def test_an_unreachable_server_is_refused(self, group_of, tmp_path):
         words = refused(Exit.UNREACHABLE, "add", group_of(1), f"--address=unix:{tmp_path}/none")
         assert "none" in words
 
-    def test_without_addresses_it_says_what_to_give(self, group_of):
+    def test_missing_addresses_are_reported(self, group_of):
         assert "--address" in refused(Exit.USAGE, "add", group_of(1))
 
-    def test_what_the_leader_refuses_is_told(self, group_of):
+    def test_a_refusal_by_the_leader_is_reported(self, group_of):
         group = group_of(1, joining=2)
         group.members[0].rules[ChangeMembers] = lambda member, request: TideError(
             Code.INVALID, "server 2 was removed once"
@@ -338,7 +338,7 @@ class TestAdd:
         assert result.exit_code == Exit.USAGE
         assert "was removed once" in result.output
 
-    def test_a_leader_that_dies_meanwhile_is_followed(self, group_of, monkeypatch):
+    def test_the_command_continues_after_the_leader_dies(self, group_of, monkeypatch):
         monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 20)
         group = group_of(3, joining=2)
 
@@ -352,8 +352,8 @@ class TestAdd:
         assert result.exit_code == 0, result.output
         assert group.voters == [1, 2, 3, 4, 5]
 
-    def test_a_leader_that_is_cut_off_meanwhile_is_left(self, group_of, monkeypatch):
-        """It never answers, and another one leads."""
+    def test_the_command_leaves_a_partitioned_leader(self, group_of, monkeypatch):
+        """The old leader never answers, and another member is elected."""
         monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 20)
         group = group_of(3, joining=2)
 
@@ -366,7 +366,7 @@ class TestAdd:
         assert run("add", group, *new).exit_code == 0
         assert group.voters == [1, 2, 3, 4, 5]
 
-    def test_how_far_it_is(self, group_of, monkeypatch):
+    def test_progress_is_reported(self, group_of, monkeypatch):
         monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 10)
         monkeypatch.setattr(membership, "PROGRESS_EVERY_MS", 0)
         group = group_of(1, joining=2)
@@ -399,7 +399,7 @@ class TestAdd:
         assert "repeat the command" in result.output
 
 
-def test_interrupted_it_says_what_to_do(group_of, wait_until):
+def test_an_interrupted_command_prints_the_remedy(group_of, wait_until):
     group = group_of(5)
     leader = group.members[0]
     leader.rules[ChangeMembers] = lambda member, request: None
@@ -419,7 +419,7 @@ def test_interrupted_it_says_what_to_do(group_of, wait_until):
 
 
 class TestRemove:
-    """Members that leave."""
+    """Removing members."""
 
     def test_two_of_five(self, group_of):
         group = group_of(5)
@@ -438,11 +438,11 @@ class TestRemove:
             (3, [9], "is not a metaserver of this group"),
         ],
     )
-    def test_what_cannot_be(self, size, leaving, words, group_of):
+    def test_invalid_removals_are_refused(self, size, leaving, words, group_of):
         ids = [f"{one:016x}" for one in leaving]
         assert words in refused(Exit.USAGE, "remove", group_of(size), *ids)
 
-    def test_what_would_lose_the_majority(self, group_of):
+    def test_a_removal_that_would_lose_the_majority_is_refused(self, group_of):
         group = group_of(5)
         for one in group.members[3:]:
             one.stop()
@@ -451,10 +451,10 @@ class TestRemove:
         assert group.members[3].id in words
         assert "does not answer: start it" in words
 
-    def test_the_beginning_of_an_id_must_be_one_members(self, group_of):
+    def test_an_ambiguous_id_prefix_is_refused(self, group_of):
         assert "prefix of several ids" in refused(Exit.USAGE, "remove", group_of(3), "0000")
 
-    def test_those_that_are_gone_are_gone(self, group_of):
+    def test_removal_is_idempotent(self, group_of):
         group = group_of(5)
         ids = [one.id for one in group.members[3:]]
         assert run("remove", group, *ids).exit_code == 0
@@ -462,9 +462,9 @@ class TestRemove:
 
 
 class TestReplace:
-    """One for another."""
+    """Replacing a member."""
 
-    def test_one_that_is_down(self, group_of):
+    def test_a_member_that_is_down_is_replaced(self, group_of):
         group = group_of(3, joining=1)
         group.members[2].stop()
         new = group.members[3]
@@ -475,7 +475,7 @@ class TestReplace:
         again = run("replace", group, group.members[2].id, "--address", new.address)
         assert again.exit_code == 0, "to repeat it does no harm"
 
-    def test_not_while_another_is_down_too(self, group_of):
+    def test_refused_while_another_member_is_down(self, group_of):
         group = group_of(3, joining=1)
         group.members[1].stop()
         words = refused(
@@ -484,7 +484,7 @@ class TestReplace:
         )  # fmt: skip
         assert group.members[1].id in words
 
-    def test_the_only_one(self, group_of):
+    def test_the_only_member_cannot_be_replaced(self, group_of):
         group = group_of(1, joining=1)
         words = refused(
             Exit.USAGE,
@@ -498,16 +498,16 @@ class TestReplace:
 
 
 class TestTransfer:
-    """Who leads."""
+    """Transferring the leadership."""
 
-    def test_to_one(self, group_of):
+    def test_to_a_named_member(self, group_of):
         group = group_of(3)
         result = run("transfer", group, group.members[2].id)
         assert result.exit_code == 0, result.output
         assert group.leader == 3
         assert f"{group.members[2].id} leads now" in result.output
 
-    def test_to_whoever_is_furthest(self, group_of):
+    def test_to_the_running_member_with_the_longest_log(self, group_of):
         group = group_of(5)
         group.members[1].match, group.members[3].match = 98, 99
         group.members[2].match, group.members[4].match = 90, 100
@@ -515,21 +515,21 @@ class TestTransfer:
         assert run("transfer", group).exit_code == 0
         assert group.leader == 4
 
-    def test_to_who_leads_already(self, group_of):
+    def test_to_the_current_leader(self, group_of):
         group = group_of(3)
         assert "leads already" in run("transfer", group, group.members[0].id).output
         assert group.term == 3
 
-    def test_to_nobody(self, group_of):
+    def test_refused_in_a_group_of_one(self, group_of):
         assert "no other metaserver" in refused(Exit.FAILURE, "transfer", group_of(1))
 
-    def test_to_one_that_is_down(self, group_of):
+    def test_to_a_member_that_is_down(self, group_of):
         group = group_of(3)
         group.members[2].stop()
         words = refused(Exit.UNREACHABLE, "transfer", group, group.members[2].id)
         assert "start it first" in words
 
-    def test_busy_for_a_while(self, group_of, monkeypatch):
+    def test_a_busy_leader_is_retried(self, group_of, monkeypatch):
         monkeypatch.setattr(group_view, "VIEW_INTERVAL_MS", 10)
         group = group_of(3)
         answers = [TideError(Code.BUSY, "a change is under way"), Done()]
@@ -541,14 +541,14 @@ class TestTransfer:
 class TestTheWholeCluster:
     """``tidefs status`` follows the leader."""
 
-    def test_asked_of_a_follower(self, group_of):
+    def test_with_the_address_of_a_follower(self, group_of):
         group = group_of(3)
         result = CliRunner().invoke(tidefs, ["status", group.members[2].address])
         assert result.exit_code == 0, result.output
         assert result.output.count("metaserver") == 3
         assert "follower" in result.output
 
-    def test_nobody_leads(self, group_of, monkeypatch):
+    def test_without_a_leader(self, group_of, monkeypatch):
         monkeypatch.setattr(group_view, "STATUS_TIMEOUT_MS", 100)
         group = group_of(3)
         group.elect(0)
@@ -636,7 +636,7 @@ def test_every_command_has_its_help(command):
         ["status", ""],
     ],
 )
-def test_what_is_not_understood(arguments, group_of):
+def test_invalid_arguments_are_usage_errors(arguments, group_of):
     group = group_of(1)
     arguments = [group.members[0].address if one == "127.0.0.1:1" else one for one in arguments]
     result = CliRunner().invoke(tidefs, ["cluster", *arguments])

@@ -23,7 +23,7 @@ from tidefs.fs.rpc.connection import Mutation
 from tidefs.tests.conftest import LiveCluster
 
 pytestmark = pytest.mark.timeout(400)
-"""They start dozens of processes, and a busy machine takes seconds for each."""
+"""These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 SLOTS = 32
 
@@ -52,7 +52,7 @@ class Session:
         return await peer.call(change, mutation=mutation)
 
     async def files(self, parent, names):
-        """Many at once."""
+        """Create many files concurrently."""
 
         async def some(slot):
             for name in names[slot::SLOTS]:
@@ -76,7 +76,8 @@ class Session:
 
 @pytest.fixture
 def group(stage):
-    """Runs work with two sessions, and then something while they live."""
+    """A cluster whose ``run(work)`` calls ``work`` with two sessions, which stay open
+    afterwards."""
     cluster = LiveCluster(stage / "cluster").start(session_lease="10m")
     addresses = cluster.status()["servers"][0]["addresses"]
 
@@ -148,7 +149,7 @@ def test_all_locks_and_those_of_one_file(group, tidefs_command):
     assert f"inode {unnamed}" in lines[5]
 
 
-def test_addresses_will_do_and_a_path_that_is_not_there_is_said(group, tidefs_command):
+def test_an_address_is_accepted_and_a_missing_path_is_reported(group, tidefs_command):
     async def work(one, two):
         inode = await one.file(await one.directory(1, b"d"), b"f")
         await one.lock(inode, LockKind.RANGE, exclusive=True)
@@ -170,7 +171,7 @@ def lock(inode, token, start=0, end=LOCK_END, kind=LockKind.RANGE, ticket=0):
     return Lock(inode, kind, True, start, end, 7, 8, 9, "host", token, ticket)
 
 
-def test_who_waits_is_numbered_by_file_and_kind():
+def test_waiters_are_numbered_by_file_and_kind():
     locks = [
         lock(5, 11),
         lock(5, 0, ticket=1),

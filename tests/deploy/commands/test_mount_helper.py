@@ -1,4 +1,4 @@
-"""mount(8), umount(8) and /etc/fstab with our helpers."""
+"""mount(8), umount(8) and /etc/fstab with the TideFS mount helpers."""
 
 import json
 import os
@@ -16,7 +16,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its o
 
 
 class Cluster:
-    """A cluster that runs on a machine of its own, and a mount point."""
+    """A cluster that runs on a private machine, and a mount point."""
 
     def __init__(self, machine):
         self.machine = machine
@@ -96,7 +96,7 @@ def test_mount_by_addresses(kind, cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
-def test_a_user_whom_fstab_lets_mount(cluster):
+def test_the_user_option_of_fstab_lets_a_user_mount(cluster):
     machine, point = cluster.machine, cluster.point
     machine.fstab(f"{cluster.address} {point} tidefs defaults,user,noauto 0 0")
     machine.user("mount", point)
@@ -112,7 +112,7 @@ def test_a_user_whom_fstab_lets_mount(cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
-def test_what_a_crashed_client_left_is_replaced(cluster):
+def test_the_stale_mount_of_a_crashed_client_is_replaced(cluster):
     machine, point = cluster.machine, cluster.point
     cluster.mount(cluster.directory, point)
     (mount,) = cluster.status()["mounts"]
@@ -126,8 +126,9 @@ def test_what_a_crashed_client_left_is_replaced(cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
-def test_mounting_while_it_is_unmounted(cluster):
-    """An umount(8) that takes its time has not done anything yet when mount(8) looks."""
+def test_mounting_during_an_unmount(cluster):
+    """A slow umount(8) has started but has had no effect yet when mount(8) checks the mount
+    point."""
     machine, point = cluster.machine, cluster.point
     cluster.mount(cluster.directory, point)
     slow = f"(exec -a umount sh -c 'sleep 4; umount $0' {point})"
@@ -139,7 +140,7 @@ def test_mounting_while_it_is_unmounted(cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
-def test_unmounting_what_is_also_mounted_elsewhere(cluster):
+def test_unmounting_a_mount_that_has_a_bind_mount(cluster):
     machine, point = cluster.machine, cluster.point
     other = machine.directory / "other"
     cluster.mount(cluster.directory, point)
@@ -156,7 +157,7 @@ def test_unmounting_what_is_also_mounted_elsewhere(cluster):
 @as_root
 @pytest.mark.mount
 @pytest.mark.full
-def test_words_for_the_kernel(cluster):
+def test_kernel_mount_options_are_accepted(cluster):
     words = "nosymfollow,context=system_u:object_r:tmp_t:s0"
     cluster.mount(cluster.directory, cluster.point, "-o", words)
     assert "nosymfollow" in cluster.line()
@@ -228,7 +229,7 @@ def test_a_remount_switches_between_read_only_and_writable(cluster):
     machine.root("umount", point)
 
 
-def test_links_are_made_and_taken_away(tidefs_command, tmp_path):
+def test_helper_links_are_created_and_removed(tidefs_command, tmp_path):
     done = tidefs_command("install-helpers", "--folder", tmp_path)
     assert {path.name for path in tmp_path.iterdir()} == set(LINKS)
     for name in LINKS:
@@ -243,7 +244,7 @@ def test_links_are_made_and_taken_away(tidefs_command, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_what_is_not_ours_is_not_touched(tidefs_command, tmp_path):
+def test_foreign_files_are_not_touched(tidefs_command, tmp_path):
     (tmp_path / "umount.tidefs").write_text("mine")
     for words in ([], ["--undo"]):
         done = tidefs_command("install-helpers", "--folder", tmp_path, *words, check=False)
@@ -253,7 +254,7 @@ def test_what_is_not_ours_is_not_touched(tidefs_command, tmp_path):
     assert len(list(tmp_path.iterdir())) == 1
 
 
-def test_words_of_mount_that_are_not_ours():
+def test_generic_mount_options_are_filtered():
     words = "rw,_netdev,x-systemd.requires=a,X-b,noauto,nofail,user=me,comment=c,defaults,noexec"
     assert own_options([words, "soft"]) == (["rw", "noexec", "soft"], {})
     kept, refused = own_options(["sync,remount,bogus,ro"])
@@ -262,7 +263,7 @@ def test_words_of_mount_that_are_not_ours():
     assert own_options(["bogus,ro,timeout=5s"], sloppy=True)[0] == ["ro", "timeout=5s"]
 
 
-def test_a_python_of_ours_runs_the_helpers():
+def test_the_helper_scripts_are_installed():
     for program in set(LINKS.values()):
         path = Path(sysconfig.get_path("scripts")) / program
         assert path.exists(), f"install this version: {sys.executable} -m pip install -e ."

@@ -46,7 +46,7 @@ async def work(directory):
         await file.close()
         await anna.local.journal.sync()
         await (await anna.user.open((b"d", b"open"))).write(3, b" and new")
-        nursery.cancel_scope.cancel()  # as a kill
+        nursery.cancel_scope.cancel()  # simulates a kill
 
 
 FILES = {
@@ -104,7 +104,7 @@ def test_nothing_is_overwritten_and_nothing_is_written_into_the_cache(cache, tmp
     assert salvage(tmp_path / "out", tmp_path / "new").exit_code == Exit.FAILURE
 
 
-def test_changes_behind_damage_keep_their_paths(cache, tmp_path):
+def test_changes_after_a_damaged_record_keep_their_paths(cache, tmp_path):
     with (cache / "journal").open("r+b") as journal:
         journal.write(b"\xff" * 40)
     done = salvage(cache, tmp_path / "out")
@@ -118,7 +118,7 @@ def test_without_a_journal_files_are_exported_by_number(cache, tmp_path):
     assert {*files_in(tmp_path / "out" / "unnamed").values()} >= {*FILES.values()} - {b""}
 
 
-def test_lost_content_is_named(cache, tmp_path):
+def test_lost_content_is_reported(cache, tmp_path):
     shutil.rmtree(cache / "c")
     done = salvage(cache, tmp_path / "out")
     assert done.exit_code == Exit.PARTIAL
@@ -136,7 +136,7 @@ def test_a_file_that_the_mount_renames_meanwhile_is_found(cache, tmp_path):
     assert (files_in(tmp_path / "out" / "files"), export.problems) == (FILES, [])
 
 
-def test_no_name_leads_out_of_the_destination_or_replaces_a_file(tmp_path):
+def test_no_name_escapes_the_destination_or_replaces_a_file(tmp_path):
     out = tmp_path / "a" / "out"
     out.mkdir(parents=True)
     (out / "link").symlink_to(tmp_path)

@@ -1,4 +1,4 @@
-"""`tidefs semantics`: litmus tests on a real cluster, and nothing left behind."""
+"""`tidefs semantics`: litmus tests on a real cluster, and the clean-up afterwards."""
 
 import json
 import os
@@ -17,7 +17,7 @@ from tidefs.deploy.semantics.mounts import DIRECTORY_PREFIX
 from tidefs.tests.conftest import TIDEFS
 
 pytestmark = pytest.mark.timeout(400)
-"""They start dozens of processes, and a busy machine takes seconds for each."""
+"""These tests start dozens of processes, and each start takes seconds on a busy machine."""
 
 QUICK = ["own-write", "read-after-close", "last-close", "store-buffering", "locked-update"]
 
@@ -27,7 +27,7 @@ def only(*names):
 
 
 def refused(exit_code, *arguments):
-    """The one sentence of a command that must fail with that code."""
+    """Return the one-line error of a command that must fail with ``exit_code``."""
     result = CliRunner().invoke(tidefs, ["semantics", *map(str, arguments)])
     assert result.exit_code == exit_code, result.output
     (sentence,) = [line for line in result.output.splitlines() if line.startswith("tidefs: ")]
@@ -36,7 +36,7 @@ def refused(exit_code, *arguments):
 
 @pytest.fixture
 def nothing_is_left(tmp_path, monkeypatch):
-    """Mount points are made below a directory of the test; a check that all is taken away."""
+    """Put the mount points below the test's directory; return a check that all were removed."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
 
     def check(cluster):
@@ -62,7 +62,7 @@ def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
     found = {}
 
     def typical():
-        """With steps that follow each other as fast as they can; all else always holds."""
+        """Return whether the outcomes that depend on fast steps occurred; assert all the others."""
         done = tidefs_command(
             "semantics", cluster.directory, *chosen, "--json", "--report", report, check=False
         )
@@ -92,8 +92,8 @@ def test_both_modes(make_cluster, tidefs_command, nothing_is_left, wait_until):
 
 
 @pytest.mark.mount
-def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_command):
-    """The old bytes that `nfs` shows are seen: an expectation that nothing breaks were none."""
+def test_an_outcome_allowed_in_one_mode_is_forbidden_in_another(make_cluster, tidefs_command):
+    """The stale data of mode `nfs` is detected, which shows that an expectation can fail."""
     cluster = make_cluster()
     done = tidefs_command(
         "semantics",
@@ -110,8 +110,8 @@ def test_what_one_mode_allows_is_forbidden_in_another(make_cluster, tidefs_comma
 
 
 @pytest.mark.mount
-def test_a_mount_is_cut_off(make_cluster, tidefs_command, nothing_is_left):
-    """Only one of the modes can be tried, and the page says so."""
+def test_offline_litmus_tests_run_only_in_mode_coda(make_cluster, tidefs_command, nothing_is_left):
+    """Only one of the modes supports these litmus tests, and the report states that."""
     cluster = make_cluster()
     report = cluster.directory.parent / "report.html"
     done = tidefs_command(
@@ -171,7 +171,9 @@ def test_interrupted(lines, number, make_cluster, nothing_is_left):
 
 
 @pytest.mark.mount
-def test_a_cluster_that_does_not_run_runs_meanwhile(embedded, tidefs_command, nothing_is_left):
+def test_a_stopped_cluster_runs_for_the_duration_of_the_command(
+    embedded, tidefs_command, nothing_is_left
+):
     embedded.umount(embedded.mount())
     chosen = [*only("own-write"), "--modes", "strict", "--rounds", "1"]
     tidefs_command("semantics", embedded.directory, *chosen)
@@ -179,7 +181,7 @@ def test_a_cluster_that_does_not_run_runs_meanwhile(embedded, tidefs_command, no
     nothing_is_left(embedded)
 
 
-def test_mistakes(tmp_path):
+def test_invalid_arguments(tmp_path):
     assert "there is no cluster" in refused(Exit.FOREIGN, tmp_path / "none")
     assert not (tmp_path / "none").exists()
     address = "127.0.0.1:1"
@@ -203,7 +205,7 @@ def test_a_machine_without_fuse(tmp_path, monkeypatch):
 
 
 @pytest.mark.mount
-def test_servers_that_are_away(tmp_path, monkeypatch):
+def test_unreachable_servers(tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     sentence = refused(Exit.UNREACHABLE, "127.0.0.1:1", *only("own-write"))
     assert "tcp:127.0.0.1:1" in sentence

@@ -1,5 +1,4 @@
-"""The directory of a cluster: what stands in it, and what is said when it is not as it should
-be."""
+"""The cluster directory: its contents, and the errors that are reported when they are invalid."""
 
 import os
 import tempfile
@@ -41,12 +40,12 @@ def fails(exit_code, work, *arguments):
 
 @pytest.fixture
 def short_directory():
-    """A directory with a short name, whatever pytest calls its own."""
+    """A directory with a short path, regardless of the length of pytest's ``tmp_path``."""
     with tempfile.TemporaryDirectory() as name:
         yield Path(name)
 
 
-def test_what_is_written_is_read_again(tmp_path):
+def test_the_cluster_file_round_trips(tmp_path):
     made = new(tmp_path / "c")
     found = open_cluster(tmp_path / "c")
     assert found.file == made.file
@@ -61,8 +60,8 @@ def test_what_is_written_is_read_again(tmp_path):
     assert len(set(ports)) == 4
 
 
-def test_no_port_is_one_that_linux_gives_to_others(tmp_path, monkeypatch):
-    """A server must have its port again whenever it is started."""
+def test_ports_are_outside_the_ephemeral_range(tmp_path, monkeypatch):
+    """The port of a server must be free whenever the server is started."""
     ports = clusters.free_ports(20)
     given_out_from = int(clusters.LOCAL_PORTS.read_text().split()[0])
     assert len({*ports}) == 20
@@ -72,7 +71,7 @@ def test_no_port_is_one_that_linux_gives_to_others(tmp_path, monkeypatch):
     assert len({*clusters.free_ports(20)}) == 20
 
 
-def test_a_cluster_that_is_made_while_we_look_is_no_stranger(tmp_path, monkeypatch):
+def test_a_concurrently_created_cluster_is_not_foreign(tmp_path, monkeypatch):
     def late(directory):
         monkeypatch.undo()
         Cluster(tmp_path, clusters.compose(THREE, clusters.free_ports)).create()
@@ -83,7 +82,7 @@ def test_a_cluster_that_is_made_while_we_look_is_no_stranger(tmp_path, monkeypat
     assert not open_or_create(tmp_path, THREE)[1]
 
 
-def test_a_second_opening_makes_nothing_new(tmp_path):
+def test_opening_again_creates_no_new_cluster(tmp_path):
     made = new(tmp_path)
     again, is_new = open_or_create(tmp_path, EMBEDDED)
     assert not is_new
@@ -95,12 +94,12 @@ def test_the_directory_is_for_its_owner_only(tmp_path):
     assert (tmp_path / "c").stat().st_mode & 0o777 == 0o700
 
 
-def test_an_embedded_one_is_reached_by_its_directory_only(tmp_path):
+def test_an_embedded_cluster_has_only_unix_addresses(tmp_path):
     made = new(tmp_path, EMBEDDED)
     assert [address.partition(":")[0] for address in made.metaserver_addresses()] == ["unix"]
 
 
-def test_a_crash_while_making_it_leaves_nothing_in_the_way(tmp_path):
+def test_a_crash_during_creation_does_not_block_a_retry(tmp_path):
     (tmp_path / "cluster.toml.new").write_text("half of")
     (tmp_path / "lock").write_text("")
     assert new(tmp_path).file == open_cluster(tmp_path).file
@@ -122,7 +121,7 @@ def test_a_crash_while_making_it_leaves_nothing_in_the_way(tmp_path):
         ("replicas = 3", "replicas = = 3", "is damaged"),
     ],
 )
-def test_a_damaged_cluster_file_is_named(old, new_text, words, tmp_path):
+def test_a_damaged_cluster_file_is_reported(old, new_text, words, tmp_path):
     new(tmp_path)
     path = tmp_path / "cluster.toml"
     path.write_text(path.read_text().replace(old, new_text))
@@ -131,7 +130,7 @@ def test_a_damaged_cluster_file_is_named(old, new_text, words, tmp_path):
     assert words in message
 
 
-def test_bytes_that_are_no_text(tmp_path):
+def test_a_cluster_file_with_invalid_utf8_is_reported(tmp_path):
     new(tmp_path)
     (tmp_path / "cluster.toml").write_bytes(b"\xff\xfe")
     assert "is damaged" in fails(Exit.FOREIGN, open_cluster, tmp_path)
@@ -143,7 +142,7 @@ def test_text_survives_toml(text):
     assert tomllib.loads("\n".join(lines)) == {"key": text, "list": [text, "other"], "number": 7}
 
 
-def test_a_name_that_is_no_text(tmp_path):
+def test_a_directory_name_with_invalid_utf8_is_refused(tmp_path):
     directory = os.fsdecode(os.fsencode(tmp_path) + b"/\xff")
     assert "UTF-8" in fails(Exit.FOREIGN, make_directory, Path(directory))
 
@@ -160,7 +159,7 @@ def test_a_long_path_gets_sockets_elsewhere(tmp_path, monkeypatch, short_directo
     assert open_cluster(deep).metaserver_addresses() == addresses, "the link is what counts"
 
 
-def test_somebody_elses_socket_directory_is_refused(tmp_path, monkeypatch):
+def test_another_users_socket_directory_is_refused(tmp_path, monkeypatch):
     made = new(tmp_path / "c")
     (tmp_path / "bait").mkdir()
     (tmp_path / "trap").symlink_to(tmp_path / "bait")
@@ -168,7 +167,7 @@ def test_somebody_elses_socket_directory_is_refused(tmp_path, monkeypatch):
     assert "belongs to another user" in fails(Exit.FOREIGN, made._make_socket_directory)
 
 
-def test_a_port_in_use_is_named(tmp_path):
+def test_a_port_in_use_is_reported(tmp_path):
     made = new(tmp_path)
     with clusters.socket.socket() as other:
         other.bind(("127.0.0.1", made.file.members[1].port))
@@ -179,7 +178,7 @@ def test_a_port_in_use_is_named(tmp_path):
     assert not made.running()
 
 
-def test_the_lock_keeps_others_off(tmp_path):
+def test_the_lock_excludes_other_commands(tmp_path):
     order = []
     waiting = threading.Event()
 
@@ -259,6 +258,6 @@ def test_sources_that_are_directories(text):
     assert not source.addresses
 
 
-def test_a_cluster_knows_nothing_running_in_a_new_directory(tmp_path):
+def test_a_new_cluster_has_no_running_servers(tmp_path):
     assert isinstance(new(tmp_path), Cluster)
     assert open_cluster(tmp_path).running() == {}

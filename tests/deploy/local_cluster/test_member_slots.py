@@ -1,4 +1,5 @@
-"""Places of metaservers in a directory: made, passed on and given up, whatever is interrupted."""
+"""Metaserver slots in a cluster directory: creation, replacement and removal, with
+interruptions."""
 
 import socket
 import tomllib
@@ -18,7 +19,7 @@ THREE = Shape(metaservers=3, chunkservers=1, replicas=1, tcp=True)
 
 
 class CrashError(Exception):
-    """The command was killed here."""
+    """Simulates a kill of the command at this point."""
 
 
 def crash(*arguments, **options):
@@ -39,7 +40,7 @@ def meta(cluster, number=0):
 
 
 def founded(cluster, member):
-    """The configuration that a member's directory says it begins with."""
+    """Return the initial group configuration that is stored in the data directory of a member."""
     data = str(cluster.member_directory(member) / "data")
     identity = Identity(cluster.file.cluster, METASERVER, member.server)
     place = cluster.address_of(member)
@@ -59,11 +60,11 @@ class TestCreation:
             assert founded(cluster, member).voters == ids
         assert {"meta-1", "meta-2", "meta-3"} <= names(cluster.directory)
 
-    def test_an_embedded_one_founds_a_group_of_one(self, tmp_path):
+    def test_an_embedded_cluster_founds_a_group_of_one(self, tmp_path):
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
         assert founded(cluster, meta(cluster)).voters == [meta(cluster).server]
 
-    def test_interrupted_before_it_is_a_cluster(self, tmp_path, monkeypatch):
+    def test_interrupted_before_the_cluster_file_is_written(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr("tidefs.deploy.local_cluster.cluster.write", crash)
             with pytest.raises(CrashError):
@@ -74,14 +75,14 @@ class TestCreation:
         assert names(tmp_path) == {"cluster.toml", "meta-1", "meta-2", "meta-3"}
         assert len(founded(cluster, meta(cluster)).voters) == 3
 
-    def test_interrupted_while_it_formats(self, tmp_path, monkeypatch):
+    def test_interrupted_during_formatting(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(data_directories, "format_directory", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
         assert open_or_create(tmp_path, THREE)[1]
 
-    def test_interrupted_before_the_directories_are_in_place(self, tmp_path, monkeypatch):
+    def test_interrupted_before_the_directories_are_renamed(self, tmp_path, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(data_directories, "rename_new", crash)
             with pytest.raises(CrashError):
@@ -107,10 +108,10 @@ class TestCreation:
 
 
 class TestLoss:
-    """Folders that are gone."""
+    """Lost data directories."""
 
     @pytest.mark.parametrize("what", ["meta-2", "meta-2/data", "meta-2/data/identity"])
-    def test_it_is_seen_and_the_remedy_named(self, what, cluster):
+    def test_the_loss_is_reported_with_its_remedy(self, what, cluster):
         path = cluster.directory / what
         path.rename(cluster.directory / "lost")
         assert data_directories.is_lost(cluster.member_directory(meta(cluster, 1)))
@@ -118,7 +119,7 @@ class TestLoss:
         assert list(troubles) == ["meta-2"]
         assert f"`tidefs cluster replace {cluster.directory} meta-2`" in troubles["meta-2"].message
 
-    def test_the_only_one_needs_a_copy(self, tmp_path):
+    def test_the_only_metaserver_needs_a_backup(self, tmp_path):
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
         (tmp_path / "meta-1").rename(tmp_path / "lost")
         with pytest.raises(Failure) as caught:
@@ -127,7 +128,7 @@ class TestLoss:
         assert "restore the directory from a backup" in caught.value.message
 
 
-def test_a_port_in_use_keeps_one_of_three_down_and_not_the_others(cluster):
+def test_a_port_in_use_blocks_only_one_of_three_metaservers(cluster):
     with socket.socket() as other:
         other.bind(("127.0.0.1", meta(cluster).port))
         other.listen()
@@ -140,9 +141,9 @@ def test_a_port_in_use_keeps_one_of_three_down_and_not_the_others(cluster):
 
 
 class TestNewOnes:
-    """More metaservers."""
+    """Adding metaservers."""
 
-    def test_they_are_made_to_join(self, cluster):
+    def test_new_members_are_formatted_to_join(self, cluster):
         new = member_slots.add_members(cluster, 2)
         assert [one.name for one in new] == ["meta-4", "meta-5"]
         assert all(one.port for one in new)
@@ -155,7 +156,7 @@ class TestNewOnes:
             assert founded(cluster, one).voters == []
         assert len(found.file.confirmed()) == found.file.group_size() == 3
 
-    def test_without_ports_where_none_has_one(self, tmp_path):
+    def test_new_members_of_a_cluster_without_ports_get_none(self, tmp_path):
         cluster, _ = open_or_create(tmp_path, EMBEDDED)
         assert [one.port for one in member_slots.add_members(cluster, 2)] == [0, 0]
 
@@ -178,7 +179,7 @@ class TestNewOnes:
         member_slots.confirm_members(cluster, [one.server for one in new])
         assert len(read(cluster.directory).confirmed()) == 5
 
-    def test_a_directory_of_that_name_is_kept(self, cluster):
+    def test_an_existing_directory_of_the_same_name_is_preserved(self, cluster):
         (cluster.directory / "meta-4").mkdir()
         (cluster.directory / "meta-4" / "note").write_text("x")
         member_slots.add_members(cluster, 2)
@@ -201,7 +202,7 @@ class TestPassedOn:
         assert meta(found, 1) == new
         assert found.file.group_size() == 3
 
-    def test_again_and_again(self, cluster):
+    def test_repeated_replacement(self, cluster):
         for expected in ("removed-meta-2", "removed-meta-2-2", "removed-meta-2-3"):
             old = meta(cluster, 1)
             assert (
@@ -209,7 +210,7 @@ class TestPassedOn:
                 == cluster.directory / expected
             )
 
-    def test_where_nothing_is_left(self, cluster):
+    def test_replacement_without_the_old_directory(self, cluster):
         (cluster.directory / "meta-2").rename(cluster.directory.parent / "elsewhere")
         assert member_slots.replace_member(cluster, meta(cluster, 1), [])[1] is None
 
@@ -236,16 +237,16 @@ class TestPassedOn:
 
 
 class TestGivenUp:
-    """Members that leave."""
+    """Removing members."""
 
-    def test_they_are_kept_aside(self, cluster):
+    def test_directories_of_removed_members_are_preserved(self, cluster):
         gone = meta(cluster, 2)
         kept = member_slots.remove_members(cluster, [gone.server], say_nothing)
         assert kept == {"meta-3": cluster.directory / "removed-meta-3"}
         assert kept["meta-3"].is_dir()
         assert [one.name for one in read(cluster.directory).of(METASERVER)] == ["meta-1", "meta-2"]
 
-    def test_interrupted_it_is_not_started_again(self, cluster, monkeypatch):
+    def test_a_member_stays_removed_after_an_interruption(self, cluster, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(data_directories, "retire", crash)
             with pytest.raises(CrashError):
@@ -256,7 +257,7 @@ class TestGivenUp:
         assert "removed-meta-3" in names(cluster.directory)
 
 
-def test_settling_forgets_what_was_replaced(cluster):
+def test_confirmation_clears_the_list_of_replaced_members(cluster):
     old = meta(cluster)
     new, _ = member_slots.replace_member(cluster, old, [old.server])
     member_slots.confirm_members(cluster, [new.server])

@@ -1,4 +1,4 @@
-"""Who uses a cluster: it runs while somebody does, or until it is told to go down."""
+"""Mount references: a cluster runs while a mount uses it, or after `up` until it is stopped."""
 
 import os
 
@@ -19,7 +19,7 @@ from tidefs.deploy.local_cluster.mount_refs import (
 
 @pytest.fixture
 def acts(monkeypatch):
-    """What was done to clusters, instead of doing it."""
+    """Record the starts and stops of clusters instead of executing them."""
     done = []
 
     def start(self, echo):
@@ -40,13 +40,13 @@ def use(directory):
 
 
 def other_user(directory, pid, moment):
-    """A record of another process's use."""
+    """Write the mount reference of another process."""
     (directory / "mounts").mkdir(exist_ok=True)
     hold = MountRef(pid=pid, began=moment, mount_point="/elsewhere")
     (directory / "mounts" / f"{pid}.json").write_bytes(msgspec.json.encode(hold))
 
 
-def test_the_last_user_stops_it(tmp_path, acts):
+def test_the_last_user_stops_the_cluster(tmp_path, acts):
     directory = tmp_path / "tide"
     with use(directory) as cluster:
         assert acts == ["start"]
@@ -55,21 +55,21 @@ def test_the_last_user_stops_it(tmp_path, acts):
     assert not live_refs(directory)
 
 
-def test_not_while_another_uses_it(tmp_path, acts):
+def test_the_cluster_keeps_running_for_another_user(tmp_path, acts):
     with use(tmp_path):
         other_user(tmp_path, os.getppid(), began(os.getppid()))
     assert acts == ["start"]
     assert [hold.mount_point for hold in live_refs(tmp_path)] == ["/elsewhere"]
 
 
-def test_one_that_was_killed_does_not_count(tmp_path, acts):
+def test_a_killed_user_does_not_count(tmp_path, acts):
     with use(tmp_path):
         other_user(tmp_path, 4194304, 1)
-        other_user(tmp_path, os.getppid(), began(os.getppid()) - 1)  # the number was used again
+        other_user(tmp_path, os.getppid(), began(os.getppid()) - 1)  # a reused pid
     assert acts == ["start", "stop"]
 
 
-def test_one_that_was_told_to_stay_stays(tmp_path, acts):
+def test_a_cluster_marked_to_keep_running_is_not_stopped(tmp_path, acts):
     with use(tmp_path):
         keep_running(tmp_path)
     assert acts == ["start"]
@@ -79,7 +79,7 @@ def test_one_that_was_told_to_stay_stays(tmp_path, acts):
     assert not keeps_running(tmp_path)
 
 
-def test_it_is_stopped_also_when_its_use_failed(tmp_path, acts):
+def test_the_cluster_is_stopped_after_a_failed_mount(tmp_path, acts):
     def failing_use():
         with use(tmp_path):
             raise OSError("the mount failed")
@@ -90,7 +90,7 @@ def test_it_is_stopped_also_when_its_use_failed(tmp_path, acts):
     assert not live_refs(tmp_path)
 
 
-def test_what_came_up_is_stopped_when_the_rest_did_not(tmp_path, acts, monkeypatch):
+def test_the_cluster_is_stopped_after_a_failed_start(tmp_path, acts, monkeypatch):
     def start(self, echo):
         raise OSError("a port in use")
 
@@ -100,7 +100,7 @@ def test_what_came_up_is_stopped_when_the_rest_did_not(tmp_path, acts, monkeypat
     assert acts == ["stop"]
 
 
-def test_records_of_the_dead_are_cleared_away(tmp_path, acts):
+def test_references_of_dead_processes_are_removed(tmp_path, acts):
     with use(tmp_path):
         pass
     other_user(tmp_path, 4194304, 1)

@@ -1,4 +1,4 @@
-"""Server processes: told from others, waited for, ended."""
+"""Server processes: identifying them, waiting for them and stopping them."""
 
 import os
 import subprocess
@@ -27,7 +27,7 @@ def say_nothing(text):
 
 @pytest.fixture
 def python():
-    """Start Python programs; at the end they are dead."""
+    """Start Python programs, and kill them at the end of the test."""
     started = []
 
     def start(code, *arguments, directory="/"):
@@ -48,7 +48,7 @@ def python():
         process.stdout.close()
 
 
-def test_ours_are_told_by_command_line_and_directory(python, tmp_path):
+def test_servers_are_identified_by_command_line_and_directory(python, tmp_path):
     other = tmp_path / "other"
     other.mkdir()
     ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=tmp_path)
@@ -61,14 +61,14 @@ def test_ours_are_told_by_command_line_and_directory(python, tmp_path):
     assert not is_server_process(ours.pid, "chunkserver", tmp_path)
 
 
-def test_a_dead_child_that_nobody_buried_is_dead(python, tmp_path):
+def test_a_zombie_is_not_a_running_server(python, tmp_path):
     ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=tmp_path)
     ours.kill()
     os.waitid(os.P_PID, ours.pid, os.WEXITED | os.WNOWAIT)
     assert not is_server_process(ours.pid, "chunkserver", tmp_path)
 
 
-def test_a_moved_directory_is_still_ours(python, tmp_path):
+def test_a_server_is_identified_after_its_directory_is_moved(python, tmp_path):
     old, new = tmp_path / "old", tmp_path / "new"
     old.mkdir()
     ours = python(OBEDIENT, "tidefs.deploy", "chunkserver", directory=old)
@@ -77,13 +77,13 @@ def test_a_moved_directory_is_still_ours(python, tmp_path):
 
 
 @pytest.mark.parametrize("text", [None, "", "many", "-5", "4194304"])
-def test_pid_files_that_lead_nowhere(text, tmp_path):
+def test_invalid_and_stale_pid_files(text, tmp_path):
     if text is not None:
         (tmp_path / "pid").write_text(text)
     assert pid_of_server("chunkserver", tmp_path) is None
 
 
-def test_end_waits_for_the_end(python, monkeypatch):
+def test_stop_waits_for_the_processes_to_exit(python, monkeypatch):
     monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", processes.STOP_TIMEOUT_MS)
     one, two = python(OBEDIENT), python(OBEDIENT)
     stop_processes({"one": one.pid, "two": two.pid}, say_nothing)
@@ -91,13 +91,13 @@ def test_end_waits_for_the_end(python, monkeypatch):
     assert two.poll() is not None
 
 
-def test_end_leaves_others_alone(python):
+def test_stop_does_not_signal_other_processes(python):
     other = python(OBEDIENT)
     stop_processes({"one": other.pid}, say_nothing, still_running=lambda name, pid: False)
     assert other.poll() is None
 
 
-def test_end_says_whom_it_waits_for_and_gives_up(python, monkeypatch):
+def test_stop_reports_progress_and_times_out(python, monkeypatch):
     monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", 20)
     monkeypatch.setattr(processes, "STOP_TIMEOUT_MS", 100)
     stubborn = python(STUBBORN)
@@ -108,14 +108,14 @@ def test_end_says_whom_it_waits_for_and_gives_up(python, monkeypatch):
     assert said == ["waiting for one to stop ..."]
 
     def echo(text):
-        if "killing" in text:  # which works, and may take a while
+        if "killing" in text:  # the kill succeeds, but may take a while
             monkeypatch.setattr(processes, "STOP_TIMEOUT_MS", 60_000)
 
     stop_processes({"one": stubborn.pid}, echo, kill=True)
     assert stubborn.wait() == -9
 
 
-def test_a_server_that_dies_is_named_with_its_last_words(tmp_path):
+def test_a_server_that_dies_is_reported_with_its_last_log_line(tmp_path):
     log = tmp_path / "log"
     log.write_text("an older run\n")
     process = spawn(["status", "127.0.0.1:1"], tmp_path, log)
@@ -128,7 +128,7 @@ def test_a_server_that_dies_is_named_with_its_last_words(tmp_path):
     assert "older" not in trouble.message
 
 
-def test_one_that_dies_does_not_keep_the_others_from_being_ready(tmp_path, python):
+def test_a_dead_server_does_not_abort_the_wait_for_the_others(tmp_path, python):
     log = tmp_path / "log"
     process = spawn(["status", "127.0.0.1:1"], tmp_path, log)
     ready = tmp_path / "ready"
@@ -144,7 +144,7 @@ def test_one_that_dies_does_not_keep_the_others_from_being_ready(tmp_path, pytho
         assert list(processes.wait_ready([first, second], echo)) == ["meta-1"]
 
 
-def test_a_server_that_is_never_ready_is_given_up(python, tmp_path, monkeypatch):
+def test_a_server_that_is_never_ready_times_out(python, tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "PROGRESS_AFTER_MS", 20)
     monkeypatch.setattr(processes, "START_TIMEOUT_MS", 100)
     said = []
@@ -154,19 +154,19 @@ def test_a_server_that_is_never_ready_is_given_up(python, tmp_path, monkeypatch)
     assert said == ["waiting for meta-1 to be ready ..."]
 
 
-def test_ready_ones_are_not_waited_for(python, tmp_path):
+def test_ready_servers_are_not_waited_for(python, tmp_path):
     (tmp_path / "ready").write_text("")
     there = Spawned("meta-1", python(OBEDIENT), tmp_path / "ready", tmp_path / "log", 0)
     assert processes.wait_ready([there], say_nothing) == {}
 
 
-def test_last_words_of_a_crash(tmp_path):
+def test_last_log_line_of_a_crash(tmp_path):
     log = tmp_path / "log"
     log.write_text("+-+---- 1 ----\n    | ValueError: a bug\n    +-----------\n")
     assert last_log_line(log, 0) == "ValueError: a bug"
 
 
-def test_last_words_of_nothing(tmp_path):
+def test_last_log_line_of_a_missing_or_empty_log(tmp_path):
     assert "cannot be read" in last_log_line(tmp_path / "none", 0)
     (tmp_path / "log").write_text("\n\n")
     assert last_log_line(tmp_path / "log", 0) == "it printed nothing"

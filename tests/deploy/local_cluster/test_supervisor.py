@@ -121,7 +121,7 @@ def test_a_server_without_a_pid_file_is_adopted(site):
     assert site.check() == running
 
 
-def test_a_server_in_a_removed_directory_gets_no_twin(site):
+def test_a_server_in_a_removed_directory_is_not_started_twice(site):
     pid = site.settled()["chunk-1"]
     (site.directory / "chunk-1").rename(site.directory / "moved")
     site.supervisor = Supervisor(site.cluster, site, site.said.append)

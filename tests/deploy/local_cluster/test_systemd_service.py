@@ -1,4 +1,4 @@
-"""``tidefs install-helpers --systemd``, judged by systemd's own parser."""
+"""``tidefs install-helpers --systemd``, validated by systemd's own parser."""
 
 import os
 import pwd

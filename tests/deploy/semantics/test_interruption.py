@@ -1,4 +1,4 @@
-"""An interruption is never lost, wherever the signal meets the interpreter."""
+"""An interruption is never lost, whichever code the interpreter runs when the signal arrives."""
 
 import os
 import signal
@@ -16,7 +16,7 @@ def interrupt_in_a_destructor(number):
 
 
 @pytest.mark.parametrize("number", SIGNALS)
-def test_it_is_raised_and_the_handlers_come_back(number):
+def test_the_interrupt_is_raised_and_the_handlers_are_restored(number):
     before = signal.getsignal(number)
     with pytest.raises(KeyboardInterrupt), Interruption().caught():
         os.kill(os.getpid(), number)
@@ -24,12 +24,12 @@ def test_it_is_raised_and_the_handlers_come_back(number):
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
-def test_what_a_destructor_drops_is_raised_at_the_end():
+def test_an_interrupt_swallowed_by_a_destructor_is_raised_at_the_end():
     with pytest.raises(KeyboardInterrupt), Interruption().caught():
         interrupt_in_a_destructor(signal.SIGTERM)
 
 
-def test_it_waits_while_it_is_held():
+def test_an_interrupt_is_deferred_while_held():
     interruption, done = Interruption(), []
 
     def start_something():

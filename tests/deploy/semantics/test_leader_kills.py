@@ -1,4 +1,4 @@
-"""Who kills the leader now and then: how often, and what becomes of one that does not come back."""
+"""Periodic leader kills: their frequency, and a killed server that fails to restart."""
 
 import contextlib
 import subprocess
@@ -10,7 +10,7 @@ from tidefs.deploy.semantics.leader_kills import KILL_EVERY_MS, LeaderKills
 
 
 class Clock:
-    """Stands still until it is told."""
+    """A clock that advances only when the test sets ``now_ms``."""
 
     now_ms = 0
 
@@ -19,7 +19,7 @@ class Clock:
 
 
 class NoCluster:
-    """Its leader is some process."""
+    """A stub cluster whose leader is an arbitrary process."""
 
     directory = "/nowhere"
 
@@ -34,7 +34,7 @@ def victim():
 
 @pytest.fixture
 def kills(monkeypatch, victim):
-    """LeaderKills of a cluster of one process; ``started`` are the names brought back."""
+    """LeaderKills for a cluster of one process; ``started`` lists the restarted servers."""
     made = LeaderKills(NoCluster(), Clock(), lambda text: None)
     made.started = []
     monkeypatch.setattr(made, "_leader", lambda: ("meta-1", victim.pid))
@@ -48,7 +48,7 @@ def kills(monkeypatch, victim):
     return made
 
 
-def test_killed_and_brought_back(kills, victim):
+def test_the_leader_is_killed_and_restarted(kills, victim):
     kills.kill_leader()
     assert victim.wait() == -9
     kills.wait()
@@ -56,7 +56,7 @@ def test_killed_and_brought_back(kills, victim):
     assert kills.count == 1
 
 
-def test_now_and_then(kills, victim):
+def test_kills_are_periodic(kills, victim):
     assert not kills.maybe_inject()
     kills._clock.now_ms = KILL_EVERY_MS
     assert kills.maybe_inject()
@@ -67,7 +67,7 @@ def test_now_and_then(kills, victim):
     assert kills.count == 2
 
 
-def test_one_that_does_not_come_back_is_told_of(kills, monkeypatch):
+def test_a_failed_restart_is_reported(kills, monkeypatch):
     def fail(directory):
         raise Failure(Exit.FAILURE, "meta-1 did not start")
 
