@@ -25,7 +25,7 @@ needs_prometheus = pytest.mark.skipif(
 
 
 def get(port, path="/metrics"):
-    """The body from a port on loopback; empty while nothing answers."""
+    """Return the HTTP body from a loopback port, or an empty string if nothing answers."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     try:
         with opener.open(f"http://127.0.0.1:{port}{path}", timeout=60) as response:

@@ -1,4 +1,4 @@
-"""The HTTP endpoint on loopback, with good, slow and broken clients."""
+"""The HTTP endpoint on loopback, with well-behaved, slow and broken clients."""
 
 import logging
 import os
@@ -41,7 +41,7 @@ class Served:
         return await trio.open_tcp_stream("127.0.0.1", self.port)
 
     async def ask(self, *pieces):
-        """The status and the body."""
+        """Send a request in pieces; return the status and the body of the response."""
         async with await self.connect() as stream:
             for piece in pieces:
                 await stream.send_all(piece)
@@ -101,7 +101,7 @@ async def test_a_slow_client_is_disconnected(served, monkeypatch):
         assert await stream.receive_some() == b""
 
 
-async def test_a_client_that_leaves_does_no_harm(served):
+async def test_a_client_that_disconnects_early_does_no_harm(served):
     served.samples = [Sample("chunks", 1, {"long": "x" * 8_000_000})]
     async with await served.connect() as stream:
         await stream.send_all(GET)

@@ -56,7 +56,7 @@ async def new_volume(admin, name, **settings):
 
 
 async def metrics(admin):
-    """By name and the values of the labels."""
+    """Return the leader's samples, keyed by metric name and label values."""
     samples = decode(list[Sample], (await admin.exchange(GetSamples()))[1])
     assert {one.name for one in samples} <= set(HELP)
     found = {(one.name, *one.labels.values()): one.buckets or one.value for one in samples}
@@ -134,7 +134,7 @@ async def test_findings_of_a_health_check_share_a_series(cluster, admin, monkeyp
 
 
 @simulated
-async def test_requests_are_measured_once_somebody_has_asked(cluster, admin, monkeypatch):
+async def test_requests_are_measured_after_the_first_scrape(cluster, admin, monkeypatch):
     server = "0000000000000001"
     assert await admin.outcome(meta.Lookup(1, b"missing")) is Code.NO_ENTRY
     assert ("request_duration_seconds", "Lookup", server) not in await metrics(admin)
@@ -170,7 +170,7 @@ async def test_activity_by_client_and_volume(cluster, admin, monkeypatch):
 
 
 @simulated
-async def test_a_file_that_is_gone_at_the_poll_counts_for_its_volume(cluster, admin, monkeypatch):
+async def test_a_chunk_deleted_before_the_poll_counts_for_its_volume(cluster, admin, monkeypatch):
     volume = await new_volume(admin, "v")
     client = await mount(cluster, "writer", "mode=nfs")
     await rows(admin)
@@ -222,7 +222,7 @@ async def test_impossible_reports_are_ignored(cluster, admin, monkeypatch):
 
 
 @simulated
-async def test_a_limited_machine_learns_nothing(cluster, admin, monkeypatch):
+async def test_a_machine_with_limited_access_is_refused(cluster, admin, monkeypatch):
     limited = await cluster.client(Access(3, "reader", read_only=True))
     for request in GetActivity(), GetSamples():
         assert await limited.outcome(request) is Code.WRONG_ROLE

@@ -43,7 +43,7 @@ def consecutive_ports(count):
 
 
 def configured(stage, *options, metaserver, chunkserver):
-    """A stopped cluster with metrics, set up as the documentation says."""
+    """Return a stopped cluster with metrics, configured as the documentation describes."""
     cluster = LiveCluster(stage / "cluster")
     cluster.up(*options)
     cluster.down()
@@ -177,7 +177,7 @@ def test_a_mount_counts_its_reads_of_local_chunk_files(make_cluster):
     assert values(text, "mount_transfer_duration_seconds_count", request="LocalRead")[0] > 0
 
 
-def test_ports_in_use_do_not_cost_the_file_system(stage):
+def test_metrics_ports_in_use_do_not_stop_the_file_system(stage):
     ports = consecutive_ports(3)
     cluster, point = configured(stage, metaserver=ports[0], chunkserver=ports[1]), stage / "mnt"
     point.mkdir()

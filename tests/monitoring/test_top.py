@@ -17,7 +17,7 @@ def row(session, volume, operations, host="alpha"):
 
 
 class SteadyLeader:
-    """One client makes ten operations a second. The leader changes at ``failover_s``."""
+    """A leader whose one active client runs 10 operations/s. It fails over at ``failover_s``."""
 
     def __init__(self, failover_s):
         self.asked_s = []
