@@ -1,10 +1,10 @@
-"""A program that uses files all the time, and checks every byte. test_upgrade.py runs it.
+"""A program that uses files continuously and verifies all data. test_upgrade.py runs it.
 
-    python busy.py FOLDER NAME
+    python busy.py DIRECTORY NAME
 
-Programs with other names may share the directory: each writes its own files, and reads those of
-all. It prints a line after each round. When its standard input ends, it finishes the round and
-ends. Exit code 0: no call has failed, and no byte was wrong.
+Instances with other names may share the directory: each writes its own files, and reads the files
+of all instances. The program prints a line after each round. At the end of its standard input, it
+finishes the round and exits. Exit code 0 means that no call failed and all data was correct.
 """
 
 import os
@@ -14,19 +14,19 @@ import sys
 from pathlib import Path
 
 FILES = 12
-"""Each has so many files, and replaces them in turn."""
+"""The number of files of each instance, which replaces them in turn."""
 SIZES = (100, 70_000, 300_000)
-"""Within the inode, in one piece, and in several."""
+"""Inline data, data in one piece, and data in several pieces."""
 
 
 def content(name, number):
-    """What ``name`` writes in one round. It says by itself what it has to be."""
+    """Return the data that ``name`` writes in a round. The first line determines the rest."""
     size = SIZES[number % len(SIZES)]
     return b"%s %d\n" % (name.encode(), number) + random.Random(f"{name}{number}").randbytes(size)
 
 
 def check(path):
-    """The round in which a file was written, all of whose bytes must be right."""
+    """Verify the data of a file, and return the round in which it was written."""
     found = path.read_bytes()
     name, number = found.partition(b"\n")[0].split()
     assert found == content(name.decode(), int(number)), f"{path} is damaged"
@@ -34,12 +34,12 @@ def check(path):
 
 
 def lines(count):
-    """What a journal has after so many rounds."""
+    """Return the contents of a journal after ``count`` rounds."""
     return b"".join(b"round %d\n" % number for number in range(count))
 
 
 def all_is_there(directory, name, rounds):
-    """Whether a directory has what ``name`` had after so many rounds."""
+    """Return whether a directory has the files of ``name`` as of ``rounds`` rounds."""
     written = {check(directory / f"{name}.{number}") for number in range(min(rounds, FILES))}
     journal = (directory / f"{name}.journal").read_bytes()
     return written == set(range(max(0, rounds - FILES), rounds)) and journal == lines(rounds)
@@ -51,7 +51,7 @@ def is_over():
 
 
 def main(directory, name):
-    """Work until it is over."""
+    """Run rounds until the standard input ends."""
     seen = {}
     number = 0
     with (directory / f"{name}.journal").open("w+b", buffering=0) as journal:

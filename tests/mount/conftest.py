@@ -1,4 +1,4 @@
-"""Each test of a driver runs on both, and with answers that come at once and late."""
+"""Fixtures that run each driver test on both drivers, with immediate and with deferred replies."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -16,7 +16,7 @@ from tidefs.tests.mount.standing import Standing
 def standing(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory, _clean_machine: None
 ) -> Iterator[Standing]:
-    """``SERVERS`` in the module: how many chunkservers there are, and how many copies."""
+    """A cluster for a module, whose ``SERVERS`` gives the chunkserver count and replica count."""
     chunkservers, replicas = getattr(request.module, "SERVERS", (1, 1))
     stage = Stage(tmp_path_factory.mktemp("standing"))
     yield Standing(LiveCluster(stage.directory / "cluster").start(chunkservers, replicas))

@@ -1,6 +1,7 @@
-"""A client that dies while it has the kernel forget a name, in a directory where somebody waits for
-its answer: ``python dies_busy.py MOUNTPOINT``. It says "mounted", and makes nothing that is asked
-for."""
+"""A client to be killed while it invalidates an entry of a directory with a pending request.
+
+Usage: ``python dies_busy.py MOUNTPOINT``. The client prints "mounted", and never answers a mkdir.
+"""
 
 import sys
 from pathlib import Path
@@ -18,7 +19,7 @@ HOUR_MS = 3_600_000
 
 
 class Busy(MemoryFileSystem):
-    """Does not answer who makes a directory."""
+    """A file system that never answers mkdir."""
 
     def __init__(self) -> None:
         super().__init__(trust_ms=HOUR_MS)

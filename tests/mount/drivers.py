@@ -1,4 +1,4 @@
-"""Mounts of a file system in memory, through the real kernel, by each driver."""
+"""Mounts of an in-memory file system, through the real kernel, with each driver."""
 
 import contextlib
 import ctypes
@@ -40,12 +40,13 @@ PYFUSE3_CANNOT = {
     "interrupts": "a signal does not end a request that waits for the servers",
     "cut off": "the pyfuse3 loop ends with an exception",
 }
-"""What the pyfuse3 driver does not support, as listed in docs/reference/posix.md. Tests of these
-features, marked ``@needs(...)``, are not run on it. There is no other reason to skip one."""
+"""The features that the pyfuse3 driver does not support, as listed in docs/reference/posix.md.
+Tests of these features are marked ``@needs(...)`` and skipped on that driver. There is no other
+reason to skip a driver test."""
 
 
 def needs(*features: str) -> pytest.MarkDecorator:
-    """For a test of what pyfuse3 cannot serve."""
+    """Mark a test of features that the pyfuse3 driver does not support."""
     assert set(features) <= set(PYFUSE3_CANNOT)
     return pytest.mark.needs(*features)
 
@@ -69,7 +70,7 @@ class Mount:
         self.caches = caches
 
     async def run(self, work: Callable[[Path], T]) -> T:
-        """What touches the mount runs in a thread: this one answers the kernel."""
+        """Run ``work`` on the mount in a worker thread, because this thread answers the kernel."""
         return await trio.to_thread.run_sync(work, self.path)
 
 
@@ -105,7 +106,7 @@ async def mounted(
 
 
 def unmount(directory: Path) -> None:
-    """Take a mount away, used or not. (The driver may be doing the same.)"""
+    """Unmount, lazily if the mount is busy. The driver may be unmounting concurrently."""
     for words in ([], ["-l"]):
         if f" {directory} " not in Path("/proc/self/mounts").read_text():
             return
@@ -113,7 +114,7 @@ def unmount(directory: Path) -> None:
 
 
 def errno_of(call: Callable[..., object], *arguments: Any, **more: Any) -> int | None:
-    """With which errno it fails; None when it does not."""
+    """Return the errno with which a call fails, or None if it succeeds."""
     try:
         call(*arguments, **more)
     except OSError as error:
@@ -122,7 +123,7 @@ def errno_of(call: Callable[..., object], *arguments: Any, **more: Any) -> int |
 
 
 def libc_errno(function: str, *arguments: Any) -> int:
-    """Call the C library; the errno, 0 when it did not fail."""
+    """Call a function of the C library; return the errno, or 0 on success."""
     library = ctypes.CDLL(None, use_errno=True)
     result = getattr(library, function)(*arguments)
     return ctypes.get_errno() if result < 0 else 0

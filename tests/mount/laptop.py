@@ -1,4 +1,4 @@
-"""Another machine, as far as a mount can tell."""
+"""A laptop that a mount treats as a separate machine."""
 
 import os
 import subprocess
@@ -18,7 +18,8 @@ class Laptop:
         self.point.mkdir(parents=True)
 
     def mount(self, release, source, *options):
-        """``tidefs mount`` of a release: a directory, or None for this one."""
+        """Run ``tidefs mount``. ``release`` is the directory of a release, or None for this
+        tree."""
         path = {} if release is None else {"PYTHONPATH": str(release)}
         homes = dict.fromkeys(("XDG_CONFIG_HOME", "XDG_CACHE_HOME"), str(self.directory))
         done = subprocess.run(

@@ -1,9 +1,9 @@
-"""A process that locks files as it is told, for tests between mounts.
+"""A process that locks files on command, for tests across mounts.
 
     python locker.py
 
-Reads Python expressions, one a line, and answers each with a line: ``= repr`` of its value, or
-``! NAME`` of the errno. A signal (SIGUSR1) interrupts what waits.
+Reads one Python expression per line, and answers each with a line: ``= repr`` of its value, or ``!
+NAME`` of the errno. SIGUSR1 interrupts a blocked call.
 """
 
 import errno
@@ -39,7 +39,7 @@ def dup(name: str, other: str) -> None:
 def _ask(
     command: int, kind: str, start: int, length: int, name: str
 ) -> tuple[str, int, int, int] | None:
-    """``length`` 0: to the end of all files."""
+    """Issue an fcntl lock command. A ``length`` of 0 extends to the largest possible offset."""
     asked = FLOCK64.pack(KINDS[kind], os.SEEK_SET, start, length, 0)
     answer = fcntl.fcntl(files[name], command, asked)
     found, _, begin, size, pid = FLOCK64.unpack(answer)
@@ -94,7 +94,7 @@ def token(name: str = "file") -> int:
 
 
 def in_child(work: Callable[[], object]) -> str:
-    """What a child of a fork answers, with the same open files; it ends then."""
+    """Run ``work`` in a forked child, which shares the open files and exits; return its answer."""
     here, there = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -108,7 +108,7 @@ def in_child(work: Callable[[], object]) -> str:
 
 
 def exec_and_hold(name: str = "file") -> None:
-    """Become another program, which keeps the file open until its standard input ends."""
+    """Execute another program, which keeps the file open until its standard input ends."""
     os.set_inheritable(files[name], True)
     sys.stdout.write("= None\n")
     sys.stdout.flush()
@@ -116,20 +116,20 @@ def exec_and_hold(name: str = "file") -> None:
 
 
 def spawn_and_leave(name: str = "file") -> int:
-    """A program that has the file open too; its pid."""
+    """Start a program that inherits the open file; return its pid."""
     process = subprocess.Popen(["sleep", "1000"], pass_fds=[files[name]])
     return process.pid
 
 
 def thread_unlocks(kind: str) -> None:
-    """Another thread of this process gives all back."""
+    """Release all locks from another thread of this process."""
     worker = threading.Thread(target=lock, args=(kind,))
     worker.start()
     worker.join()
 
 
 def count(kind: str, times: int) -> None:
-    """Add to the number in the file, each time under a lock."""
+    """Increment the number in the file ``times`` times, each time under a lock."""
     for _ in range(times):
         lockw("w") if kind == "fcntl" else flockw("w")
         number = int.from_bytes(read(8), "little")
@@ -145,7 +145,7 @@ def _answer(work: Callable[[], object]) -> str:
 
 
 def main() -> None:
-    # So that a signal ends what waits, instead of having it begun again.
+    # The handler raises, so that a signal aborts a blocked call instead of restarting it.
     def interrupted(number: int, _: object) -> None:
         raise InterruptedError(errno.EINTR, f"signal {number}")
 

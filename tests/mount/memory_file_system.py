@@ -1,4 +1,4 @@
-"""The driver interface implemented as briefly as can be, in memory."""
+"""A minimal in-memory implementation of the driver interface."""
 
 import os
 from collections import Counter
@@ -27,7 +27,7 @@ from tidefs.tests.mount.memory_locks import Held, MemoryLocks
 KEEP_SIZE = 1
 PUNCH_HOLE = 2
 HOLE_BYTES = 4096
-"""So many zeros, aligned, are a hole: for SEEK_DATA and SEEK_HOLE."""
+"""An aligned run of this many zeros counts as a hole for SEEK_DATA and SEEK_HOLE."""
 
 
 class Node:
@@ -61,7 +61,7 @@ class Node:
 
 
 class MemoryFileSystem:
-    """Implements ``FileSystem`` as briefly as can be. ``answer`` makes answers late if asked to."""
+    """A minimal implementation of ``FileSystem``. Wrap it in ``Late`` to defer its replies."""
 
     def __init__(self, trust_ms: int = 0) -> None:
         self.trust_ms = trust_ms
@@ -90,7 +90,7 @@ class MemoryFileSystem:
         return Known(node.attributes(), self.trust_ms, self.trust_ms)
 
     def entry(self, node: Node) -> Known:
-        """An answer for which the kernel counts a lookup."""
+        """Return a reply for which the kernel counts a lookup."""
         self.looked_up[node.inode] += 1
         return self.known(node)
 
@@ -215,7 +215,7 @@ class MemoryFileSystem:
     def create(
         self, parent: int, name: bytes, mode: int, flags: int, caller: Caller
     ) -> tuple[Known, Opened]:
-        if name in self.nodes[parent].names:  # another one was faster
+        if name in self.nodes[parent].names:  # another caller won the race
             known = self.lookup(parent, name)
         else:
             known = self.mknod(parent, name, Kind.FILE, mode, 0, caller)
@@ -376,7 +376,7 @@ class MemoryFileSystem:
 
 
 class Late:
-    """The same file system, each answer an awaitable that really suspends."""
+    """Wraps a file system so that each reply is an awaitable that really suspends."""
 
     AT_ONCE = ("counters", "forget", "releasedir")
 

@@ -1,4 +1,4 @@
-"""Locks in memory, as briefly as can be: for the tests of drivers, not of locks."""
+"""Minimal in-memory locks, for testing the drivers rather than locking itself."""
 
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ class Held(NamedTuple):
 
 
 class MemoryLocks:
-    """Conflicts, waiting, and giving back whole or in part."""
+    """Lock conflicts, waiting, and full or partial release."""
 
     def __init__(self) -> None:
         self.held: list[Held] = []
@@ -33,7 +33,7 @@ class MemoryLocks:
         return None
 
     def take(self, wanted: Held) -> bool:
-        """Whether it could be had at once."""
+        """Try to acquire a lock without waiting; return whether it was granted."""
         if self.conflict(wanted):
             return False
         self.give_back(wanted)

@@ -1,4 +1,4 @@
-"""For tests of POSIX on real mounts: other users, access lists as bytes, calls of the C library."""
+"""Helpers for POSIX tests on real mounts: other users, encoded ACLs, and C library calls."""
 
 import ctypes
 import errno
@@ -14,7 +14,7 @@ _library = ctypes.CDLL(None, use_errno=True)
 
 
 def a_list(**entries):
-    """``a_list(USER_OBJ=7, USER=(5, 1001), ...)`` as the kernel has it."""
+    """Encode ``a_list(USER_OBJ=7, USER=(5, 1001), ...)`` in the kernel's ACL format."""
     made = [
         AclEntry(Tag[name], *value) if isinstance(value, tuple) else AclEntry(Tag[name], value)
         for name, value in entries.items()
@@ -23,7 +23,7 @@ def a_list(**entries):
 
 
 def failed(call, *arguments, **more):
-    """The name of the errno with which a call fails; empty when it does not."""
+    """Return the name of the errno with which a call fails, or an empty string on success."""
     try:
         call(*arguments, **more)
     except OSError as error:
@@ -32,7 +32,7 @@ def failed(call, *arguments, **more):
 
 
 def as_user(uid, gid, work, groups=()):
-    """What ``work`` returns, done by a process of that user; the name of its errno if it fails."""
+    """Run ``work`` in a process of the given user; return its result or the name of its errno."""
     answer, told = os.pipe()
     pid = os.fork()
     if pid == 0:
@@ -60,7 +60,7 @@ def mode_of(path):
 
 
 def write(path, data=b"x", mode=0o666):
-    """Make or empty a file and write to it."""
+    """Create or truncate a file, and write to it."""
     with open(os.open(path, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, mode), "wb") as file:
         file.write(data)
 
@@ -73,28 +73,28 @@ def _called(result):
 
 
 def link_open_file(descriptor, path, *, by_proc=False):
-    """linkat(2) in its two ways; as ``failed``."""
+    """Call linkat(2) by descriptor or through /proc; return the result as ``failed`` does."""
     old = b"/proc/self/fd/%d" % descriptor if by_proc else b""
     where, flags = (AT_FDCWD, AT_SYMLINK_FOLLOW) if by_proc else (descriptor, AT_EMPTY_PATH)
     return _called(_library.linkat(where, old, AT_FDCWD, os.fsencode(path), flags))
 
 
 def rename(old, new, flags):
-    """renameat2(2); as ``failed``."""
+    """Call renameat2(2); return the result as ``failed`` does."""
     return _called(
         _library.renameat2(AT_FDCWD, os.fsencode(old), AT_FDCWD, os.fsencode(new), flags)
     )
 
 
 def getxattr(path, name, space_bytes):
-    """How many bytes it has; as ``failed``."""
+    """Return the size of an extended attribute, or the name of the errno."""
     space = ctypes.create_string_buffer(max(space_bytes, 1))
     size = _library.getxattr(os.fsencode(path), name.encode(), space, space_bytes)
     return _called(size) or size
 
 
 def listxattr(path, space_bytes):
-    """How many bytes the names have; as ``failed``."""
+    """Return the size of the list of attribute names, or the name of the errno."""
     space = ctypes.create_string_buffer(max(space_bytes, 1))
     size = _library.listxattr(os.fsencode(path), space, space_bytes)
     return _called(size) or size

@@ -1,4 +1,4 @@
-"""What stands while all tests of a module run: starting servers and mounts takes seconds."""
+"""A cluster and mounts shared by the tests of a module, because starting them takes seconds."""
 
 from itertools import count
 from pathlib import Path
@@ -15,7 +15,8 @@ class Standing:
         self._names = count()
 
     def pair(self, *options: str) -> tuple[Path, Path]:
-        """A new directory, as two mounts with these options have it; the mounts stay."""
+        """Return a new directory as seen by two mounts with these options. The mounts are
+        reused."""
         if options not in self._mounts:
             names = [f"{where}{len(self._mounts)}" for where in ("here", "there")]
             self._mounts[options] = [self.cluster.mount(name, *options) for name in names]

@@ -1,4 +1,4 @@
-"""``tidefs changes`` tells what a comparison of both trees finds, and lists what a copy needs."""
+"""``tidefs changes`` reports the differences between two trees, and lists the paths to copy."""
 
 import json
 import os
@@ -19,7 +19,7 @@ def said(text):
     return [line.split(maxsplit=1) for line in text.splitlines()]
 
 
-def test_each_kind_of_change_is_told(make_cluster, tidefs_command):
+def test_each_kind_of_change_is_reported(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount()
     work = point / "work"
@@ -67,8 +67,8 @@ def test_each_kind_of_change_is_told(make_cluster, tidefs_command):
     assert (failed.returncode, "there are: before" in failed.stderr) == (Exit.FAILURE, True)
 
 
-def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_command, tmp_path):
-    """As a backup does, with removals done by hand."""
+def test_a_copy_is_updated_from_the_listed_paths(make_cluster, tidefs_command, tmp_path):
+    """Update the copy as an incremental backup does, applying the removals separately."""
     work = make_cluster().mount() / "work"
     work.mkdir()
     randomness = random.Random(7)
@@ -118,7 +118,7 @@ def test_a_copy_is_brought_up_to_date_with_what_it_lists(make_cluster, tidefs_co
         assert {name: facts[-1] for name, facts in look(copy).items()} == files
 
 
-def test_directories_that_take_each_others_place_are_copied_whole(make_cluster):
+def test_a_directory_that_replaces_another_is_copied_whole(make_cluster):
     cluster = make_cluster()
     point = cluster.mount()
     for name in ("current", "next"):

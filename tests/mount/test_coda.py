@@ -1,4 +1,4 @@
-"""Programs on a real mount in mode coda, whose metaserver stands still for a while."""
+"""Programs on a real mount in mode coda, whose metaserver stalls for a while."""
 
 import os
 import shutil
@@ -20,8 +20,8 @@ def laptop(make_cluster, stage, monkeypatch):
     return cluster, cluster.mount("mnt", "--mode", "coda")
 
 
-def test_programs_do_not_notice(laptop, wait_until):
-    """A database and a log stay open all the time. Meanwhile others work with a git repository."""
+def test_programs_continue_while_the_metaserver_stalls(laptop, wait_until):
+    """A database and a log stay open throughout, while other programs use a git repository."""
     cluster, point = laptop
     database = sqlite3.connect(point / "db", isolation_level=None)
     database.execute("create table numbers(number)")

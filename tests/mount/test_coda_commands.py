@@ -1,4 +1,4 @@
-"""The commands for work without servers, on real mounts whose servers are stopped."""
+"""The commands for offline work, on real mounts whose servers are stopped."""
 
 import json
 import os
@@ -13,9 +13,9 @@ NAMES = count()
 
 
 class Laptop:
-    """A mount in mode coda of a cluster that other tests use, too: ``file`` is this test's own.
+    """A mount in mode coda of a cluster shared with other tests. ``file`` belongs to this test.
 
-    The metaserver is named by its address, so that a mount does not start it.
+    The metaserver is given by its address, so that mounting does not start it.
     """
 
     def __init__(self, cluster):
@@ -43,7 +43,7 @@ class Laptop:
         return self.cluster.call("conflicts", command, self.point, *arguments, check=check)
 
     def connection(self):
-        """What ``tidefs stats`` says of it."""
+        """Return the connection state that ``tidefs stats`` reports."""
         return json.loads(self.call("stats", "--json").stdout)["connection"]
 
 
@@ -59,12 +59,12 @@ def laptop(standing, tmp_path, monkeypatch):
 
 @pytest.fixture
 def office(laptop, standing):
-    """Another mount of the same cluster, where the laptop's file has this path."""
+    """The path of the laptop's file on another mount of the same cluster."""
     point, _ = standing.pair()
     return point.parent / laptop.file.name
 
 
-def test_a_mount_is_disconnected_and_connected_again_by_hand(laptop, office):
+def test_a_mount_is_disconnected_and_reconnected_by_command(laptop, office):
     said = laptop.call("disconnect").stdout
     assert "disconnected, as requested" in said
     assert f"tidefs reconnect {laptop.point}" in said
@@ -89,7 +89,7 @@ def test_only_a_mount_in_mode_coda_can_be_disconnected(standing, tidefs_command)
     assert "is not in a TideFS mount" in done.stderr
 
 
-def test_a_machine_that_starts_without_servers_goes_on(laptop):
+def test_a_mount_that_starts_offline_continues_to_work(laptop):
     laptop.file.write_text("chapter 1")
     laptop.call("umount")
     laptop.cluster.down("--force")
@@ -126,7 +126,7 @@ def test_changes_for_one_cluster_are_not_sent_to_another(laptop, embedded):
     assert "--mode coda" in said
 
 
-def test_a_volume_with_this_mode_is_mounted_without_servers(laptop):
+def test_a_volume_in_mode_coda_is_mounted_offline(laptop):
     laptop.call("umount")
     laptop.cluster.call("volume", "create", laptop.cluster.directory, "notes", "--mode", "coda")
     laptop.mount("--volume", "notes")
@@ -138,7 +138,7 @@ def test_a_volume_with_this_mode_is_mounted_without_servers(laptop):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="makes a machine of its own, as root")
-def test_only_who_has_mounted_gives_orders():
+def test_only_the_user_who_mounted_may_disconnect():
     machine = Machine()
     try:
         point = machine.directory / "mnt"
@@ -156,7 +156,7 @@ def test_only_who_has_mounted_gives_orders():
 
 @pytest.fixture
 def conflicting(laptop, office):
-    """Make conflicts of some files: ``ours`` was written on the laptop, ``theirs`` elsewhere."""
+    """Create conflicts in files: the laptop writes "ours", and another mount writes "theirs"."""
 
     def make(*names):
         here = [laptop.point / f"{laptop.name}-{name}" for name in names]
@@ -213,7 +213,7 @@ def test_conflicts_are_shown_and_resolved(laptop, office, conflicting):
     ]
 
 
-def test_what_is_hoarded_can_be_used_without_servers(laptop, office):
+def test_hoarded_files_are_available_offline(laptop, office):
     office.write_text("a long journey")
     assert laptop.file.stat().st_size == 14
     assert "lacks its data" in laptop.cluster.call("why", laptop.file).stdout

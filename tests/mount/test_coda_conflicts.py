@@ -1,7 +1,7 @@
-"""Every row of the table of conflicts in docs/reference/offline.md, in both orders, on real mounts.
+"""Every row of the conflict table in docs/reference/offline.md, in both orders, on real mounts.
 
-All rows go through one cut, each case in a directory of its own. Two mounts in mode ``coda`` are
-cut off, change their files and come back, one after the other; a ``strict`` mount is the judge.
+All rows share one disconnection, each case in its own directory. Two mounts in mode ``coda`` go
+offline, change their files and reconnect in sequence. A ``strict`` mount verifies the result.
 """
 
 import json
@@ -22,11 +22,11 @@ CASES = [
     for number, case in enumerate(case for row in ROWS for case in row.cases)
     for order in (0, 1)
 ]
-"""The name of its directory, what happens there, and which of the two machines does what."""
+"""For each case: its directory name, the case, and which machine takes which side."""
 
 
 class Machine:
-    """What the cases do, as an application does it in a directory of a mount."""
+    """Applies the actions of a case in a directory of a mount, as an application would."""
 
     def __init__(self, directory):
         self._directory = directory
@@ -39,7 +39,7 @@ class Machine:
         return self._directory / path.lstrip("/")
 
     def put(self, path, data, at=0):
-        """Write a file in place, or make it."""
+        """Write a file in place, creating it if necessary."""
         file = os.open(self._at(path), os.O_WRONLY | os.O_CREAT, 0o644)
         os.pwrite(file, data, at)
         os.close(file)
@@ -66,7 +66,7 @@ class Machine:
 
 
 def tree(directory):
-    """All below a directory: bytes of files, targets of links, None of directories."""
+    """Return the tree below a directory: file contents, link targets, and None for directories."""
     found = {}
     for path in directory.rglob("*"):
         name = f"/{path.relative_to(directory)}"
@@ -90,7 +90,7 @@ def machines(make_cluster, stage):
 
 @pytest.fixture
 def met(machines):
-    """All cases were played, and both mounts are back; the conflicts of the second one, by case."""
+    """Play all cases and reconnect both mounts; return the second mount's conflicts by case."""
     cluster, anna, bert, _ = machines
     for name, case, _ in CASES:
         (anna / name).mkdir()
@@ -119,7 +119,7 @@ def expected(name, case, order):
 
 
 def resolved(files, conflict, way):
-    """What is there when a conflict was resolved like this; None: a person must do more."""
+    """Return the files expected after a resolution, or None if it needs manual work."""
     path, ours = conflict["path"], conflict["ours"]
     named = {one for one in files if Path(one).is_relative_to(path)}
     beside = {one for one in files if ours not in ("", path) and Path(one).is_relative_to(ours)}
@@ -129,13 +129,13 @@ def resolved(files, conflict, way):
     if way == "theirs" and beside:
         return {one: data for one, data in files.items() if one not in beside}
     if len(named) != 1 or not (ours or conflict["kind"] == "remove/update"):
-        return None  # it was moved, or is a directory that is not empty
+        return None  # the file was moved, or is a non-empty directory
     rest = {one: data for one, data in files.items() if one not in named | beside}
     return rest | {path + one.removeprefix(ours): files[one] for one in beside}
 
 
 def test_all_kinds_of_conflicts(machines, met):
-    """They end as the table says, on all mounts, and can be resolved in each way."""
+    """Each case ends as the table specifies on all mounts, and each kind of resolution works."""
     cluster, _, bert, judge = machines
     files = {name: expected(name, case, order) for name, case, order in CASES}
     for name, case, order in CASES:
@@ -168,12 +168,12 @@ def test_all_kinds_of_conflicts(machines, met):
 
 
 def is_alone(conflict):
-    """Whether others have removed what this machine has changed."""
+    """Return whether a locally changed file was removed remotely."""
     return conflict["ours"] == conflict["path"]
 
 
 def check(point, files):
-    """A mount has these files, by case."""
+    """Assert that a mount has the expected files of each case."""
     there = tree(point)
     for name, those in files.items():
         found = {path: data for path, data in there.items() if path.startswith(f"/{name}/")}

@@ -1,4 +1,4 @@
-"""Conflicts, refused changes and unsent work reach the user, on real mounts."""
+"""Conflicts, refused changes and unsent work are reported to the user, on real mounts."""
 
 import json
 import os
@@ -34,7 +34,7 @@ def offline(cluster, *options):
     return point
 
 
-def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, stage):
+def test_refused_work_is_reported_everywhere_and_can_be_exported(embedded, office, stage):
     call("volume", "create", embedded.directory, "small", "--quota", "1MiB")
     (office / "small" / "thesis").write_text("draft")
     point, large = offline(embedded), os.urandom(2 << 20)
@@ -64,7 +64,7 @@ def test_refused_work_shows_everywhere_and_can_be_exported(embedded, office, sta
     assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o750, 10**9)
 
 
-def test_a_missing_command_is_named_when_mounting(embedded, office, stage):
+def test_a_missing_conflict_command_is_reported_when_mounting(embedded, office, stage):
     point = stage / "laptop"
     point.mkdir()
     done = call("mount", *CODA, "-o", "on_conflict=/nonesuch", embedded.directory, point)
@@ -88,7 +88,7 @@ def test_a_command_in_the_mount_reads_the_files_in_conflict(embedded, office, st
     wait_until(lambda: seen.read_text() == "office" * 2)
 
 
-def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office, stage):
+def test_a_disconnect_survives_a_remount_and_unsent_work_is_reported(embedded, office, stage):
     option = f"-ocache_dir={stage}/elsewhere"
     point = offline(embedded, option)
     (point / "notes").write_text("unsent")
@@ -113,7 +113,7 @@ def test_an_order_survives_a_remount_and_stranded_work_is_named(embedded, office
     assert "no cache has unsent work" in call("salvage").stdout
 
 
-def test_an_order_is_cancelled_for_a_volume_that_is_not_cached(embedded, office):
+def test_a_disconnect_is_cancelled_for_a_volume_that_is_not_cached(embedded, office):
     point = offline(embedded)
     call("umount", point)
     call("volume", "create", embedded.directory, "new")
@@ -144,7 +144,7 @@ def test_a_snapshot_has_the_synced_work_or_a_warning(embedded, office):
     assert (office / ".snapshots" / "all" / "open").read_text() == "synced"
 
 
-def test_the_reason_shows_when_changes_cannot_be_sent(embedded, office):
+def test_the_reason_is_reported_when_changes_cannot_be_sent(embedded, office):
     point = offline(embedded)
     (point / "large").write_bytes(os.urandom(1 << 20))
     for pid in embedded.pids("chunkserver").values():

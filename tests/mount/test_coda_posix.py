@@ -1,4 +1,5 @@
-"""The tests of ``test_posix.py`` on a mount in mode coda that is cut off: this machine answers."""
+"""The tests of ``test_posix.py`` on an offline mount in mode coda, which emulates the
+metaserver."""
 
 import contextlib
 import os
@@ -16,13 +17,13 @@ globals().update({name: test for name, test in vars(test_posix).items() if name[
 
 @pytest.fixture
 def driver_name():
-    """The one that a mount has unless it is told otherwise."""
+    """The default driver of a mount."""
     return DriverName.KERNEL
 
 
 @pytest.fixture(scope="module")
 def mounts(tmp_path_factory, _clean_machine):
-    """Nobody else sees what is done here, so both of the pair are the same mount."""
+    """Offline changes are invisible to other mounts, so the pair consists of one mount twice."""
     directory = tmp_path_factory.mktemp("posix")
     directory.chmod(0o755)
     stage = Stage(directory)

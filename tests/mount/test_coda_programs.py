@@ -31,7 +31,7 @@ class Sites:
             self.cluster.call(*command, laptop or self.laptop)
 
     def come_back(self):
-        """The paths that are in conflict."""
+        """Reconnect the laptop; return the paths that are in conflict."""
         self.cluster.call("reconnect", self.laptop)
         listed = self.cluster.call("conflicts", "list", self.laptop, "--json").stdout
         return [one["path"] for one in json.loads(listed)["conflicts"]]
@@ -44,7 +44,7 @@ def sites(make_cluster, stage):
 
 @contextmanager
 def running(command, directory, **options):
-    """A program that prints a line when it has done its work, and ends with its input."""
+    """Run a program that prints a line after its work, and exits at the end of its input."""
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen(command, cwd=directory, **pipes, **options) as process:
         try:

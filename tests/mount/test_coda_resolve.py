@@ -178,7 +178,7 @@ def test_a_directory_with_later_work_is_not_deleted(desk):
 
 
 @pytest.mark.parametrize("is_offline", [pytest.param(False, marks=pytest.mark.smoke), True])
-def test_ours_takes_effect_under_all_names(desk, is_offline):
+def test_the_local_version_takes_effect_under_all_names(desk, is_offline):
     write(desk.there, "base", "h1")
     os.link(desk.there / "h1", desk.there / "h2")
     listed = desk.conflict("h2", "plain", "dropped", "merged")
@@ -259,7 +259,7 @@ def test_an_edit_between_the_check_and_the_action_is_not_lost(desk, tmp_path):
 
 @pytest.mark.parametrize("is_new", [True, False])
 @pytest.mark.parametrize("order", ["ac", "ca"])
-def test_ours_does_not_delete_own_work_that_others_have_moved(desk, order, is_new):
+def test_resolving_as_local_does_not_delete_work_moved_remotely(desk, order, is_new):
     write(desk.there, "base", "a", *([] if is_new else ["c"]))
     desk.leave()
     for name in order:
@@ -295,7 +295,7 @@ def test_messages_about_moves_links_and_wrong_arguments(desk):
     assert "1<=x<=1000" in desk.run("hoard add", "--priority", 10**30, code=2)
 
 
-def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
+def test_refused_data_is_sent_when_the_quota_allows(desk, standing):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.directory, name, "--quota", "1MiB")
     desk.here, desk.there = desk.point / name, desk.there.parent / name
@@ -319,7 +319,7 @@ def test_refused_bytes_are_sent_when_the_quota_allows(desk, standing):
     assert [name for name, one in listed.items() if os.path.exists(one["file"])] == ["edited"]
 
 
-def test_refused_changes_of_names_are_applied_again(desk):
+def test_refused_namespace_changes_are_applied_again(desk):
     here, there = desk.here, desk.there
     write(there, "base", "removed", "moved")
     desk.leave()
@@ -410,7 +410,7 @@ def rows(path):
         return [who for (who,) in db.execute("select who from t")]
 
 
-def test_a_set_is_resolved_as_a_whole(desk):
+def test_a_file_set_is_resolved_as_a_whole(desk):
     names = ["inspected", "interrupted", "ours", "theirs"]
     create_databases(desk.there, *names, "removed")
     insert_into_wal(desk.there, "base", "removed")

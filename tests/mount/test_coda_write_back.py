@@ -13,7 +13,7 @@ FILES = 60
 
 
 def content(number):
-    """Some are small, and some need chunks."""
+    """Return the data of a file: some files are inline, and others need chunks."""
     return b"%d\n" % number * (1 if number % 3 else 10_000)
 
 
@@ -36,8 +36,10 @@ def sync(directory):
     os.close(descriptor)
 
 
-def test_the_link_goes_while_a_tree_is_unpacked(make_cluster, stage, monkeypatch, wait_until):
-    """Its mount is killed, too, when it works without servers."""
+def test_the_connection_is_lost_while_a_tree_is_unpacked(
+    make_cluster, stage, monkeypatch, wait_until
+):
+    """The mount is also killed while it is offline."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(stage / "cache"))
     cluster = make_cluster()
     point = cluster.mount("mnt", "--mode", "coda")

@@ -1,4 +1,4 @@
-"""A mount that has read chunk files by itself does not keep their space after their deletion."""
+"""A mount that has read chunk files directly does not pin their space after their deletion."""
 
 import contextlib
 import os

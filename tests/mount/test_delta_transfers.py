@@ -38,7 +38,7 @@ def test_a_save_by_rename(servers, stage):
         cluster.call("umount", laptop.point)
 
 
-def test_a_sparse_file_is_made_offline_and_sent_after_a_restart(make_cluster):
+def test_a_sparse_file_is_created_offline_and_sent_after_a_restart(make_cluster):
     cluster, size = make_cluster(), 1 << 40
     options = ("--mode", "coda", "-o", f"cache_dir={cluster.directory.parent / 'cache'}")
     point = cluster.mount("laptop", *options)

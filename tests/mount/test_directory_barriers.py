@@ -1,7 +1,7 @@
-"""Threads that change names in one directory while another mount does: nobody waits for time to
-pass.
+"""Threads change a directory concurrently with another mount, and no barrier times out.
 
-The kernel is real; the other mount is a task that has it forget the directory again and again.
+The kernel is real. The other mount is simulated by a task that repeatedly invalidates the
+directory.
 """
 
 import threading
@@ -21,7 +21,7 @@ from tidefs.tests.mount.memory_file_system import MemoryFileSystem, Node
 
 
 def shows_stacks() -> bool:
-    """Whether this kernel shows in which of its functions threads wait, and to this process."""
+    """Return whether this process can read the kernel stacks of waiting threads."""
     try:
         return bool(Path("/proc/self/stack").read_text())
     except OSError:
@@ -37,11 +37,11 @@ LONG_MS = 100_000
 THREADS = 4
 TIMEOUT_S = 100
 DOOR_TIMEOUT_MS = 5_000
-"""So long nobody waits for a thread that has just no CPU."""
+"""Long enough that a thread that merely lacks CPU time does not cause a timeout."""
 
 
 class Promising(MemoryFileSystem):
-    """The kernel believes what it is told, as far as it may."""
+    """Lets the kernel cache replies whenever the leases permit it."""
 
     leases: LeasedCaches
 
@@ -54,7 +54,7 @@ class Promising(MemoryFileSystem):
 
 @pytest.fixture
 def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """Has one entry for each time that somebody's patience ran out."""
+    """A list with one entry for each barrier timeout."""
     usual_ms = invalidation.KERNEL_BARRIER_TIMEOUT_MS
     monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", DOOR_TIMEOUT_MS)
     waits: list[int] = []
@@ -64,7 +64,7 @@ def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
         await wait(door, doubted)
         if not doubted.is_set():
             waits.append(1)
-        if len(waits) >= THREADS:  # the test has failed, and is to end soon
+        if len(waits) >= THREADS:  # the test has failed and should end soon
             monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", usual_ms)
 
     monkeypatch.setattr(invalidation._Barrier, "wait", waited)
@@ -99,7 +99,7 @@ async def forget_again_and_again(leases: LeasedCaches, inode: int) -> None:
 
 
 async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
-    """Do it in some threads while the directory is forgotten."""
+    """Run ``act`` in several threads while the directory is repeatedly invalidated."""
     async with trio.open_nursery() as others:
         assert mount.caches.leases is not None
         others.start_soon(forget_again_and_again, mount.caches.leases, 1)
@@ -109,7 +109,7 @@ async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
         others.cancel_scope.cancel()
 
 
-async def test_who_changes_names_is_not_taken_for_who_comes(
+async def test_lock_holders_are_not_mistaken_for_arriving_threads(
     mount: Mount, in_vain: list[int]
 ) -> None:
     with trio.fail_after(TIMEOUT_S):
@@ -118,8 +118,10 @@ async def test_who_changes_names_is_not_taken_for_who_comes(
 
 
 class Asked(MemoryFileSystem):
-    """Notes for each question for attributes whether the thread that asks may hold what it asks
-    about. The kernel believes none, so it asks each time."""
+    """Records for each getattr whether the calling thread may hold the lock of the inode.
+
+    The kernel caches no attributes, so it sends a request each time.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -130,13 +132,13 @@ class Asked(MemoryFileSystem):
     def getattr(self, inode: int, handle: int | None) -> Known:
         if self.thread:
             seen, until_s = None, time.monotonic() + TIMEOUT_S / 10
-            while seen is None and time.monotonic() < until_s:  # it may not sleep yet
+            while seen is None and time.monotonic() < until_s:  # it may not be asleep yet
                 seen = self.holders.may_hold(self.thread)
             self.seen.append(seen)
         return super().getattr(inode, handle)
 
 
-async def test_who_walks_holds_nothing_and_who_changes_names_does(tmp_path: Path) -> None:
+async def test_a_path_walk_holds_no_directory_lock_but_a_change_does(tmp_path: Path) -> None:
     vfs = Asked()
     acts = [
         lambda path: (path / "folder").mkdir(),

@@ -1,4 +1,4 @@
-"""Both drivers over a small file system in memory, through the real kernel."""
+"""Both drivers over a small in-memory file system, through the real kernel."""
 
 import contextlib
 import errno
@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 pytestmark = [pytest.mark.mount, needs_fuse]
 
 
-def test_what_pyfuse3_cannot_serve_is_documented() -> None:
+def test_the_limitations_of_pyfuse3_are_documented() -> None:
     text = (Path(__file__).parents[2] / "docs/reference/posix.md").read_text()
     for consequence in PYFUSE3_CANNOT.values():
         assert f"| {consequence} |" in text
@@ -55,7 +55,7 @@ async def test_names_of_255_arbitrary_bytes(mount: Mount) -> None:
     await mount.run(work)
 
 
-async def test_data_comes_back_and_truncation(mount: Mount) -> None:
+async def test_data_round_trip_and_truncation(mount: Mount) -> None:
     content = os.urandom(3 << 20)
 
     def work(path: Path) -> None:
@@ -83,7 +83,7 @@ async def test_data_comes_back_and_truncation(mount: Mount) -> None:
     assert "flush" in calls
 
 
-async def test_attributes_arrive_as_they_are(mount: Mount) -> None:
+async def test_attributes_are_passed_unchanged(mount: Mount) -> None:
     def work(path: Path) -> None:
         file = path / "file"
         file.write_bytes(b"x" * 1000)
@@ -238,7 +238,7 @@ async def test_dot_and_dotdot_have_the_right_inodes(mount: Mount) -> None:
     assert found == {".": str(directory.names[b"inner"][1].inode), "..": str(directory.inode)}
 
 
-async def test_who_asks_is_told(mount: Mount) -> None:
+async def test_the_callers_credentials_are_passed_on(mount: Mount) -> None:
     def work(path: Path) -> None:
         path.chmod(0o777)
         script = "umask 027; echo x > mine"
@@ -251,7 +251,7 @@ async def test_who_asks_is_told(mount: Mount) -> None:
     assert (node.uid, node.gid, node.mode) == (1234, 567, 0o640)
 
 
-async def test_permissions_are_the_kernels_business(mount: Mount) -> None:
+async def test_the_kernel_enforces_permissions(mount: Mount) -> None:
     def work(path: Path) -> str:
         (path / "secret").write_text("x")
         os.chmod(path / "secret", 0o600)
@@ -275,13 +275,11 @@ async def test_an_open_file_outlives_its_name(mount: Mount) -> None:
     await mount.run(work)
 
 
-async def test_the_kernel_forgets_what_it_is_told_to(
-    tmp_path: Path, driver_name: DriverName
-) -> None:
+async def test_invalidations_reach_the_kernel(tmp_path: Path, driver_name: DriverName) -> None:
     file_system = MemoryFileSystem(trust_ms=3_600_000)
     async with mounted(tmp_path / "mnt", file_system, driver_name) as mount:
         await mount.run(lambda path: (path / "file").write_bytes(b"old"))
-        # (A read would make the kernel ask for the attributes anyway, for the access time.)
+        # A read would make the kernel request the attributes anyway, for the access time.
         assert await mount.run(lambda path: (path / "file").stat().st_size) == 3
         node = mount.file_system.root.names[b"file"][1]
         node.data[:] = b"newer"
@@ -298,7 +296,7 @@ async def test_the_kernel_forgets_what_it_is_told_to(
             pass
 
 
-async def test_unmount_while_it_is_used(tmp_path: Path, driver_name: DriverName) -> None:
+async def test_unmount_while_a_file_is_open(tmp_path: Path, driver_name: DriverName) -> None:
     async with mounted(tmp_path / "mnt", MemoryFileSystem(), driver_name) as mount:
         file = await mount.run(lambda path: (path / "file").open("wb", buffering=0))
         mount.driver.unmount()
@@ -312,7 +310,7 @@ async def test_unmount_while_it_is_used(tmp_path: Path, driver_name: DriverName)
         mount.path.mkdir()
 
 
-async def test_lookups_and_forgets_are_even(mount: Mount) -> None:
+async def test_lookups_and_forgets_are_balanced(mount: Mount) -> None:
     file_system = mount.file_system
 
     def work(path: Path) -> int:
@@ -329,7 +327,7 @@ async def test_lookups_and_forgets_are_even(mount: Mount) -> None:
         return inode
 
     inode = await mount.run(work)
-    # Each listing counts a lookup for each name in it, if it told the attributes.
+    # Each listing that returned attributes counts one lookup for each of its names.
     counts = {file_system.looked_up[inode] + listed for listed in (0, 2, 4, 6)}
     while file_system.forgotten[inode] not in counts:
         assert file_system.forgotten[inode] < max(counts)

@@ -1,4 +1,4 @@
-"""What only the protocol itself can serve: locks, holes, unnamed files, interrupts and the like."""
+"""Features that need direct use of the FUSE protocol: locks, holes, O_TMPFILE, interrupts, etc."""
 
 import contextlib
 import errno
@@ -57,8 +57,11 @@ def opened(path: Path, flags: int = os.O_RDWR) -> Iterator[int]:
 
 
 def in_child(path: Path, script: str) -> str:
-    """What a process of its own prints that has ``file`` open. (Who touches a mapping here waits
-    for an answer of this very process, with its interpreter locked.)"""
+    """Run a script in a child process that has ``file`` open; return its output.
+
+    Accessing a mapping in this process would wait for a reply from this same process while holding
+    the interpreter lock.
+    """
     script = f"import fcntl, os\nfile = os.open({str(path)!r}, os.O_RDWR)\n{script}"
     done = subprocess.run(
         [sys.executable, "-c", script], capture_output=True, text=True, check=False
@@ -133,10 +136,10 @@ async def test_a_lock_of_an_open_file_description(mount: Mount) -> None:
 
 @needs("locks")
 @pytest.mark.parametrize("kind", ["flock", "lockf"])
-async def test_who_waits_for_a_lock_gets_it_and_a_signal_interrupts(
+async def test_a_lock_waiter_is_granted_the_lock_or_interrupted_by_a_signal(
     mount: Mount, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(dispatch, "INTERRUPT_TIMEOUT_MS", 3_600_000)  # not for locks
+    monkeypatch.setattr(dispatch, "INTERRUPT_TIMEOUT_MS", 3_600_000)  # does not apply to locks
     script = f"""
 import signal
 def told(*_): raise SystemExit("interrupted")
@@ -176,7 +179,7 @@ print("got", flush=True)
 
 
 @needs("interrupts")
-async def test_only_who_dies_of_a_signal_ends_what_the_servers_do_not_answer(
+async def test_only_a_fatal_signal_aborts_an_unanswered_request(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hung: list[bytes] = []
@@ -267,7 +270,7 @@ async def test_copy_file_range(mount: Mount) -> None:
 
 
 @needs("tmpfile")
-async def test_a_file_without_a_name_gets_one(mount: Mount) -> None:
+async def test_a_tmpfile_can_be_linked(mount: Mount) -> None:
     def work(path: Path) -> None:
         file = os.open(path, os.O_TMPFILE | os.O_RDWR, 0o640)
         os.write(file, b"content")
@@ -302,7 +305,7 @@ with mmap.mmap(file, 8192) as mapped:
 
 
 @needs("append")
-async def test_a_write_says_whether_it_appends(mount: Mount) -> None:
+async def test_a_write_carries_its_append_flag(mount: Mount) -> None:
     def work(path: Path) -> None:
         with opened(path / "file", os.O_RDWR | os.O_APPEND) as file:
             os.write(file, b"1")
@@ -336,10 +339,10 @@ async def test_direct_io(mount: Mount) -> None:
     await mount.run(work)
 
 
-# --- modes, times, access lists
+# --- modes, times, ACLs
 
 
-async def test_modes_arrive_with_the_umask_to_be_taken_away(mount: Mount) -> None:
+async def test_modes_arrive_with_the_umask_to_apply(mount: Mount) -> None:
     def work(path: Path) -> None:
         script = "umask 027; mkdir a; mknod b p; echo x > c"
         subprocess.run(["sh", "-c", script], cwd=path, check=True)
@@ -351,7 +354,7 @@ async def test_modes_arrive_with_the_umask_to_be_taken_away(mount: Mount) -> Non
 
 
 @needs("now")
-async def test_now_is_the_servers_affair(mount: Mount) -> None:
+async def test_the_current_time_is_left_to_the_servers(mount: Mount) -> None:
     def work(path: Path) -> None:
         (path / "file").touch()
         os.utime(path / "file")
@@ -363,7 +366,7 @@ async def test_now_is_the_servers_affair(mount: Mount) -> None:
 
 
 @needs("privileges")
-async def test_who_writes_takes_set_user_id_away(mount: Mount) -> None:
+async def test_an_unprivileged_write_clears_set_user_id(mount: Mount) -> None:
     def work(path: Path) -> None:
         file = path / "file"
         commands = {
@@ -385,7 +388,8 @@ async def test_who_writes_takes_set_user_id_away(mount: Mount) -> None:
 
 
 def as_somebody(path: Path, script: str) -> None:
-    """Run a script in a directory, as an ordinary user (who may not read this interpreter)."""
+    """Run a script in a directory as an ordinary user, who may be unable to read the
+    interpreter."""
     script = f"import os; os.setgroups([]); os.setgid(567); os.setuid(1234); {script}"
     subprocess.run([sys.executable, "-c", script], cwd=path, check=True)
 
@@ -395,7 +399,7 @@ def access_list(*entries: tuple[int, int, int]) -> bytes:
 
 
 @needs("access lists")
-async def test_access_lists_are_enforced_by_the_kernel(mount: Mount) -> None:
+async def test_acls_are_enforced_by_the_kernel(mount: Mount) -> None:
     nobody = 0xFFFFFFFF
     user_obj, user, group_obj, mask, other = 1, 2, 4, 0x10, 0x20
 
@@ -426,7 +430,7 @@ async def test_access_lists_are_enforced_by_the_kernel(mount: Mount) -> None:
 
 
 @needs("access lists")
-async def test_a_stranger_to_the_group_who_sets_an_access_list_loses_set_group_id(
+async def test_setting_an_acl_from_outside_the_group_clears_set_group_id(
     mount: Mount,
 ) -> None:
     def work(path: Path) -> None:
@@ -463,11 +467,11 @@ async def test_xattr_flags_reach_the_file_system(mount: Mount) -> None:
     await mount.run(work)
 
 
-# --- the rest
+# --- miscellaneous
 
 
 @needs("ioctl")
-async def test_what_is_not_served_says_so(mount: Mount) -> None:
+async def test_ioctl_is_unsupported_and_poll_reports_ready(mount: Mount) -> None:
     def work(path: Path) -> None:
         with opened(path / "file") as file:
             fs_ioc_getflags = 0x80086601
@@ -512,7 +516,7 @@ def opened_directory(path: Path) -> Iterator[int]:
         os.close(descriptor)
 
 
-async def test_who_was_told_to_forget_an_inode_has_forgotten_it(
+async def test_an_awaited_inode_invalidation_takes_effect_at_once(
     tmp_path: Path, driver_name: DriverName
 ) -> None:
     file_system = MemoryFileSystem(trust_ms=3_600_000)
@@ -531,10 +535,10 @@ async def test_who_was_told_to_forget_an_inode_has_forgotten_it(
         await mount.run(lambda _: os.close(file))
 
 
-async def test_a_name_can_be_forgotten_while_a_request_in_its_directory_waits(
+async def test_an_entry_can_be_invalidated_while_its_directory_has_a_request(
     tmp_path: Path, driver_name: DriverName
 ) -> None:
-    """The notification blocks until the request is answered: who answers must not send it."""
+    """The notification blocks until the reply, so the replying thread must not send it."""
     answer = trio.Event()
     asked = trio.Event()
 
@@ -567,12 +571,13 @@ async def test_a_name_can_be_forgotten_while_a_request_in_its_directory_waits(
 
 
 def waits_for_directory(thread: int) -> bool:
-    """Whether a thread waits in the kernel, deaf to signals, as for the lock of a directory."""
+    """Return whether a thread is in uninterruptible sleep, as when it waits for a directory
+    lock."""
     return ") D " in Path(f"/proc/self/task/{thread}/stat").read_text()
 
 
 @needs("cut off")
-async def test_it_ends_though_a_notice_waits_for_a_request(tmp_path: Path) -> None:
+async def test_unmount_completes_while_a_notification_waits_for_a_request(tmp_path: Path) -> None:
     asked = trio.Event()
 
     class Hanging(MemoryFileSystem):
@@ -602,7 +607,8 @@ async def test_it_ends_though_a_notice_waits_for_a_request(tmp_path: Path) -> No
                 nursery.start_soon(make, name)
             while len(makers) < 4 or not all(map(waits_for_directory, makers[1:])):
                 await trio.lowlevel.checkpoint()
-            # It stands behind all of them, and those that follow are not read before the end.
+            # The notification queues behind all four threads, and the later requests are not read
+            # before the unmount.
             mount.caches.invalidate_entry(1, b"file")
             for _ in range(50):
                 await mount.run(os.statvfs)
@@ -611,7 +617,7 @@ async def test_it_ends_though_a_notice_waits_for_a_request(tmp_path: Path) -> No
 
 
 @needs("cut off")
-async def test_a_cut_connection_ends_it(tmp_path: Path) -> None:
+async def test_an_aborted_connection_ends_the_mount(tmp_path: Path) -> None:
     async with mounted(tmp_path / "mnt", MemoryFileSystem(), DriverName.KERNEL) as mount:
         file = await mount.run(lambda path: (path / "file").open("wb", buffering=0))
         cut = await mount.run(lambda path: libc_errno("umount2", os.fsencode(path), MNT_FORCE))
@@ -641,8 +647,8 @@ async def test_thousands_of_requests_from_several_threads(mount: Mount) -> None:
     await mount.run(work)
 
 
-async def test_large_writes_that_wait_keep_their_bytes(tmp_path: Path) -> None:
-    """Their buffers must not be read into again meanwhile."""
+async def test_large_suspended_writes_keep_their_data(tmp_path: Path) -> None:
+    """The buffer of a suspended write must not be reused for another request."""
 
     class SlowWrites(MemoryFileSystem):
         def write(self, handle, offset, data, **more):  # type: ignore[no-untyped-def]
@@ -673,8 +679,8 @@ async def test_large_writes_that_wait_keep_their_bytes(tmp_path: Path) -> None:
 
 
 @needs("cut off")
-async def test_the_end_waits_for_what_must_be_carried_out(tmp_path: Path) -> None:
-    """A last close may still have bytes to store: nobody else would do it."""
+async def test_unmount_waits_for_a_pending_release(tmp_path: Path) -> None:
+    """The last close may still have data to store, and nothing else would store it."""
     go_on, asked = trio.Event(), trio.Event()
     done: list[str] = []
 

@@ -15,7 +15,7 @@ def du(path):
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
-def test_it_equals_du_at_once_and_explains_what_it_cannot_measure(embedded, mode):
+def test_sizes_match_du_at_once_and_unmeasurable_paths_are_explained(embedded, mode):
     embedded.up("--chunkservers", 1)
     top = embedded.mount("mnt", "--mode", mode) / "top"
     for name in ("a", "b"):

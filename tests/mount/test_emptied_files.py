@@ -1,4 +1,4 @@
-"""What ``: > file`` does to a file that is empty already: its time changes, as on a local disk."""
+"""``: > file`` updates the mtime of a file that is already empty, as on a local disk."""
 
 import os
 import subprocess
@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
-def test_a_stamp_is_renewed(standing, mode):
+def test_truncating_an_empty_file_updates_its_mtime(standing, mode):
     here, there = standing.pair("--mode", mode)
     for _ in range(3):
         subprocess.run(["sh", "-c", ": > stamp"], cwd=here, check=True)

@@ -1,4 +1,5 @@
-"""A full disk under a whole cluster: changes get ENOSPC, reads go on, and it recovers."""
+"""A full disk under a whole cluster: changes get ENOSPC, reads continue, and the cluster
+recovers."""
 
 import errno
 import os
@@ -47,7 +48,8 @@ def test_a_full_disk_refuses_writes_and_recovers(small_disk, stage, tidefs_comma
 
 
 def is_told_to_be_full(said):
-    """The leader hears of it with the next heartbeat."""
+    """Return whether `status` reports a full disk; the leader learns of it at the next
+    heartbeat."""
     return said.returncode == 1 and "nearly full" in said.stdout
 
 
@@ -58,7 +60,7 @@ def fill(path):
 
 
 def write_when_there_is_space(path, content):
-    """What was deleted is reclaimed soon after, not at once; the test's time-out ends the wait."""
+    """Retry until the space of deleted data is reclaimed. The test's timeout limits the wait."""
     space = False
     while not space:
         try:

@@ -1,4 +1,4 @@
-"""What docs/reference/guarantees.md promises, on real mounts of real clusters."""
+"""The guarantees of docs/reference/guarantees.md, on real mounts of real clusters."""
 
 import os
 import random
@@ -23,7 +23,7 @@ def noise():
 
 
 def kill_and_wait(*pids):
-    """kill -9, and wait until they are gone."""
+    """Send SIGKILL, and wait until the processes have exited."""
     descriptors = [linux.pidfd_open(pid) for pid in pids]
     for descriptor in descriptors:
         linux.pidfd_send_signal(descriptor, signal.SIGKILL)
@@ -37,7 +37,7 @@ def client_pids(cluster):
     return [mount["pid"] for mount in cluster.status()["mounts"]]
 
 
-def test_closed_is_seen_at_the_next_open(make_cluster, noise):
+def test_close_to_open_consistency(make_cluster, noise):
     cluster = make_cluster()
     one, two = cluster.mount("one"), cluster.mount("two")
     (one / "file").write_bytes(b"first")
@@ -53,7 +53,7 @@ def test_closed_is_seen_at_the_next_open(make_cluster, noise):
         assert (one / "file").read_bytes() == content, f"{size} bytes, changed over there"
 
 
-def test_uncached_sees_at_once_what_is_still_open(make_cluster, noise):
+def test_uncached_mounts_see_writes_to_open_files_at_once(make_cluster, noise):
     cluster = make_cluster()
     one = cluster.mount("one", "--mode", "uncached")
     two = cluster.mount("two", "--mode", "uncached")
@@ -92,7 +92,7 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
         handle.write(content)
         handle.flush()
         os.fsync(handle.fileno())
-    # Which copy is read first is not promised, so each is the damaged one in turn.
+    # The replica that is read first is unspecified, so each replica is damaged in turn.
     damaged = []
 
     def reported():
@@ -101,7 +101,7 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
     for name in ("chunk-1", "chunk-2", "chunk-3"):
         cluster.umount(point)
         cluster.down()
-        for one in (*damaged[-1:], name):  # the previous copy was not read, and is good again
+        for one in (*damaged[-1:], name):  # also repair the previous replica, which was not read
             flip_a_bit(cluster.directory / one)
         damaged.append(name)
         cluster.up()
@@ -115,7 +115,7 @@ def test_a_flipped_bit_is_never_read(make_cluster, noise, wait_until):
 
 
 def flip_a_bit(directory):
-    """In the stored bytes of the only large chunk file of a chunkserver."""
+    """Flip a bit in the data of the only large chunk file of a chunkserver."""
     (path,) = [
         path
         for path in directory.glob("data/chunks/*/*")
@@ -128,7 +128,7 @@ def flip_a_bit(directory):
         file.write(bytes([byte ^ 0x10]))
 
 
-def test_what_was_synced_survives_the_death_of_everything(make_cluster, noise):
+def test_synced_data_survives_a_kill_of_all_processes(make_cluster, noise):
     cluster = make_cluster(chunkservers=3, replicas=3)
     synced = {}
     for turn in range(2):
@@ -168,7 +168,7 @@ SIZES = (0, 1, 4096, INLINE_MAX_BYTES, INLINE_MAX_BYTES + 1, 65_536, 200_001)
 
 
 def plant(top, noise):
-    """A tree with one of everything."""
+    """Create a tree with files of various types, sizes and attributes."""
     (top / "a" / "b" / "c").mkdir(parents=True)
     for number, size in enumerate(SIZES):
         path = top / "a" / f"file-{number}"
@@ -196,7 +196,7 @@ def hash_of(name):
 
 
 def leaves(top):
-    """Each path with all that can be known of it."""
+    """Return the attributes and the contents of each path below ``top``."""
     found = {}
     for directory, directories, files in os.walk(os.fsencode(top)):
         for name in directories + files:
@@ -232,8 +232,8 @@ def test_an_open_file_outlives_its_name_on_another_mount(make_cluster, noise):
         open(two / "file", "rb").close()
 
 
-def test_a_soft_mount_gives_up_and_a_hard_one_waits(make_cluster, wait_until):
-    """Who has a soft one tries again."""
+def test_a_soft_mount_times_out_and_a_hard_mount_waits(make_cluster, wait_until):
+    """A user of a soft mount retries after a timeout."""
 
     def is_there(path):
         with suppress(TimeoutError):

@@ -1,4 +1,4 @@
-"""Files that are opened by their handle, as an NFS server does it, when the kernel forgot them."""
+"""Opening files by handle, as an NFS server does, after the kernel has evicted their dentries."""
 
 import ctypes
 import os
@@ -18,8 +18,11 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 def have_it_forgotten(mount: Path) -> None:
-    """The kernel forgets all names of this one mount that nobody uses (``reconfigure_super`` in
-    fs/super.c). To drop its caches would do that to the mounts of all other tests, too."""
+    """Make the kernel evict the unused dentries of this mount.
+
+    See ``reconfigure_super`` in fs/super.c. Dropping the kernel's caches would also affect the
+    mounts of all other tests.
+    """
     point = os.fsencode(mount.parent)
     done = LIBC.mount(None, point, None, MS_REMOUNT | MS_NOSUID | MS_NODEV, None)
     assert done == 0, os.strerror(ctypes.get_errno())
@@ -45,13 +48,13 @@ def open_by_handle(mount: Path, handle: ctypes.Array[ctypes.c_char], flags: int)
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "afs", "uncached"])
-def test_the_kernel_finds_again_what_it_forgot(standing: Standing, mode: str) -> None:
+def test_handles_stay_valid_after_dentry_eviction(standing: Standing, mode: str) -> None:
     here, there = standing.pair("--mode", mode)
     (there / "folder").mkdir()
     (there / "folder" / "file").write_bytes(b"found")
     (there / "folder" / "link").symlink_to("file")
     for known in (here, here / "folder"):
-        os.listdir(known)  # opendir(3) asks, also where names are believed for a while
+        os.listdir(known)  # opendir(3) revalidates, even in modes with a time to live
     file, directory = handle_of(here / "folder" / "file"), handle_of(here / "folder")
     link = handle_of(here / "folder" / "link")
     for _ in range(2):
@@ -69,7 +72,7 @@ def test_the_kernel_finds_again_what_it_forgot(standing: Standing, mode: str) ->
     os.close(descriptor)
 
 
-def test_what_was_just_made_here(standing: Standing) -> None:
+def test_a_newly_created_file_is_opened_by_handle(standing: Standing) -> None:
     here, _ = standing.pair()
     (here / "new").write_bytes(b"found")
     handle = handle_of(here / "new")

@@ -1,4 +1,4 @@
-"""In `strict`, the kernels of two mounts answer by themselves, and never with what is over."""
+"""In mode `strict`, the kernels of two mounts answer from their caches, never with stale data."""
 
 import json
 import os
@@ -22,16 +22,16 @@ def mounts(standing):
 
 
 def asked(mount: Path) -> int:
-    """How many questions about names and attributes this kernel has asked."""
+    """Return the number of lookup and getattr requests that the kernel has sent to this mount."""
     operations = json.loads(os.getxattr(mount, STATS_XATTR))["operations"]
     return sum(operations.get(name, 0) for name in ("lookup", "getattr"))
 
 
 BELIEVED_S = 1
-"""The kernel believes what it was told for longer, also when a renewal of the lease was late."""
+"""The kernel's cache stays valid for longer than this, even if a lease renewal was late."""
 
 
-def test_what_is_known_is_not_asked(mounts):
+def test_cached_entries_need_no_requests(mounts):
     one = mounts[0]
     (one / "folder").mkdir()
     (one / "folder" / "file").write_bytes(b"1")
@@ -45,13 +45,13 @@ def test_what_is_known_is_not_asked(mounts):
         assert asked(mount) - before < 20
 
 
-def test_what_another_mount_changes_is_seen_at_once(mounts):
+def test_changes_by_another_mount_are_seen_at_once(mounts):
     for turn in range(60):
         here, there = mounts if turn % 2 else reversed(mounts)
         directory, other = here / "folder", there / "folder"
         directory.mkdir()
         (directory / "file").touch(0o600)
-        for _ in range(2):  # the second time by the kernel itself
+        for _ in range(2):  # the second time from the kernel's cache
             assert (other / "file").stat().st_mode & 0o777 == 0o600
         (directory / "file").chmod(0o640)
         assert (other / "file").stat().st_mode & 0o777 == 0o640
@@ -68,8 +68,8 @@ def test_what_another_mount_changes_is_seen_at_once(mounts):
         assert not (there / "moved").exists()
 
 
-def test_a_path_through_names_that_others_saw_is_believed_again(mounts):
-    """After some questions, in case that they go on."""
+def test_a_path_is_cached_again_after_another_mount_has_used_it(mounts):
+    """Caching resumes only after several requests, in case the other mount continues."""
     one, other = mounts
     (one / "a" / "b").mkdir(parents=True)
     (one / "a" / "b" / "file").touch()
@@ -81,7 +81,7 @@ def test_a_path_through_names_that_others_saw_is_believed_again(mounts):
     assert asked(one) - before < 200
 
 
-def test_a_listing_that_others_change_is_not_asked_for_name_by_name(mounts):
+def test_a_concurrently_changed_listing_needs_no_request_per_entry(mounts):
     one, other = mounts
     for number in range(1_000):
         (one / f"file-{number}").touch()
@@ -111,8 +111,8 @@ def touch_as_another(_: Path, descriptor: int) -> None:
 
 
 @pytest.mark.parametrize("change", [set_by_path, set_by_descriptor, touch_as_another])
-def test_a_directory_changes_while_its_names_come_into_doubt(mounts, change):
-    """The kernel holds it then, and asks whether that is allowed."""
+def test_a_directory_is_changed_while_its_dentries_are_expired(mounts, change):
+    """The kernel holds the directory lock while it queries whether the change is permitted."""
     here, there = (mount / "folder" for mount in mounts)
     here.mkdir()
     here.chmod(0o777)
@@ -126,8 +126,8 @@ def test_a_directory_changes_while_its_names_come_into_doubt(mounts, change):
     os.close(descriptor)
 
 
-def test_in_a_directory_that_another_mount_has_removed_there_is_nothing(mounts):
-    """As on a local disk: ENOENT, where ESTALE would have Linux look for it anew."""
+def test_operations_in_a_remotely_removed_directory_fail_with_enoent(mounts):
+    """The error is ENOENT, as on a local disk. ESTALE would make Linux repeat the lookup."""
     one, two = mounts
     acts = [
         lambda directory: os.stat("name", dir_fd=directory),
@@ -147,7 +147,7 @@ def test_in_a_directory_that_another_mount_has_removed_there_is_nothing(mounts):
         os.close(directory)
 
 
-def test_what_is_mounted_inside_stays(mounts):
+def test_a_nested_mount_survives_invalidations(mounts):
     one, two = mounts
     (one / "folder" / "point").mkdir(parents=True)
     inner = two / "folder" / "point"
@@ -164,7 +164,7 @@ def test_what_is_mounted_inside_stays(mounts):
 
 
 def in_threads(acts):
-    """Do these side by side; the errors that came of it."""
+    """Run the callables in parallel threads; return the exceptions that they raised."""
     failures = []
 
     def noting(act):
@@ -184,8 +184,8 @@ def in_threads(acts):
 DELIVERIES = 40
 
 
-def test_many_deliver_to_one_directory(mounts):
-    """As mail is: each looks at what he has made, moves it, and takes it away later."""
+def test_concurrent_deliveries_to_one_directory(mounts):
+    """As in mail delivery, each thread creates a file, checks it, renames it and removes it."""
     (mounts[0] / "spool").mkdir()
 
     def deliver(spool, who):
@@ -201,8 +201,8 @@ def test_many_deliver_to_one_directory(mounts):
     assert os.listdir(mounts[0] / "spool") == []
 
 
-def test_old_listings_are_not_shown(mounts):
-    """Nor through a directory that was open before, nor when it looks as if nothing had changed."""
+def test_stale_listings_are_not_shown(mounts):
+    """This also holds for a directory that is already open, and when the mtime is unchanged."""
     (mounts[0] / "folder").mkdir()
     (mounts[0] / "folder" / "0").touch()
     readers = [os.open(mount / "folder", os.O_RDONLY) for mount in mounts]
@@ -211,7 +211,7 @@ def test_old_listings_are_not_shown(mounts):
         before = directory.stat()
         (directory / f"{turn - 1}").rename(directory / f"{turn}")
         os.utime(directory, ns=(before.st_atime_ns, before.st_mtime_ns))
-        for _ in range(2):  # the second time by the kernel itself
+        for _ in range(2):  # the second time from the kernel's cache
             for reader, mount in zip(readers, mounts, strict=True):
                 assert os.listdir(reader) == [f"{turn}"]
                 assert os.listdir(mount / "folder") == [f"{turn}"]
@@ -219,7 +219,7 @@ def test_old_listings_are_not_shown(mounts):
         os.close(reader)
 
 
-def test_a_new_file_that_others_fill_is_read_at_once(mounts):
+def test_remote_writes_to_a_new_file_are_read_at_once(mounts):
     one, other = mounts
     for number in range(20):
         path, elsewhere = one / f"{number}", other / f"{number}"
@@ -229,7 +229,7 @@ def test_a_new_file_that_others_fill_is_read_at_once(mounts):
             assert os.pread(reader.fileno(), 100, 0) == b"filled"
 
 
-def test_what_many_append_is_read_at_once(mounts):
+def test_appends_by_several_mounts_are_read_at_once(mounts):
     paths = [mount / "log" for mount in mounts]
     paths[0].touch()
     logs = [path.open("ab", buffering=0) for path in paths]
@@ -246,10 +246,11 @@ def test_what_many_append_is_read_at_once(mounts):
         file.close()
 
 
-def test_old_bytes_are_not_read(mounts, wait_until):
-    """Nor through a file that was open before, nor when it looks as if nothing had changed.
+def test_stale_data_is_not_read(mounts, wait_until):
+    """This also holds for a file that is already open, and when the mtime is unchanged.
 
-    splice(2) may find old pages until the kernel has dropped them (docs/reference/modes.md)."""
+    splice(2) may return stale pages until the kernel has dropped them (docs/reference/modes.md).
+    """
     (mounts[0] / "file").write_bytes(bytes(50_000))
     readers = [os.open(mount / "file", os.O_RDONLY) for mount in mounts]
     pipe = os.pipe()
@@ -273,10 +274,11 @@ def test_old_bytes_are_not_read(mounts, wait_until):
 
 
 class Register:
-    """A file whose time is a number that only grows, whoever looks at it through whatever mount.
+    """A file whose mtime is a counter that only grows, for every reader on every mount.
 
-    Linearizable: nobody sees less than what was set before, or seen by somebody else. ``pace``: so
-    often it is looked at before it grows again, and the kernels begin to believe."""
+    The register is linearizable: no reader sees less than a value that was set or read earlier.
+    ``pace`` is the number of reads between increments, which lets the kernels start caching.
+    """
 
     def __init__(self, name: str, pace: int) -> None:
         self.name = name
@@ -287,7 +289,7 @@ class Register:
         self.lock = threading.Lock()
 
     def grow(self, mount: Path) -> None:
-        """By utime(2), or by another file or directory in its place."""
+        """Increment the value by utime(2), or by replacing the file or its directory."""
         with self.lock:
             if self.looks < self.pace:
                 return
@@ -315,7 +317,7 @@ class Register:
     def look(self, mount: Path) -> None:
         least = max(self.seen, self.value)
         self.looks += 1
-        with suppress(FileNotFoundError):  # while another directory takes its place
+        with suppress(FileNotFoundError):  # while the directory is being replaced
             found = (mount / self.name / "file").stat().st_mtime_ns
             assert found >= least, f"{self.name} through {mount} is {found} after {least}"
             self.seen = max(self.seen, found)
@@ -323,10 +325,10 @@ class Register:
 
 SECONDS = 6
 TIMEOUT_S = 60
-"""So much longer each of them may take to grow once."""
+"""The extra time allowed for every register to be incremented once."""
 
 
-def test_nobody_sees_less_than_somebody_else_before(mounts):
+def test_attribute_reads_are_linearizable(mounts):
     registers = [Register(f"folder{pace}", pace) for pace in (0, 100, 200)]
     for register in registers:
         (mounts[0] / register.name).mkdir()
@@ -347,7 +349,7 @@ def test_nobody_sees_less_than_somebody_else_before(mounts):
 
 
 @pytest.mark.parametrize("mode", ["strict", "afs"])
-def test_a_second_pass_over_a_tree_asks_no_server(make_cluster, mode):
+def test_a_second_pass_over_a_tree_needs_no_server_requests(make_cluster, mode):
     cluster = make_cluster()
     maker, point = cluster.mount("maker"), cluster.mount("mnt", "--mode", mode, "-o", "noatime")
     for directory in (maker / "tree" / f"{number}" / "below" for number in range(5)):

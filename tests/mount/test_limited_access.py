@@ -1,5 +1,5 @@
-"""A laptop with limited access, on a real mount: its user works as usual, and its root cannot do
-more."""
+"""A laptop with limited access, on a real mount: its user works normally, and root gains
+nothing."""
 
 import json
 import os
@@ -80,7 +80,7 @@ def check_work(projects):
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "afs"])
-def test_its_user_works_and_its_root_is_nobody_special(cluster, projects, mode):
+def test_the_user_can_work_and_root_has_no_privileges(cluster, projects, mode):
     point = let_in(cluster, mode, "--user", USER.pw_name)
     as_user(WORK, point)
     assert as_user("cat passage/open; ls mine/moved", point) == "passage/open\nsmall\n"
@@ -96,10 +96,10 @@ def test_its_user_works_and_its_root_is_nobody_special(cluster, projects, mode):
 
 
 @pytest.mark.smoke
-def test_work_without_servers_is_checked_when_it_arrives(cluster, projects):
+def test_offline_work_is_authorised_at_reintegration(cluster, projects):
     point = let_in(cluster, "coda", "--user", USER.pw_name)
     cluster.call("hoard", "add", "--recursive", point)
-    cluster.call("hoard", "walk", point, check=False)  # it may not read everything
+    cluster.call("hoard", "walk", point, check=False)  # some files are not readable
     as_user("cat passage/open", point)
     cluster.call("disconnect", point)
     (point / "passage" / "open").write_text("by the root of the laptop\n")
@@ -110,7 +110,7 @@ def test_work_without_servers_is_checked_when_it_arrives(cluster, projects):
     assert "passage/open" in cluster.call("conflicts", "list", point, check=False).stdout
 
 
-def test_a_reader_reads(cluster, projects):
+def test_a_read_only_machine_reads_but_cannot_write(cluster, projects):
     (projects / "large").write_text(LARGE)
     point = let_in(cluster, "strict", "--read-only")
     assert (point / "large").read_text() == LARGE
@@ -119,7 +119,7 @@ def test_a_reader_reads(cluster, projects):
 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
-def test_its_user_appends_to_files_that_it_may_not_read(cluster, projects, mode):
+def test_the_user_appends_to_files_without_read_permission(cluster, projects, mode):
     before = {"empty": "", "small": "secret\n", "large": LARGE}
     for name, text in before.items():
         (projects / name).write_text(text)
@@ -156,7 +156,7 @@ def let_into_web(cluster, mode, *limits):
     return laptop.point
 
 
-def test_a_machine_works_in_its_directory_while_others_move_things(cluster, projects, web):
+def test_a_machine_works_in_its_directory_during_remote_renames(cluster, projects, web):
     point = let_into_web(cluster, "strict", "--user", USER.pw_name)
     web = web.rename(projects / "site")
     assert (
@@ -179,14 +179,14 @@ def test_a_machine_works_in_its_directory_while_others_move_things(cluster, proj
     assert json.loads(cluster.call("du", "--json", point).stdout)["paths"][0]["files"] == 6
 
 
-def test_offline_work_in_a_directory_is_checked_when_it_arrives(cluster, projects, web):
+def test_offline_work_in_a_directory_is_authorised_at_reintegration(cluster, projects, web):
     for name in ("leaves", "closes"):
         (web / name / "deep").mkdir(parents=True)
         for directory in (web / name, web / name / "deep"):
             directory.chmod(0o777)
     point = let_into_web(cluster, "coda", "--user", USER.pw_name)
     cluster.call("hoard", "add", "--recursive", point)
-    cluster.call("hoard", "walk", point, check=False)  # it may not read everything
+    cluster.call("hoard", "walk", point, check=False)  # some files are not readable
     cluster.call("disconnect", point)
     assert "offline" in cluster.call("du", point, check=False).stderr
     as_user("echo 1 > leaves/deep/new; echo 2 > closes/deep/new; echo 3 > closes/new" + WORK, point)
@@ -205,7 +205,7 @@ def test_offline_work_in_a_directory_is_checked_when_it_arrives(cluster, project
     check_work(web)
 
 
-def test_a_path_that_is_no_directory_is_refused(cluster, projects):
+def test_a_path_that_is_not_a_directory_is_refused(cluster, projects):
     for options, words in (
         (["--path", "/missing"], "no such directory"),
         (["--path", "/projects/shared"], "not a directory"),

@@ -1,4 +1,4 @@
-"""Listings of directories that the kernel keeps, by each driver: what is shown is never too old."""
+"""Directory listings that the kernel caches, with each driver: a listing is never too stale."""
 
 import ctypes
 import json
@@ -38,7 +38,7 @@ def make_files(directory, count=ENTRIES):
 
 
 def listed(directory):
-    """The names, once each."""
+    """Return the set of names in a directory, asserting that none is listed twice."""
     found = os.listdir(directory)
     names = set(found)
     assert len(found) == len(names)
@@ -50,7 +50,7 @@ def have_the_kernel_keep_it(directory):
         listed(directory)
 
 
-def test_what_another_mount_did_is_seen_at_the_next_opendir(pair):
+def test_remote_changes_are_seen_at_the_next_opendir(pair):
     here, there = pair
     names = make_files(there)
     for at in range(3):
@@ -68,7 +68,7 @@ def test_what_another_mount_did_is_seen_at_the_next_opendir(pair):
         assert listed(here) == names
 
 
-def test_what_this_mount_did_is_seen_at_rewinddir(pair):
+def test_local_changes_are_seen_at_rewinddir(pair):
     here, _ = pair
     names = make_files(here)
     have_the_kernel_keep_it(here)
@@ -85,8 +85,10 @@ def test_what_this_mount_did_is_seen_at_rewinddir(pair):
 
 
 def by_a_name_that_is_not_there(here, there, at):
-    """As git does: having seen one change of another mount, this one looks whether there are more
-    before it says that there is no such name."""
+    """Learn of a change through a negative lookup, as git does.
+
+    After seeing one remote change, the mount checks for more before it reports a missing name.
+    """
     (there.parent / "sibling" / f"{at}").touch()
     listed(here.parent / "sibling")
     assert not (here / f"nothing-{at}").exists()
@@ -98,7 +100,7 @@ def by_an_error(here, there, at):
 
 
 @pytest.mark.parametrize("learn", [by_a_name_that_is_not_there, by_an_error])
-def test_what_is_known_of_another_mount_is_seen_at_rewinddir(pair, learn):
+def test_known_remote_changes_are_seen_at_rewinddir(pair, learn):
     here, there = pair
     names = make_files(there)
     (there.parent / "sibling").mkdir()
@@ -114,7 +116,7 @@ def test_what_is_known_of_another_mount_is_seen_at_rewinddir(pair, learn):
     os.close(directory)
 
 
-def test_removing_what_a_kept_listing_shows(pair):
+def test_removing_the_entries_of_a_cached_listing(pair):
     here, _ = pair
     make_files(here)
     have_the_kernel_keep_it(here)
@@ -127,7 +129,7 @@ def test_removing_what_a_kept_listing_shows(pair):
 
 @pytest.mark.parametrize("keeps", [False, True])
 def test_a_listing_that_another_mount_changes(pair, keeps):
-    """What the kernel has read of it then is not taken for a listing of any version."""
+    """The entries read during the change are not cached as the listing of any version."""
     here, there = pair
     names = make_files(there)
     if keeps:
@@ -138,7 +140,7 @@ def test_a_listing_that_another_mount_changes(pair, keeps):
             seen.append(entry.name)
             at = len(seen)
             if at % 250 == 0:
-                # One that was shown, one that was not, and a new one.
+                # Remove a listed entry and an entry not yet listed, and create a new entry.
                 for name in (seen[at - 10], min(names - set(seen))):
                     (there / name).unlink()
                     names.remove(name)
@@ -158,12 +160,12 @@ for function in (LIBC.readdir, LIBC.telldir, LIBC.rewinddir, LIBC.closedir):
     function.argtypes = [ctypes.c_void_p]
 LIBC.seekdir.argtypes = [ctypes.c_void_p, ctypes.c_long]
 NAME_AT = 19
-"""In a struct dirent of 64-bit Linux."""
+"""The offset of the name in a struct dirent of 64-bit Linux."""
 
 
 @contextmanager
 def stream(directory):
-    """A directory stream, which os.scandir() does not show."""
+    """Open a C directory stream, which os.scandir() does not expose."""
     opened = LIBC.opendir(os.fsencode(directory))
     assert opened, os.strerror(ctypes.get_errno())
     yield opened
@@ -171,7 +173,7 @@ def stream(directory):
 
 
 def read(opened):
-    """The next name but the dots; None at the end."""
+    """Return the next name other than "." and "..", or None at the end."""
     name = "."
     while name in (".", ".."):
         entry = LIBC.readdir(opened)
@@ -179,7 +181,7 @@ def read(opened):
     return name
 
 
-def test_a_listing_ends_though_what_it_shows_is_renamed(pair):
+def test_a_listing_ends_although_its_entries_are_renamed(pair):
     here, _ = pair
     names = make_files(here)
     with stream(here) as opened:
@@ -187,14 +189,14 @@ def test_a_listing_ends_though_what_it_shows_is_renamed(pair):
             seen = []
             while (name := read(opened)) is not None and len(seen) <= len(names):
                 seen.append(name)
-                if len(seen) > 1_000:  # who is seen before would come again as well
+                if len(seen) > 1_000:  # entries renamed earlier would be listed again
                     (here / name).rename(here / "away")
                     (here / "away").rename(here / name)
             assert sorted(seen) == sorted(names)
             LIBC.rewinddir(opened)
 
 
-def test_seekdir_asks_for_what_is_known_no_more(pair):
+def test_seekdir_does_not_fetch_known_pages_again(pair):
     here, _ = pair
     names = make_files(here)
     with stream(here) as opened:
@@ -211,13 +213,13 @@ def test_seekdir_asks_for_what_is_known_no_more(pair):
 
 
 def pages_asked_for(directory):
-    """Of the servers, so far."""
+    """Return the number of ReadDirectory requests sent to the servers so far."""
     told = json.loads(os.getxattr(directory, "user.tidefs.stats"))
     return told["round_trips"].get("ReadDirectory", 0)
 
 
 class Keeper(MemoryFileSystem):
-    """Lets the kernel keep listings, or not, and counts how often it is asked for more."""
+    """Allows or forbids the kernel to retain listings, and counts the readdir requests."""
 
     keeps = False
     read = 0
@@ -231,7 +233,7 @@ class Keeper(MemoryFileSystem):
 
 
 @needs("listings")
-async def test_the_kernel_reads_again_what_it_may_not_keep(
+async def test_the_kernel_rereads_a_listing_that_it_may_not_retain(
     tmp_path: Path, driver_name: DriverName
 ) -> None:
     file_system = Keeper(trust_ms=HOUR_MS)

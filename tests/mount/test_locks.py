@@ -1,6 +1,6 @@
-"""Locks on two real mounts of a real cluster: what flock(2), fcntl(2) and close(2) say.
+"""Locks on two real mounts of a real cluster: the results of flock(2), fcntl(2) and close(2).
 
-Only the kernel driver hands locks on (see ``drivers``).
+Only the kernel driver forwards locks (see ``drivers``).
 """
 
 import contextlib
@@ -31,11 +31,11 @@ ANSWER_TIMEOUT_S = 60.0
 SHORT_LEASE = "4s"
 """For tests that wait for a session to expire."""
 STILL_WAITS_S = 0.3
-"""Who has not been answered by then waits: a lock that is free comes in some milliseconds."""
+"""A call without a reply after this time is blocked: a free lock is granted in milliseconds."""
 
 
 class Locker:
-    """A process of ``locker.py``, told what to do."""
+    """A ``locker.py`` process that executes commands."""
 
     def __init__(self) -> None:
         self.process = subprocess.Popen(
@@ -54,22 +54,22 @@ class Locker:
             self._answers.put(line.strip())
 
     def tell(self, order: str) -> None:
-        """Say what to do; the answer comes later."""
+        """Send a command without waiting for its answer."""
         assert self.process.stdin is not None
         self.process.stdin.write(order + "\n")
         self.process.stdin.flush()
 
     def answer(self) -> str:
-        """What came of the oldest order without an answer."""
+        """Return the answer to the oldest unanswered command."""
         return self._answers.get(timeout=ANSWER_TIMEOUT_S)
 
     def ask(self, order: str) -> str:
-        """What comes of an order: a value's repr, or ``! NAME`` of an errno."""
+        """Execute a command; return the repr of its value, or ``! NAME`` of an errno."""
         self.tell(order)
         return self.answer().removeprefix("= ")
 
     def must(self, *orders: str) -> None:
-        """Do these; none fails."""
+        """Execute commands, and assert that none fails."""
         for order in orders:
             answer = self.ask(order)
             assert not answer.startswith("!"), f"{order}: {answer}"
@@ -96,7 +96,7 @@ class Locker:
 
 
 def until_queued(cluster: LiveCluster, locker: Locker) -> None:
-    """Return when the servers know that it waits for a lock."""
+    """Return when the servers have queued the lock request of ``locker``."""
     queued = False
     while not queued:
         assert locker.still_waits()
@@ -115,7 +115,7 @@ def kill_and_wait(pid: int) -> None:
 
 @pytest.fixture
 def new_locker() -> Iterator[Callable[[Path], Locker]]:
-    """Makes processes that have opened a file."""
+    """A factory of processes that have opened a file."""
     made: list[Locker] = []
 
     def make(path: Path) -> Locker:
@@ -131,7 +131,7 @@ def new_locker() -> Iterator[Callable[[Path], Locker]]:
 
 @pytest.fixture
 def paths(standing: Standing) -> list[Path]:
-    """A new file, as both mounts have it."""
+    """The paths of a new file on both mounts."""
     here, there = standing.pair("-o", "driver=kernel")
     (here / "file").touch()
     return [here / "file", there / "file"]
@@ -193,7 +193,7 @@ def test_locks_are_split_joined_and_converted(pair: tuple[Locker, Locker]) -> No
     assert two.ask("getlk('w', 0, 0)") == repr(("w", 0, 40, one.process.pid))
 
 
-def test_flock_excludes_and_does_not_mind_fcntl(pair: tuple[Locker, Locker]) -> None:
+def test_flock_excludes_and_is_independent_of_fcntl(pair: tuple[Locker, Locker]) -> None:
     one, two = pair
     one.must("flock('r')")
     two.must("flock('r')")
@@ -209,7 +209,7 @@ def test_flock_excludes_and_does_not_mind_fcntl(pair: tuple[Locker, Locker]) -> 
 # --- waiting
 
 
-def test_who_waits_gets_it_in_order(
+def test_waiters_are_granted_the_lock_in_order(
     standing: Standing, new_locker: Callable[[Path], Locker], paths: list[Path]
 ) -> None:
     holder = new_locker(paths[0])
@@ -240,7 +240,9 @@ def test_a_signal_ends_the_wait_and_nothing_is_held(
         two.must(wait, give_back)
 
 
-def test_a_killed_waiter_gets_nothing(standing: Standing, pair: tuple[Locker, Locker]) -> None:
+def test_a_killed_waiter_is_not_granted_the_lock(
+    standing: Standing, pair: tuple[Locker, Locker]
+) -> None:
     one, two = pair
     one.must("flock('w')")
     two.tell("flockw('w')")
@@ -260,7 +262,7 @@ def test_a_deadlock_across_mounts_is_found(standing: Standing, pair: tuple[Locke
     assert one.answer() == "= None"
 
 
-# --- who owns a lock, and what ends it
+# --- lock ownership and release
 
 
 def test_any_close_ends_the_fcntl_locks_of_a_process(pair: tuple[Locker, Locker]) -> None:
@@ -313,17 +315,17 @@ def test_open_file_description_locks(pair: tuple[Locker, Locker]) -> None:
     two.must("lockw('w', 5, 1)")
 
 
-def test_a_thread_gives_back_what_another_one_took(pair: tuple[Locker, Locker]) -> None:
+def test_a_thread_releases_the_lock_of_another_thread(pair: tuple[Locker, Locker]) -> None:
     one, two = pair
     one.must("lock('w')", "thread_unlocks('u')")
     two.must("lock('w')")
 
 
-# --- what is seen
+# --- visibility of data
 
 
 @pytest.mark.parametrize("take", ["flock", "lock"])
-def test_who_has_the_lock_sees_what_the_last_one_wrote(
+def test_a_lock_holder_sees_the_writes_of_the_previous_holder(
     pair: tuple[Locker, Locker], take: str
 ) -> None:
     for size in (10, 200_000):
@@ -339,7 +341,9 @@ def test_who_has_the_lock_sees_what_the_last_one_wrote(
 
 
 @pytest.mark.parametrize("kind", ["flock", "fcntl"])
-def test_two_mounts_count_exactly(pair: tuple[Locker, Locker], kind: str) -> None:
+def test_a_locked_counter_on_two_mounts_loses_no_update(
+    pair: tuple[Locker, Locker], kind: str
+) -> None:
     for locker in pair:
         locker.tell(f"count({kind!r}, 100)")
     assert [locker.answer() for locker in pair] == ["= None"] * 2
@@ -347,7 +351,7 @@ def test_two_mounts_count_exactly(pair: tuple[Locker, Locker], kind: str) -> Non
     assert pair[0].ask("int.from_bytes(read(8), 'little')") == "200"
 
 
-def test_appends_of_two_mounts_are_all_there(
+def test_no_append_from_two_mounts_is_lost(
     new_locker: Callable[[Path], Locker], paths: list[Path]
 ) -> None:
     lockers = [new_locker(paths[number % 2]) for number in range(4)]
@@ -381,7 +385,7 @@ def test_mappings_show_what_the_last_holder_synced(paths: list[Path]) -> None:
 
 
 def test_a_mapping_of_a_file_that_is_appended_to(paths: list[Path]) -> None:
-    """Its pages have their place, though they may be written back through a handle that appends."""
+    """Mapped pages keep their offsets, even when written back through an O_APPEND handle."""
     paths[0].write_bytes(b"." * 10_000)
     with open(paths[0], "a+b", 0) as file, mmap.mmap(file.fileno(), 10_000) as mapping:
         mapping[0:3] = b"abc"
@@ -393,7 +397,7 @@ def test_a_mapping_of_a_file_that_is_appended_to(paths: list[Path]) -> None:
         assert path.read_bytes() == b"abcde" + b"." * 9_995 + b"END"
 
 
-def test_append_can_be_set_and_taken_away(paths: list[Path]) -> None:
+def test_o_append_can_be_set_and_cleared(paths: list[Path]) -> None:
     with open(paths[0], "r+b", 0) as one, open(paths[1], "r+b", 0) as two:
         for file in (one, two):
             fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)
@@ -408,7 +412,7 @@ def test_append_can_be_set_and_taken_away(paths: list[Path]) -> None:
             assert os.pread(file.fileno(), 100, 0) == b"X123456789"
 
 
-def test_the_token_is_told_to_who_holds_the_lock(pair: tuple[Locker, Locker]) -> None:
+def test_only_the_lock_holder_gets_the_fencing_token(pair: tuple[Locker, Locker]) -> None:
     one, two = pair
     assert one.ask("token()") == "! ENODATA"
     one.must("flock('w')")
@@ -421,7 +425,7 @@ def test_the_token_is_told_to_who_holds_the_lock(pair: tuple[Locker, Locker]) ->
     assert one.ask("os.setxattr(files['file'], 'user.tidefs.fence', b'1')") == "! EPERM"
 
 
-# --- who dies, and who is paused
+# --- dead and paused clients
 
 
 def client_pid(cluster: Any, point: Path) -> int:

@@ -1,4 +1,4 @@
-"""What a program was told to be kept is there, or a program is told that it is lost."""
+"""Acknowledged writes are stored, or their loss is reported to a program."""
 
 import fcntl
 import json
@@ -16,8 +16,10 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 @pytest.fixture
 def short_days(stage):
-    """Release 0.1, whose metaservers forget the log of a live client that has not used it for a
-    day. The day is shortened to a millisecond."""
+    """Release 0.1, whose metaservers discard the log of a live client after a day without use.
+
+    The day is shortened to a millisecond.
+    """
     directory = unpack(FIRST_RELEASE, stage / "first-release")
     limits = directory / "tidefs/fs/limits.py"
     text = limits.read_text()
@@ -32,11 +34,11 @@ def test_a_mount_that_changed_nothing_for_a_day_loses_nothing(stage, short_days)
     here = LiveCluster(servers.directory)
     mount = here.mount()
     (mount / "folder").mkdir()
-    for number in range(20):  # now this mount has the directory for itself
+    for number in range(20):  # the mount acquires the directory's write lease
         (mount / "folder" / f"before{number}").write_bytes(b"before")
     kept = (mount / "folder" / "before0").open("r+b")
     os.fsync(kept.fileno())
-    here.call("volume", "list", here.directory)  # somebody comes, and goes
+    here.call("volume", "list", here.directory)  # another client connects and disconnects
     kept.write(b"after!")
     kept.flush()
     for number in range(200):
@@ -52,8 +54,8 @@ def test_a_mount_that_changed_nothing_for_a_day_loses_nothing(stage, short_days)
         assert (again / f"file{number}").read_bytes() == b"%04d" % number * (size // 4)
 
 
-def test_files_may_be_closed_and_removed_while_they_are_told_of(make_cluster):
-    """Somebody syncs all the time: so some bytes are taken along before their turn."""
+def test_files_may_be_closed_and_removed_during_write_back(make_cluster):
+    """A thread syncs continuously, so some data is sent earlier than scheduled."""
     mount = make_cluster().mount()
     over = threading.Event()
 
@@ -78,8 +80,8 @@ def test_files_may_be_closed_and_removed_while_they_are_told_of(make_cluster):
     assert os.listdir(mount) == []
 
 
-def test_a_close_says_that_the_quota_is_used_up(make_cluster, tidefs_command, wait_until):
-    """Mail is appended under a lock of fcntl(2), as its deliverers do."""
+def test_close_reports_an_exceeded_quota(make_cluster, tidefs_command, wait_until):
+    """Mail is appended under an fcntl(2) lock, as mail delivery agents do."""
     cluster = make_cluster()
     tidefs_command("volume", "create", cluster.directory, "post", "--quota", "100KiB")
     mount = cluster.mount("mnt", "--mode", "nfs")

@@ -1,4 +1,4 @@
-"""Directories with a caching mode of their own, on real mounts of real clusters."""
+"""Directories with their own consistency mode, on real mounts of real clusters."""
 
 import errno
 import json
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.mount
 
 MODE = "user.tidefs.mode"
 NFS_BELIEVES_S = 3
-"""The least that an `nfs` mount believes what it has seen."""
+"""The minimum time to live of cached attributes on an `nfs` mount."""
 
 
 def give(path, mode):
@@ -31,31 +31,31 @@ def mode_of(path):
 
 @pytest.fixture
 def own():
-    """The mode with which mounts begin."""
+    """The initial mode of the mounts."""
     return "strict"
 
 
 @pytest.fixture
 def other(own):
-    """A mode that directories are given."""
+    """A different mode, to be set on directories."""
     return "nfs" if own == "strict" else "strict"
 
 
 @pytest.fixture(scope="module")
 def volumes(standing):
-    """Named as their modes."""
+    """Volumes that are named after their modes."""
     for mode in ("strict", "nfs"):
         call("volume", "create", standing.cluster.directory, mode, "--mode", mode)
 
 
 @pytest.fixture
 def mounts(standing, volumes, own):
-    """A new directory on two mounts for which nobody has named a mode."""
+    """A new directory on two mounts that were mounted without an explicit mode."""
     return standing.pair("--volume", own)
 
 
 @pytest.mark.parametrize("own", ["strict", "nfs"])
-def test_a_directory_gives_its_mode_to_all_that_is_in_it(mounts, own, other):
+def test_the_mode_of_a_directory_applies_to_its_subtree(mounts, own, other):
     one = mounts[0]
     (one / "a" / "b" / "c").mkdir(parents=True)
     (one / "a" / "b" / "file").write_text("content")
@@ -76,7 +76,7 @@ def test_a_directory_gives_its_mode_to_all_that_is_in_it(mounts, own, other):
     assert (one / "a" / "b" / "file").read_text() == "uncached"
 
 
-def test_in_one_directory_others_are_seen_at_once_and_beside_it_late(mounts):
+def test_changes_are_seen_at_once_in_strict_and_late_in_nfs_directories(mounts):
     one, two = mounts
     for mode in ("strict", "nfs"):
         (one / mode).mkdir()
@@ -104,8 +104,8 @@ def test_in_one_directory_others_are_seen_at_once_and_beside_it_late(mounts):
 
 
 @pytest.mark.parametrize(("outer", "inner"), [("strict", "nfs"), ("nfs", "strict")])
-def test_the_kernel_answers_for_what_is_promised(make_cluster, outer, inner):
-    """As on a mount that has one mode, also at the name that leads from one to the other."""
+def test_the_kernel_answers_from_its_cache_in_nested_modes(make_cluster, outer, inner):
+    """Caching works as on a mount with one mode, including the entry at the mode boundary."""
     cluster = make_cluster()
     one = cluster.mount("one") / "outer"
     (one / "folder").mkdir(parents=True)
@@ -127,7 +127,7 @@ def test_the_kernel_answers_for_what_is_promised(make_cluster, outer, inner):
     assert asked() - before < 20
 
 
-def test_what_is_open_stays_in_its_mode(mounts, own, other):
+def test_an_open_file_keeps_its_mode(mounts, own, other):
     one = mounts[0]
     (one / "folder").mkdir()
     with open(one / "folder" / "file", "w+b", 0) as before:
@@ -144,7 +144,7 @@ def test_what_is_open_stays_in_its_mode(mounts, own, other):
 
 
 @pytest.mark.parametrize("own", ["strict", "nfs"])
-def test_between_two_modes_it_is_as_between_two_file_systems(mounts, other):
+def test_a_mode_boundary_behaves_like_a_file_system_boundary(mounts, other):
     one = mounts[0]
     inside, outside = one / "inside", one / "outside"
     for directory in (inside, outside):
@@ -170,7 +170,7 @@ def test_between_two_modes_it_is_as_between_two_file_systems(mounts, other):
     assert os.listdir(one) == os.listdir(mounts[1]) == []
 
 
-def test_who_names_a_mode_has_that_everywhere(make_cluster):
+def test_an_explicit_mount_mode_overrides_directory_modes(make_cluster):
     cluster = make_cluster()
     one = cluster.mount("one")
     (one / "folder").mkdir()
@@ -184,7 +184,7 @@ def test_who_names_a_mode_has_that_everywhere(make_cluster):
     assert mode_of(cluster.mount("two") / "folder") == "afs"
 
 
-def test_strict_directories_hear_at_once_of_a_mode_within(mounts):
+def test_strict_directories_see_a_nested_mode_change_at_once(mounts):
     one, two = mounts
     (one / "outer" / "inner").mkdir(parents=True)
     (one / "outer" / "inner" / "file").touch()
@@ -198,10 +198,10 @@ def test_strict_directories_hear_at_once_of_a_mode_within(mounts):
         assert mode_of(one / "outer" / "inner" / "file") == "strict"
 
 
-def test_all_modes_are_written_out_at_the_end(make_cluster):
+def test_data_of_all_modes_is_written_back_at_unmount(make_cluster):
     cluster = make_cluster()
     one = cluster.mount("one")
-    modes = ("nfs", "uncached", "afs", "strict")  # the last one has told nothing yet
+    modes = ("nfs", "uncached", "afs", "strict")  # the last mode has sent nothing yet
     for mode in modes:
         (one / mode).mkdir()
         give(one / mode, mode)

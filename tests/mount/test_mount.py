@@ -1,4 +1,4 @@
-"""A mount as a process: ready, ended by a signal or umount, replaced when stale; what is said."""
+"""The mount process: readiness, exit by signal or umount, stale mount points, and messages."""
 
 import errno
 import os
@@ -53,8 +53,11 @@ FILE = Attributes(2, Kind.FILE, 0o644, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 1)
 
 
 class SmallMeta(FakeMeta):
-    """Real sockets; an empty root, in which files can be made that are soon forgotten. It promises
-    nothing, which `nfs` mounts do not ask for."""
+    """A fake metaserver on real sockets, with an empty root.
+
+    Files can be created, but are not retained. It grants no leases, which `nfs` mounts do not
+    request.
+    """
 
     def __init__(self, directory: Path) -> None:
         super().__init__(None, "localhost", view=Group())  # type: ignore[arg-type]
@@ -99,7 +102,7 @@ def point(tmp_path: Path) -> Any:
 
 @pytest.fixture
 async def meta(tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch) -> SmallMeta:
-    """What is written to a mount of this process goes out at its end, however late that is."""
+    """A fake metaserver. In-process mounts write their data back only at unmount, however late."""
     monkeypatch.setattr(writeback, "WRITE_BEHIND_AGE_MS", 3_600_000)
     meta = SmallMeta(tmp_path)
     nursery.start_soon(meta.run)
@@ -110,7 +113,7 @@ async def meta(tmp_path: Path, nursery: trio.Nursery, monkeypatch: pytest.Monkey
 
 @asynccontextmanager
 async def mounted(meta: SmallMeta, point: Path, *options: str) -> AsyncIterator[trio.Event]:
-    """What it gives is set when the mount has ended in good order."""
+    """Mount in this process; yield an event that is set when the mount has ended cleanly."""
     chosen = parse_options(options, mode="nfs")
     request = MountRequest([meta.address], str(point), "a,b \xef", chosen)
     ready, ended = trio.Event(), trio.Event()
@@ -181,7 +184,7 @@ async def test_a_signal_writes_everything_and_closes_the_session(
     assert meta.payloads[names.index("Commit")] == b"dirty"
 
 
-async def test_a_second_signal_gives_up(
+async def test_a_second_signal_abandons_the_write_back(
     meta: SmallMeta, point: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     meta.rules.append(lambda request: "silence" if isinstance(request, Commit) else None)
@@ -197,7 +200,9 @@ async def test_a_second_signal_gives_up(
         file.close()
 
 
-async def test_umount_names_who_is_in_the_way(meta: SmallMeta, point: Path) -> None:
+async def test_umount_reports_the_processes_that_use_the_mount(
+    meta: SmallMeta, point: Path
+) -> None:
     async with mounted(meta, point):
         sleeper = await in_thread(lambda: subprocess.Popen(["sleep", "60"], cwd=point))
         try:
@@ -233,8 +238,11 @@ async def test_a_mount_point_of_a_killed_client_is_replaced(meta: SmallMeta, poi
     assert os.listdir(point) == []
 
 
-def test_who_waits_for_a_client_that_dies_busy_is_freed(point: Path, wait_until: Any) -> None:
-    """One of its threads waits in the kernel for the very program that waits for its answer."""
+def test_a_blocked_program_is_released_when_a_busy_client_dies(
+    point: Path, wait_until: Any
+) -> None:
+    """A client thread waits in the kernel for the same program that waits for the client's
+    reply."""
     with subprocess.Popen([sys.executable, DIES_BUSY, point], stdout=subprocess.PIPE) as client:
         assert client.stdout is not None
         assert client.stdout.readline() == b"mounted\n"
@@ -269,7 +277,7 @@ async def test_umount_waits_for_the_process(meta: SmallMeta, point: Path) -> Non
         client.communicate()
 
 
-async def test_servers_that_are_not_there_are_named(point: Path, monkeypatch: Any) -> None:
+async def test_unreachable_servers_are_reported(point: Path, monkeypatch: Any) -> None:
     monkeypatch.setitem(open_client.__kwdefaults__, "timeout_ms", 100)
     request = MountRequest(["unix:/nowhere/meta"], str(point), "x")
     with pytest.raises(TideError) as failed:
@@ -279,7 +287,7 @@ async def test_servers_that_are_not_there_are_named(point: Path, monkeypatch: An
     assert mountinfo.mount_at(str(point)) is None
 
 
-async def test_a_mount_point_must_be_text(tmp_path: Path) -> None:
+async def test_a_mount_point_must_be_valid_utf8(tmp_path: Path) -> None:
     place = tmp_path / os.fsdecode(b"caf\xe9")
     place.mkdir()
     with pytest.raises(TideError, match="UTF-8"):
@@ -287,7 +295,7 @@ async def test_a_mount_point_must_be_text(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["missing", "file", "proc"])
-async def test_a_place_that_is_no_mount_point(kind: str, tmp_path: Path) -> None:
+async def test_an_invalid_mount_point_is_refused(kind: str, tmp_path: Path) -> None:
     place = tmp_path / "place"
     if kind == "file":
         place.touch()
@@ -306,7 +314,7 @@ async def test_a_machine_without_fuse(monkeypatch: pytest.MonkeyPatch, point: Pa
 
 
 class TooOld:
-    """The kernel driver, where the kernel does not speak its protocol."""
+    """A stub of the kernel driver on a kernel that does not support its protocol version."""
 
     def __init__(self, file_system: object, device: int, point: str, **options: object) -> None:
         self.caches = None
@@ -317,7 +325,7 @@ class TooOld:
         raise TideError(Code.NOT_SUPPORTED, "the kernel speaks FUSE 7.1")
 
 
-async def test_another_driver_is_taken_when_one_cannot_be_used(
+async def test_the_mount_falls_back_to_another_driver(
     meta: SmallMeta,
     point: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -337,7 +345,7 @@ async def test_another_driver_is_taken_when_one_cannot_be_used(
     assert mountinfo.mount_at(str(point)) is None
 
 
-async def test_the_driver_that_was_asked_for_is_the_only_one(
+async def test_an_explicitly_requested_driver_has_no_fallback(
     meta: SmallMeta, point: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(choice, "KernelDriver", TooOld)
@@ -350,10 +358,10 @@ async def test_the_driver_that_was_asked_for_is_the_only_one(
     assert mountinfo.mount_at(str(point)) is None
 
 
-async def test_what_is_lost_at_the_end_is_left_in_the_note(
+async def test_data_lost_at_exit_is_recorded_in_the_status_file(
     meta: SmallMeta, point: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Where an unmount reads it."""
+    """The unmount command reads the outcome from the status file."""
     meta.rules.append(
         lambda request: TideError(Code.NO_SPACE, "full") if isinstance(request, Commit) else None
     )

@@ -16,10 +16,10 @@ CHUNK = bytes(range(256)) * 4096
 
 
 @pytest.mark.slow
-def test_a_chunkserver_of_either_release_tells_a_metaserver_of_the_other(
+def test_chunkservers_and_metaservers_of_both_releases_interoperate(
     last_release, stage, wait_until
 ):
-    """What was there before a server was replaced is known, whole, and can be written again."""
+    """Data written before a server is replaced stays known, intact and writable."""
     last, this = (LiveCluster(stage / "cluster", one) for one in (last_release, None))
     last.up("--chunkservers", 2, "--replicas", 2)
     mount = last.mount()

@@ -25,7 +25,7 @@ def last_release(request, tmp_path_factory):
 
 @pytest.fixture(scope="module", params=["last servers", "these servers"])
 def releases(request, last_release, tmp_path_factory, _clean_machine):
-    """One cluster, as the last release and as this one see it; either of them has started it."""
+    """One cluster, controlled by the earlier release and by this release; either may start it."""
     stage = Stage(tmp_path_factory.mktemp("neighbours"))
     last, this = (LiveCluster(stage.directory / "cluster", one) for one in (last_release, None))
     starter = last if request.param == "last servers" else this
@@ -49,7 +49,7 @@ def test_mounts_of_both_releases_share_files(releases, mode):
 
 
 def work_together(here, there):
-    """What is done on one mount is there on the other one, by open(2) after close(2)."""
+    """Assert that changes on one mount are visible on the other, with close-to-open consistency."""
     (here / "small").write_bytes(b"small")
     (here / "large").write_bytes(LARGE)
     os.setxattr(here / "small", "user.note", b"kept")
@@ -82,8 +82,10 @@ def work_together(here, there):
 
 
 def read(path):
-    """The bytes of a file whose directory is looked at first: what is remembered of names may be
-    seconds old in some modes, and opendir(3) asks."""
+    """Read a file after listing its directory.
+
+    In some modes cached entries may be seconds old, and opendir(3) revalidates them.
+    """
     assert path.name in os.listdir(path.parent)
     return path.read_bytes()
 
@@ -91,8 +93,10 @@ def read(path):
 @pytest.mark.slow
 @pytest.mark.timeout(400)
 def test_metaservers_are_replaced_one_by_one(last_release, stage, wait_until):
-    """A rolling upgrade: files are written all the time, and the members stay the same, whoever
-    leads; also on the way back."""
+    """A rolling upgrade, with one downgrade, under continuous writes.
+
+    The states of the members stay equal, whichever member leads.
+    """
     last, this = (LiveCluster(stage / "cluster", one) for one in (last_release, None))
     last.up("--metaservers", 3)
     mount = last.mount()

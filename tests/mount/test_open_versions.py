@@ -1,4 +1,4 @@
-"""Mode ``afs``: who has an old version of a file open is told nothing of the newer ones."""
+"""Mode ``afs``: a reader of an old version of a file is unaffected by newer versions."""
 
 import os
 import subprocess
@@ -35,7 +35,7 @@ def test_tail_follows_the_name_of_a_log_that_grows_elsewhere(pair, tmp_path, wai
         tail.terminate()
 
 
-def test_fstat_is_of_what_read_shows(pair):
+def test_fstat_describes_the_version_that_read_returns(pair):
     here, there = pair
     (there / "file").write_bytes(b"old")
     with open(here / "file", "rb", 0) as reader:

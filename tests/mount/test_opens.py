@@ -1,4 +1,4 @@
-"""What mounts and servers believe of files that are open, appended to, read and removed."""
+"""The view that mounts and servers have of files that are open, appended to, read and removed."""
 
 import json
 import os
@@ -12,25 +12,25 @@ from tidefs.tests.waiting import wait_until
 pytestmark = pytest.mark.mount
 
 SENT_AT_ONCE = ["uncached", "nfs", "strict", "afs"]
-"""The modes in which a mount does not append a moment later."""
+"""The modes in which a mount does not defer appends."""
 
 
 @pytest.fixture(params=[*SENT_AT_ONCE, "coda"])
 def mounts(standing, request):
-    """A new directory on two mounts, which show each reading."""
+    """A new directory on two mounts that update the atime at every read."""
     return standing.pair("--mode", request.param, "-o", "strictatime")
 
 
 @pytest.fixture(scope="module")
 def volume(standing):
-    """The name of one with a quota: there df(1) shows what its files take, and nothing else."""
+    """The name of a volume with a quota, in which df(1) counts only the volume's own files."""
     call("volume", "create", standing.cluster.directory, "bounded", "--quota", "1GiB")
     return "bounded"
 
 
 @pytest.fixture
 def bounded(mounts, volume):
-    """A new directory in it."""
+    """A new directory in the volume with a quota."""
     directory = mounts[0].parent / volume / mounts[0].name
     directory.mkdir()
     return directory
@@ -47,13 +47,13 @@ def wait_free(path, expected):
 
 
 def write(path, content):
-    """The servers know it when this returns."""
+    """Write and sync a file, so that the servers have it on return."""
     with path.open("wb") as file:
         file.write(content)
         os.fsync(file.fileno())
 
 
-def test_the_space_of_a_file_that_was_appended_to_is_given_back(bounded):
+def test_the_space_of_a_removed_append_file_is_released(bounded):
     before = free_bytes(bounded)
     write(bounded / "big", bytes(20 * MIB))
     with (bounded / "big").open("ab") as file:
@@ -70,7 +70,7 @@ def test_space_is_seen_soon_after_a_file_is_removed(bounded):
 
 
 @pytest.mark.parametrize("mounts", SENT_AT_ONCE, indirect=True)
-def test_a_log_that_another_mount_empties_begins_anew(mounts):
+def test_appends_restart_at_zero_after_a_remote_truncation(mounts):
     """As logrotate(8) does with ``copytruncate``."""
     here, there = mounts
     line = b"a line\n"
@@ -85,7 +85,7 @@ def test_a_log_that_another_mount_empties_begins_anew(mounts):
             assert (there / "log").read_bytes() == count * line
 
 
-def test_each_reading_is_shown_where_that_is_asked_for(mounts):
+def test_strictatime_updates_the_atime_at_every_read(mounts):
     path = mounts[0] / "file"
     write(path, b"content")
     before = 0
@@ -97,14 +97,14 @@ def test_each_reading_is_shown_where_that_is_asked_for(mounts):
 
 
 def questions(mount):
-    """How often the metaservers were asked for something that a write may need."""
+    """Return the number of write-related requests sent to the metaservers so far."""
     told = json.loads(os.getxattr(mount, STATS_XATTR))["round_trips"]
     return sum(told.get(name, 0) for name in ("Claim", "GetLayout", "Commit"))
 
 
 @pytest.mark.parametrize("mounts", ["strict"], indirect=True)
-def test_writes_here_and_there_in_a_file_with_holes_ask_for_each_chunk_once(mounts):
-    """As those of a download, or of a disk image."""
+def test_scattered_writes_to_a_sparse_file_request_each_chunk_once(mounts):
+    """This is the write pattern of a download or of a disk image."""
     path = mounts[0] / "image"
     path.touch()
     os.truncate(path, 200 * MIB)

@@ -130,7 +130,7 @@ def test_an_owner_on_a_machine_that_is_limited_to_a_volume(embedded):
     check_all_commands(home_in(laptop.point))
 
 
-def test_the_mount_believes_only_the_kernel(make_cluster):
+def test_the_mount_takes_the_callers_identity_only_from_the_kernel(make_cluster):
     point = make_cluster().mount()
     home, name = home_in(point), REQUEST_XATTR + b"token"
 
@@ -150,7 +150,7 @@ def test_the_mount_believes_only_the_kernel(make_cluster):
     assert send(home, b"\xc1") == "EBADMSG"
 
 
-def test_an_owner_is_told_what_only_root_can_restore(make_cluster):
+def test_an_owner_is_notified_of_files_that_only_root_can_restore(make_cluster):
     home = home_in(make_cluster().mount())
     (home / "of-root").write_text("first")
     succeeds(USER, "create", home, "first")
@@ -159,7 +159,7 @@ def test_an_owner_is_told_what_only_root_can_restore(make_cluster):
     assert (os.listdir(home), os.listdir(home / ".snapshots")) == ([], ["first"])
 
 
-def test_a_restore_names_newer_directories_that_have_snapshots(make_cluster):
+def test_a_restore_reports_newer_directories_that_have_snapshots(make_cluster):
     cluster = make_cluster()
     work = home_in(cluster.mount())
     (work / "older").mkdir()
@@ -181,7 +181,7 @@ def test_a_restore_names_newer_directories_that_have_snapshots(make_cluster):
     assert look(work) == seen
 
 
-def test_a_restore_over_the_quota_of_files_is_not_begun(make_cluster):
+def test_a_restore_that_exceeds_the_file_quota_is_not_started(make_cluster):
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.directory, "team", "--files", 5)
     team = cluster.mount() / "team"
@@ -196,7 +196,7 @@ def test_a_restore_over_the_quota_of_files_is_not_begun(make_cluster):
 
 
 def test_a_restore_that_meets_the_quota_halfway_loses_nothing(make_cluster, monkeypatch):
-    """As when others use up the quota after the check."""
+    """This happens when other users exhaust the quota after the check."""
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.directory, "team", "--quota", "5MiB")
     team = cluster.mount() / "team"

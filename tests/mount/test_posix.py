@@ -1,6 +1,6 @@
-"""POSIX on real mounts of real clusters, by each driver: permissions, attributes, names, times.
+"""POSIX on real mounts of real clusters, with each driver: permissions, attributes, names, times.
 
-What pyfuse3 cannot serve is left out by name (see ``drivers``), nothing else.
+Only the features that pyfuse3 does not support are skipped, by name (see ``drivers``).
 """
 
 import contextlib
@@ -80,14 +80,14 @@ def here(pair):
 
 
 def read(path):
-    """A work for other users."""
+    """Return a callable for ``as_user`` that reads a file."""
     return lambda: path.read_bytes().decode()
 
 
-# --- access lists ----------------------------------------------------------------------------
+# --- ACLs ------------------------------------------------------------------------------------
 
 
-def test_an_access_list_lets_in_and_keeps_out(pair):
+def test_an_acl_grants_and_denies_access(pair):
     here, there = (directory / "file" for directory in pair)
     write(here, b"x", 0o600)
     assert as_user(ANNE, ANNE, read(here)) == "EACCES"
@@ -107,7 +107,7 @@ def test_an_access_list_lets_in_and_keeps_out(pair):
     assert (mode_of(here), os.listxattr(here)) == (0o640, [])
 
 
-def test_an_access_list_of_a_directory_opens_the_way(here):
+def test_a_directory_acl_grants_search_permission(here):
     directory = here / "folder"
     directory.mkdir(0o700)
     write(directory / "file")
@@ -118,7 +118,7 @@ def test_an_access_list_of_a_directory_opens_the_way(here):
 
 
 @needs("access lists")
-def test_a_default_list_is_inherited_in_place_of_the_umask(here):
+def test_a_default_acl_is_inherited_instead_of_the_umask(here):
     directory = here / "folder"
     directory.mkdir()
     default = a_list(USER_OBJ=7, USER=(7, ANNE), GROUP_OBJ=5, MASK=7, OTHER=0)
@@ -142,7 +142,7 @@ def test_a_default_list_is_inherited_in_place_of_the_umask(here):
     assert mode_of(directory / "later") == 0o600
 
 
-def test_what_can_have_no_list(here):
+def test_invalid_acl_operations(here):
     write(here / "file")
     (here / "link").symlink_to("file")
     plain = a_list(USER_OBJ=6, GROUP_OBJ=4, OTHER=4)
@@ -175,7 +175,7 @@ def test_setfacl_and_getfacl(here):
 
 
 @needs("access lists")
-def test_a_list_by_who_is_not_in_the_group(here):
+def test_setting_an_acl_from_outside_the_group_clears_set_group_id(here):
     file = here / "file"
     write(file)
     os.chown(file, ANNE, TEAM)
@@ -225,7 +225,7 @@ CHANGES = {
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("size", [0, 5])
-def test_who_changes_a_file_takes_its_privileges_away(here, change, size):
+def test_an_unprivileged_change_clears_the_set_id_bits(here, change, size):
     file = here / f"file-{change}-{size}"
     write(file, bytes(size))
     os.chown(file, ANNE, ANNE)
@@ -239,7 +239,7 @@ def test_who_changes_a_file_takes_its_privileges_away(here, change, size):
         assert mode_of(file) == mode, "root may keep them"
 
 
-def test_a_change_of_owner_takes_them_away(here):
+def test_chown_clears_set_id_bits_and_capabilities(here):
     file, directory = here / "file", here / "folder"
     write(file)
     directory.mkdir()
@@ -254,7 +254,7 @@ def test_a_change_of_owner_takes_them_away(here):
         assert mode_of(directory) == 0o6775
 
 
-def test_a_write_takes_capabilities_away(here):
+def test_a_write_clears_capabilities(here):
     file = here / "file"
     write(file, mode=0o777)
     os.setxattr(file, "security.capability", bytes.fromhex("0100000200200000") + bytes(12))
@@ -310,7 +310,7 @@ def test_an_unnamed_file_gets_a_name(pair, by_proc):
 
 
 @needs("tmpfile")
-def test_an_unnamed_file_that_may_not(here):
+def test_an_unnamed_file_with_o_excl_cannot_be_linked(here):
     descriptor = os.open(here, os.O_TMPFILE | os.O_RDWR | os.O_EXCL, 0o600)
     assert link_open_file(descriptor, here / "name", by_proc=True) == "ENOENT"
     os.close(descriptor)
@@ -408,7 +408,7 @@ def test_special_files(pair):
 # --- extended attributes ---------------------------------------------------------------------
 
 
-def test_which_attributes_there_may_be(here):
+def test_xattr_namespaces_limits_and_flags(here):
     write(here / "file")
     (here / "folder").mkdir()
     (here / "link").symlink_to("file")
@@ -448,7 +448,7 @@ def test_the_largest_attribute(pair):
     assert len(os.listxattr(there)) == 200
 
 
-def test_trusted_attributes_are_roots(here):
+def test_trusted_attributes_are_for_root_only(here):
     file = here / "file"
     write(file)
     os.setxattr(file, "trusted.a", b"1")
@@ -464,7 +464,7 @@ def test_trusted_attributes_are_roots(here):
 @pytest.mark.parametrize(
     "time_ns", [0, 1, -1, 999_999_999, -(10**18), (1 << 31) * 10**9 + 5, (1 << 33) * 10**9 + 7]
 )
-def test_times_are_kept_to_the_nanosecond(pair, time_ns):
+def test_times_are_stored_to_the_nanosecond(pair, time_ns):
     here, there = (directory / f"file{time_ns}" for directory in pair)
     write(here)
     os.utime(here, ns=(time_ns + 1, time_ns))
@@ -479,7 +479,7 @@ def test_times_beyond_the_range(here):
     assert (found.st_atime_ns, found.st_mtime_ns) == ((1 << 63) - 1, -(1 << 63))
 
 
-def test_reading_changes_atime_where_that_tells_something(pair):
+def test_reading_updates_the_atime_as_relatime_does(pair):
     here, there = (directory / "file" for directory in pair)
     write(here, b"first")
     made = os.stat(here)
@@ -496,7 +496,7 @@ def test_reading_changes_atime_where_that_tells_something(pair):
     assert os.stat(pair[1]).st_atime_ns > os.stat(pair[1]).st_mtime_ns
 
 
-# --- what is gone, what is left --------------------------------------------------------------
+# --- removed files and free space ------------------------------------------------------------
 
 
 def test_an_open_file_outlives_its_name_on_both_mounts(pair):
@@ -515,7 +515,7 @@ def test_an_open_file_outlives_its_name_on_both_mounts(pair):
     assert failed(os.stat, there) == "ENOENT"
 
 
-def test_who_works_in_a_directory_that_is_gone(pair):
+def test_operations_in_a_remotely_removed_directory(pair):
     here, there = (directory / "folder" for directory in pair)
     here.mkdir()
     descriptor = os.open(here, os.O_RDONLY)

@@ -16,7 +16,7 @@ ME = pwd.getpwuid(os.getuid()).pw_name
 
 
 def fill(directory):
-    """Create files until the quota refuses one; how many were accepted."""
+    """Create files until the quota refuses one; return how many were created."""
     directory.mkdir()
     for number in range(2_000):
         try:

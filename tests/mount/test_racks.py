@@ -1,4 +1,4 @@
-"""A rack fails and returns, a chunkserver is added, another one is emptied, while programs work."""
+"""A rack fails and returns, and chunkservers are added and drained, under a workload."""
 
 import shutil
 
@@ -11,7 +11,7 @@ from tidefs.tests.mount.drivers import needs_fuse
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def test_applications_notice_nothing_and_copies_end_in_different_racks(
+def test_applications_see_no_errors_and_replicas_end_in_different_racks(
     stage, tidefs_command, wait_until
 ):
     racks, point = Racks(stage / "cluster", tidefs_command), stage / "mnt"
@@ -21,7 +21,7 @@ def test_applications_notice_nothing_and_copies_end_in_different_racks(
     writer = VerifyingWriter(point / "verified")
     writer.prepare()
     repeated = [Repeated(unpacking(stage, point))]
-    if shutil.which("fio"):  # it brings half of Ceph along, so it is not installed for this
+    if shutil.which("fio"):  # optional: its package depends on much of Ceph
         repeated.append(Repeated(fio(point)))
     programs = [writer, *repeated]
     for program in programs:

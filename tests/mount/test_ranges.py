@@ -1,6 +1,6 @@
-"""Holes, seeks, copies and direct I/O on real mounts of real clusters, by each driver.
+"""Holes, seeks, copies and direct I/O on real mounts of real clusters, with each driver.
 
-What pyfuse3 cannot serve is left out by name (see ``drivers``), nothing else.
+Only the features that pyfuse3 does not support are skipped, by name (see ``drivers``).
 """
 
 import contextlib
@@ -29,7 +29,7 @@ LIBC = ctypes.CDLL(None, use_errno=True)
 
 
 SERVERS = (3, 2)
-"""A clone is sometimes made from a neighbour."""
+"""With these counts, a clone is sometimes created from a replica on another chunkserver."""
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def fallocate(descriptor, mode, offset, length):
 
 
 def extents(descriptor):
-    """Where lseek(2) finds data."""
+    """Return the ranges in which lseek(2) finds data."""
     found = []
     at = 0
     while True:
@@ -79,7 +79,7 @@ def occupied_bytes(path):
 
 
 def copy_range(source, target, length, source_offset=0, target_offset=0):
-    """copy_file_range(2) until it is done; how often it was called."""
+    """Call copy_file_range(2) until the range is copied; return the number of calls."""
     calls = copied = 0
     while copied < length:
         count = linux.copy_file_range(
@@ -103,7 +103,7 @@ def write_noise(path, length, seed=1):
 
 
 @needs("fallocate", "lseek")
-def test_holes_give_space_back_and_are_seen_elsewhere(pair):
+def test_holes_release_space_and_are_seen_on_other_mounts(pair):
     here, there = pair
     content = bytearray(write_noise(here / "file", 3 * CHUNK_BYTES))
     start, length = CHUNK_BYTES - 5, CHUNK_BYTES + 100_000
@@ -161,7 +161,7 @@ def test_a_byte_at_eight_tib(pair):
 
 
 @needs("lseek")
-def test_what_was_changed_through_a_mapping_is_data(here):
+def test_pages_changed_through_a_mapping_count_as_data(here):
     with opened(here / "file") as file:
         os.ftruncate(file, MIB)
         with mmap.mmap(file, MIB) as mapped:
@@ -192,7 +192,7 @@ def test_a_clone_survives_a_kill_of_all_chunkservers(standing, pair):
 
 
 @needs("copy_file_range")
-def test_what_cannot_be_cloned_is_copied(here):
+def test_ranges_that_cannot_be_cloned_are_copied(here):
     content = write_noise(here / "file", CHUNK_BYTES + 5 * MIB)
     with opened(here / "file") as source, opened(here / "copy") as target:
         os.pwrite(target, b"in the way", 3)
@@ -221,11 +221,11 @@ def test_cp(here):
         assert (here / name).read_bytes() == content
 
 
-# --- past the kernel's pages
+# --- bypassing the page cache
 
 
 def test_direct_and_buffered_io_agree(here):
-    """Also where offsets and lengths are those of no page."""
+    """This includes offsets and lengths that are not page-aligned."""
     length = 100 * PAGE_BYTES
     with (
         opened(here / "file") as buffered,
@@ -252,7 +252,7 @@ def test_direct_and_buffered_io_agree(here):
             view.release()
 
 
-# --- everything at once
+# --- all operations combined
 
 
 class Random:

@@ -1,7 +1,8 @@
-"""What an earlier release stored opens whole.
+"""Data stored by an earlier release opens intact.
 
-``tests/released/COMMIT.tar.xz`` is the directory of a cluster as that commit left it, beside
-``expected.json``: what its mount showed. Archives are added when a format changes, never edited.
+``tests/released/COMMIT.tar.xz`` contains a cluster directory as that commit left it, and
+``expected.json``, which describes the files on its mount. Archives are added when a format changes,
+and are never edited.
 """
 
 import hashlib
@@ -51,7 +52,7 @@ def digests(root, paths):
 
 
 def shown(root):
-    """Every path below ``root``, with all that a program can learn of it."""
+    """Return the description of every path below ``root``."""
     found = {}
     for directory, directories, files in os.walk(root):
         for name in [*directories, *files]:
@@ -61,7 +62,7 @@ def shown(root):
 
 
 def described(path):
-    """As ``expected.json`` has it: links are counted for files only."""
+    """Describe a path in the format of ``expected.json``, which counts links only for files."""
     status = path.lstat()
     facts = {
         "mode": status.st_mode,
@@ -83,7 +84,7 @@ def described(path):
 
 @pytest.mark.parametrize("release", RELEASES)
 @pytest.mark.smoke
-def test_a_directory_of_an_earlier_release_opens_whole(release, stage, wait_until):
+def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_until):
     expected = extract(release, stage)["files"]
     cluster = LiveCluster(stage / "cluster")
     cluster.up()

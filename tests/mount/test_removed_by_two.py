@@ -1,4 +1,4 @@
-"""One mount removes what another one works in: that is told as on a local disk."""
+"""One mount removes a directory that another mount uses: the errors match those of a local disk."""
 
 import os
 import subprocess
@@ -25,7 +25,7 @@ def opened(directory):
         os.close(descriptor)
 
 
-def test_in_a_removed_directory_there_is_nothing(pair):
+def test_operations_in_a_removed_directory_fail_with_enoent(pair):
     here, there = pair
     (here / "file").touch()
     calls = [
@@ -48,7 +48,7 @@ def test_in_a_removed_directory_there_is_nothing(pair):
                 call(directory)
 
 
-def test_two_who_remove_one_tree_at_once_both_succeed(pair):
+def test_concurrent_removals_of_one_tree_both_succeed(pair):
     for number in range(3):
         tree = pair[0] / f"tree{number}"
         for outer in range(4):

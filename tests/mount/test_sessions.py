@@ -1,4 +1,4 @@
-"""Session semantics on real mounts: what programs see, and what a restart and a crash leave."""
+"""Session semantics on real mounts: what programs see, also after a restart or a crash."""
 
 import fcntl
 import json
@@ -28,11 +28,11 @@ def mount(make_cluster, stage):
 
 
 def round_trips(point):
-    """All questions to servers so far, by name."""
+    """Return the number of requests sent to the servers so far, by request name."""
     return json.loads(os.getxattr(point, "user.tidefs.stats"))["round_trips"]
 
 
-def test_an_open_file_stays_as_it_was(mount):
+def test_an_open_file_keeps_its_version(mount):
     one, two = mount("one"), mount("two")
     old = os.urandom(300_000)
     (one / "file").write_bytes(old)
@@ -44,8 +44,8 @@ def test_an_open_file_stays_as_it_was(mount):
         assert reader.read() == old
 
 
-def test_a_program_that_writes_is_seen_when_it_ends(mount):
-    """The shell has opened the file with O_TRUNC, and closed a second descriptor, before."""
+def test_the_writes_of_a_program_are_published_when_it_exits(mount):
+    """Before writing, the shell opens the file with O_TRUNC and closes a duplicate descriptor."""
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(b"old")
     command = f"(read line; echo $line; read line; echo $line) > {one}/file"
@@ -59,7 +59,7 @@ def test_a_program_that_writes_is_seen_when_it_ends(mount):
     assert (two / "file").read_bytes() == b"first\nsecond\n"
 
 
-def test_a_mapping_is_published_at_the_end(mount, wait_until):
+def test_a_mapping_is_published_at_close(mount, wait_until):
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(bytes(20_000))
     with open(one / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
@@ -69,7 +69,7 @@ def test_a_mapping_is_published_at_the_end(mount, wait_until):
     wait_until(lambda: (two / "file").read_bytes()[10_000:10_005] == b"bytes")
 
 
-def test_who_inherits_a_mapped_file_does_not_publish_it(mount):
+def test_a_child_that_inherits_a_mapped_file_does_not_publish_it(mount):
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(b"old")
     with open(one / "file", "r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
@@ -81,7 +81,7 @@ def test_who_inherits_a_mapped_file_does_not_publish_it(mount):
     assert (two / "file").read_bytes() == b"new"
 
 
-def test_files_are_found_again_after_a_restart(mount):
+def test_the_file_cache_survives_a_restart(mount):
     point = mount("one")
     contents = {f"file {number}": os.urandom(40_000) for number in range(20)}
     for name, content in contents.items():
@@ -93,7 +93,7 @@ def test_files_are_found_again_after_a_restart(mount):
     assert "ReadChunk" not in round_trips(point)
 
 
-def test_what_was_synced_is_published_after_a_crash(mount, wait_until):
+def test_synced_data_is_published_after_a_crash(mount, wait_until):
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(b"old")
     file = os.open(one / "file", os.O_RDWR)
@@ -121,11 +121,11 @@ def test_no_cache_below_the_mount_itself(make_cluster, stage, tidefs_command):
     assert "choose a directory on a local disk" in said.stderr
 
 
-# --- what the kernel reads by itself
+# --- passthrough reads
 
 
 def requests(point):
-    """How often the kernel has asked for what, so far."""
+    """Return the number of requests from the kernel so far, by operation."""
     return json.loads(os.getxattr(point, "user.tidefs.stats"))["operations"]
 
 
@@ -133,7 +133,7 @@ def open_to_read(path):
     return open(path, "rb", 0)
 
 
-def test_who_only_reads_does_not_ask(mount):
+def test_read_only_opens_cause_no_read_requests(mount):
     point = mount("one")
     data = os.urandom(3_000_000)
     (point / "file").write_bytes(data)
@@ -144,7 +144,7 @@ def test_who_only_reads_does_not_ask(mount):
     assert requests(point).get("read", 0) == before
 
 
-def test_each_version_keeps_its_bytes_and_its_speed(mount):
+def test_each_version_keeps_its_data_and_its_passthrough(mount):
     one, two = mount("one"), mount("two")
     path, contents = one / "file", [b"%d" % n * (n + 1) * 1_000 for n in range(5)]
     readers = []
@@ -164,7 +164,7 @@ def test_each_version_keeps_its_bytes_and_its_speed(mount):
         reader.close()
 
 
-def test_who_writes_beside_readers_is_seen_by_them_and_published(mount, wait_until):
+def test_local_writes_are_seen_by_open_readers_and_published(mount, wait_until):
     one, two = mount("one"), mount("two")
     path = one / "file"
     path.write_bytes(b"." * 10_000)
@@ -185,7 +185,7 @@ def test_who_writes_beside_readers_is_seen_by_them_and_published(mount, wait_unt
     wait_until(lambda: (two / "file").read_bytes() == b"another file")
 
 
-def test_who_gets_a_lock_reads_the_newest(mount):
+def test_acquiring_a_lock_switches_to_the_newest_version(mount):
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(b"old and longer")
     with open_to_read(one / "file") as reader:

@@ -17,9 +17,9 @@ pytestmark = pytest.mark.mount
 
 PAGE = mmap.PAGESIZE
 PAGES = 4
-"""Written by each write(2)."""
+"""The number of pages that each write(2) covers."""
 THERE = slice(2_000, 2_008)
-"""What is written of each page through the mapping."""
+"""The part of each page that is written through the mapping."""
 
 MAPPER = textwrap.dedent("""
     import mmap, sys
@@ -43,7 +43,7 @@ MAPPER = textwrap.dedent("""
     ],
     ids=lambda value: value[-1] if isinstance(value, tuple) else "",
 )
-def test_nothing_is_lost_that_either_of_them_writes(standing, tmp_path, options, writes):
+def test_no_write_of_either_process_is_lost(standing, tmp_path, options, writes):
     directory, there = standing.pair()
     here = standing.cluster.mount(options[-1], *options) / directory.name
     path, turn = here / "file", tmp_path / "turn"
@@ -76,7 +76,7 @@ def test_nothing_is_lost_that_either_of_them_writes(standing, tmp_path, options,
 
 
 def without_mapped(content):
-    """All that only write(2) has written."""
+    """Return the contents without the ranges that are written through the mapping."""
     pages = (content[start : start + PAGE] for start in range(0, len(content), PAGE))
     return b"".join(page[: THERE.start] + page[THERE.stop :] for page in pages)
 
@@ -101,7 +101,8 @@ ON_AN_OLDER_KERNEL = textwrap.dedent("""
 
 
 async def test_an_older_kernel_maps_files_that_are_open_for_direct_io(tmp_path, monkeypatch):
-    """One whose INIT does not offer that: but for O_APPEND, they go through its pages there."""
+    """The kernel's INIT lacks DIRECT_IO_ALLOW_MMAP, so files without O_APPEND use the page
+    cache."""
 
     def negotiate(major, minor, readahead, flags, flags2, **more):
         flags2 &= ~(InitFlag.DIRECT_IO_ALLOW_MMAP >> 32)

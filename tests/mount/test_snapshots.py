@@ -1,4 +1,4 @@
-"""Snapshots on real mounts: they stay as they were, on each mount, and bring lost files back."""
+"""Snapshots on real mounts: they stay unchanged on every mount, and restore lost files."""
 
 import filecmp
 import json
@@ -29,7 +29,7 @@ def snapshot(tidefs_command):
 
 
 def look(directory):
-    """Everything below a directory, with all that stat(2) tells but times of access."""
+    """Return the contents and the stat(2) attributes, except atime, of a whole tree."""
     found = {}
     for path in [directory, *sorted(directory.rglob("*"))]:
         status = path.lstat()
@@ -45,7 +45,7 @@ def look(directory):
 
 
 def grow(directory):
-    """Some of everything."""
+    """Create a tree with files of various types."""
     (directory / "sub" / "deep").mkdir(parents=True)
     (directory / "small").write_text("small")
     (directory / "large").write_bytes(random.Random(1).randbytes(3 * MIB))
@@ -58,7 +58,7 @@ def grow(directory):
 
 
 @pytest.mark.smoke
-def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
+def test_a_snapshot_is_unchanged_on_each_mount_and_is_restored(make_cluster, snapshot):
     cluster = make_cluster(chunkservers=3, replicas=2)
     here, there = cluster.mount("here"), cluster.mount("there", "--mode", "nfs")
     directory = here / "work"
@@ -105,7 +105,7 @@ def test_a_snapshot_stays_on_each_mount_and_comes_back(make_cluster, snapshot):
 
 
 def test_a_restore_leaves_other_volumes_alone(make_cluster, snapshot):
-    """They are in no snapshot of the directory, so nothing could bring them back."""
+    """Other volumes are in no snapshot of the directory, so they could not be recovered."""
     cluster = make_cluster()
     point = cluster.mount()
     cluster.call("volume", "create", cluster.directory, "older")
@@ -119,7 +119,7 @@ def test_a_restore_leaves_other_volumes_alone(make_cluster, snapshot):
     assert [path.read_text() for path in point.glob("*er/file")] == ["after", "after"]
 
 
-def test_a_restore_brings_back_directories_that_are_something_else(make_cluster, snapshot):
+def test_a_restore_recreates_directories_replaced_by_other_types(make_cluster, snapshot):
     directory = make_cluster().mount() / "work"
     for name in ("linked", "replaced", "written"):
         (directory / name).mkdir(parents=True)
@@ -135,7 +135,7 @@ def test_a_restore_brings_back_directories_that_are_something_else(make_cluster,
     assert look(directory) == seen
 
 
-def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
+def test_a_restore_into_a_full_volume_is_not_started(make_cluster, snapshot):
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.directory, "team", "--quota", "3MiB")
     team = cluster.mount() / "team"
@@ -146,7 +146,7 @@ def test_a_restore_into_a_full_volume_is_not_begun(make_cluster, snapshot):
     assert os.listdir(team) == ["new"]
 
 
-def test_it_recalls_only_what_is_in_use_and_misses_nothing(make_cluster, snapshot):
+def test_a_snapshot_recalls_only_leases_in_use_and_misses_nothing(make_cluster, snapshot):
     cluster = make_cluster()
     here, there = cluster.mount("here"), cluster.mount("there")
     (there / "work").mkdir()
@@ -167,8 +167,8 @@ def test_it_recalls_only_what_is_in_use_and_misses_nothing(make_cluster, snapsho
     assert sum(path.read_text() == "made" for path in kept.iterdir()) == 1_999
 
 
-def test_a_directory_that_was_just_made_can_have_one(make_cluster):
-    """Without the command, which would give the mount time to send it."""
+def test_a_newly_created_directory_can_have_a_snapshot(make_cluster):
+    """The test bypasses the command, whose start-up would give the mount time for write-back."""
     point = make_cluster().mount()
     for number in range(50):
         (point / str(number)).mkdir()
@@ -176,7 +176,7 @@ def test_a_directory_that_was_just_made_can_have_one(make_cluster):
     assert os.listdir(point / "49" / ".snapshots") == ["first"]
 
 
-def test_the_command_imports_nothing_that_takes_long(make_cluster):
+def test_the_command_imports_no_slow_modules(make_cluster):
     """On a busy machine the imports of a session take longer than a second."""
     point = make_cluster().mount()
     command = [sys.executable, "-X", "importtime", "-m", "tidefs.deploy", "snapshot", "create"]
@@ -187,7 +187,7 @@ def test_the_command_imports_nothing_that_takes_long(make_cluster):
     assert os.listdir(point / ".snapshots") == ["first"]
 
 
-def test_it_is_made_once_if_the_reply_of_the_mount_is_lost(make_cluster, monkeypatch):
+def test_a_snapshot_is_created_once_if_the_mounts_reply_is_lost(make_cluster, monkeypatch):
     point = make_cluster().mount()
     call_mount, made = snapshots.call_mount, []
 
@@ -200,15 +200,16 @@ def test_it_is_made_once_if_the_reply_of_the_mount_is_lost(make_cluster, monkeyp
     assert made == os.listdir(bytes(point / ".snapshots")) == [b"first"]
 
 
-def test_it_is_made_without_the_help_of_the_mount(make_cluster, snapshot):
+def test_a_snapshot_is_created_without_the_mounts_control_socket(make_cluster, snapshot):
     point = make_cluster().mount()
     status_file.socket_of(snapshots.directory_at(point).mount).unlink()
     snapshot("create", point, "first")
     assert os.listdir(point / ".snapshots") == ["first"]
 
 
-def test_what_was_cut_off_before_is_not_in_it(make_cluster, snapshot):
-    """The first time in a chunk of the file alone, then in one that a snapshot has."""
+def test_truncated_data_is_not_in_a_later_snapshot(make_cluster, snapshot):
+    """The first truncation is in an unshared chunk, the second in a chunk shared with a
+    snapshot."""
     cluster = make_cluster()
     here, there = cluster.mount("here"), cluster.mount("there")
     with (here / "file").open("wb", buffering=0) as file:
@@ -234,7 +235,9 @@ def test_a_volume_below_a_snapshot_can_be_removed(make_cluster, snapshot, wait_u
     cluster.call("fsck", cluster.directory)
 
 
-def test_it_holds_only_its_own_files_and_status_shows_them(make_cluster, snapshot, wait_until):
+def test_a_snapshot_retains_only_its_own_files_and_status_shows_them(
+    make_cluster, snapshot, wait_until
+):
     cluster = make_cluster()
     cluster.call("volume", "set", cluster.directory, "root", "--trash", "none")
     point = cluster.mount()
@@ -285,7 +288,7 @@ def test_the_hidden_directory_obeys_the_acl_of_its_parent(make_cluster, snapshot
 def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
     directory = make_cluster().mount() / "work"
     directory.mkdir()
-    snapshot("create", directory, "daily-report")  # it is none of the schedule
+    snapshot("create", directory, "daily-report")  # not created by the schedule
     assert "2 hourly and 1 daily" in snapshot("keep", directory, "--hourly", 2, "--daily", 1).stdout
     made = directory / ".snapshots"
     wait_until(lambda: made.exists() and len(os.listdir(made)) == 3)
@@ -293,8 +296,8 @@ def test_a_schedule_begins_at_once(make_cluster, snapshot, wait_until):
     assert "none" in snapshot("keep", directory).stdout
 
 
-def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
-    """Two mounts write in turns. Whoever finds a line in the snapshot finds all before it."""
+def test_a_snapshot_contains_all_earlier_acknowledged_writes(make_cluster, snapshot):
+    """Two mounts write in turn. A snapshot that contains a write contains all earlier writes."""
     cluster = make_cluster(chunkservers=2, replicas=2)
     mounts = [cluster.mount("one"), cluster.mount("two")]
     directory = mounts[0] / "work"
@@ -325,12 +328,12 @@ def test_all_that_was_told_before_is_in_it(make_cluster, snapshot):
         counts = sorted(
             int(text.partition("\n")[0]) for path in found.iterdir() if (text := path.read_text())
         )
-        # There are 14 names, and one of them may have been emptied to be written anew.
+        # There are 14 names, and one file may have been truncated for rewriting.
         missing = {*range(max(0, counts[-1] - 12), counts[-1])} - {*counts}
         assert not missing, (number, counts)
 
 
-def test_an_untar_goes_on_meanwhile(make_cluster, snapshot, tmp_path):
+def test_snapshots_during_an_untar(make_cluster, snapshot, tmp_path):
     cluster = make_cluster()
     directory = cluster.mount() / "work"
     directory.mkdir()
@@ -351,4 +354,5 @@ def test_an_untar_goes_on_meanwhile(make_cluster, snapshot, tmp_path):
     assert (compared.left_only, compared.right_only, compared.diff_files) == ([], [], [])
     for number in range(made):
         for path in (directory / ".snapshots" / str(number)).rglob("*/*"):
-            assert (path.name.encode() * 2_000).startswith(path.read_bytes())  # tar writes pieces
+            # tar writes in pieces
+            assert (path.name.encode() * 2_000).startswith(path.read_bytes())

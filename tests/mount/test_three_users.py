@@ -171,7 +171,7 @@ def run(cluster, seed):
 
 
 @pytest.mark.parametrize("seed", tiers.seeds(1, quick=1))
-def test_each_user_sees_what_the_model_has(make_cluster, seed):
+def test_each_user_sees_what_the_model_predicts(make_cluster, seed):
     workload = run(make_cluster(), seed)
     assert seed or workload.is_thorough(), "the first seed must cover everything"
 

@@ -1,4 +1,4 @@
-"""What was deleted comes back from the trash, on any mount; a full volume empties it first."""
+"""Deleted files are restored from the trash on any mount; a full volume purges its trash first."""
 
 import contextlib
 import json
@@ -22,14 +22,14 @@ MIB = 1 << 20
 
 
 def hours(volume):
-    """The directories of the trash of a volume, the last one first."""
+    """Return the hourly directories in the trash of a volume, the newest first."""
     trash = volume / ".trash"
     return sorted(trash.iterdir(), reverse=True) if trash.exists() else []
 
 
 @pytest.fixture
 def thrown_away(wait_until):
-    """Where something is in the trash of its volume, once the deletion has reached the servers."""
+    """Return a function that waits for a deletion to reach the trash and returns its path there."""
 
     def found(volume, path, *parts):
         def places():
@@ -41,7 +41,7 @@ def thrown_away(wait_until):
     return found
 
 
-def test_a_removed_project_comes_back_by_mv_on_another_mount(make_cluster, thrown_away):
+def test_a_removed_project_is_restored_by_mv_on_another_mount(make_cluster, thrown_away):
     cluster = make_cluster(chunkservers=2, replicas=2)
     here, there = cluster.mount("here"), cluster.mount("there")
     project = here / "home" / "project"
@@ -63,12 +63,12 @@ def test_a_removed_project_comes_back_by_mv_on_another_mount(make_cluster, throw
     assert os.getxattr(project / "small", "user.colour") == b"blue"
 
 
-def test_a_replaced_file_comes_back(make_cluster, thrown_away):
+def test_a_replaced_file_is_in_the_trash(make_cluster, thrown_away):
     point = make_cluster().mount()
     with (point / "report").open("w") as file:
         file.write("the work of a week")
         file.flush()
-        os.fsync(file.fileno())  # what never reached the servers is not in their trash
+        os.fsync(file.fileno())  # only data that reached the servers enters the trash
     (point / "new").write_text("")
     (point / "new").rename(point / "report")
     assert (point / "report").read_text() == ""
@@ -88,7 +88,7 @@ def test_a_full_volume_empties_its_trash_first(make_cluster, tidefs_command, wai
     wait_until(lambda: not hours(team))
 
 
-def test_what_is_moved_back_does_not_push_the_rest_out(make_cluster, thrown_away):
+def test_restoring_by_mv_does_not_purge_the_remaining_files(make_cluster, thrown_away):
     cluster = make_cluster()
     cluster.call("volume", "create", cluster.directory, "team", "--quota", "10MiB")
     team = cluster.mount() / "team"
@@ -116,7 +116,7 @@ def test_full_chunkservers_get_the_space_of_the_trash(embedded):
         subprocess.run(["ls", "-R", point / ".trash"], capture_output=True, check=False)
 
 
-def test_no_trash_when_none_is_wanted(make_cluster, tidefs_command):
+def test_the_trash_can_be_disabled(make_cluster, tidefs_command):
     cluster = make_cluster()
     point = cluster.mount()
     said = tidefs_command("volume", "set", cluster.directory, "root", "--trash", "none").stdout

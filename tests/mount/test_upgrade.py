@@ -1,4 +1,4 @@
-"""From the last release to this one, one machine after the other, while programs use the files."""
+"""A rolling upgrade from the last release to this release, while programs use the files."""
 
 import os
 import re
@@ -21,7 +21,7 @@ from tidefs.tests.released.source import AT_CLUSTER_VERSION_1, LAST_RELEASE, unp
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.slow]
 
 SERVERS = ("chunk-1", "meta-1", "meta-2", "meta-3", "chunk-2", "chunk-3")
-"""In this order each kind meets the other one of both releases."""
+"""In this order, each server role runs together with the other role of both releases."""
 
 
 class Program:
@@ -38,13 +38,13 @@ class Program:
             )
 
     def rounds(self):
-        """How many it has done. None of its calls has failed, and no byte was wrong."""
+        """Return the number of completed rounds, asserting that the program found no error."""
         said = self.log.read_text()
         assert self.process.poll() in (None, 0), said
         return said.count("\n")
 
     def finish(self):
-        """Let it finish its round."""
+        """Let the program finish its round and exit; return the number of rounds."""
         self.process.stdin.close()
         self.process.wait()
         return self.rounds()
@@ -52,7 +52,7 @@ class Program:
 
 @pytest.fixture
 def programs():
-    """Those that run. They are ended after their mounts, for which they may wait."""
+    """The running programs. They are killed after their mounts, on which they may be blocked."""
     running = {}
     yield running
     for program in running.values():
@@ -62,8 +62,10 @@ def programs():
 
 @pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, LAST_RELEASE])
 def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
-    """Clients of both releases use the cluster meanwhile: over TCP, and from its directory. Then it
-    is closed while files are used."""
+    """Clients of both releases use the cluster during the upgrade, over TCP and by its directory.
+
+    Mutual TLS is then enabled while files are in use.
+    """
     last, this = unpack(release, stage / "last"), None
     old, new = (LiveCluster(stage / "cluster", one) for one in (last, this))
     old.up("--metaservers", 3, "--chunkservers", 3)
@@ -139,7 +141,7 @@ def logs(cluster):
 
 
 def write_synced(path):
-    """Write something that is on the servers then."""
+    """Write a file and sync it to the servers."""
     with path.open("wb") as file:
         file.write(b"new")
         file.flush()

@@ -1,4 +1,4 @@
-"""Volumes on real mounts: quotas, df, and what mv(1) and git(1) make of them."""
+"""Volumes on real mounts: quotas, df, and the behaviour of mv(1) and git(1)."""
 
 import errno
 import json
@@ -31,14 +31,14 @@ def used(volume, cluster, name):
 
 
 def run(*arguments, cwd=None):
-    """A program; what it says is in English."""
+    """Run a program with messages in English."""
     environment = {**os.environ, "LC_ALL": "C", "GIT_CONFIG_GLOBAL": "/dev/null"}
     return subprocess.run(
         arguments, capture_output=True, text=True, check=False, cwd=cwd, env=environment
     )
 
 
-def test_a_quota_is_kept_by_all_programs(make_cluster, volume):
+def test_a_quota_is_enforced_for_all_programs(make_cluster, volume):
     cluster = make_cluster()
     volume("create", cluster, "team", "--quota", "10MiB")
     point = cluster.mount()
@@ -73,7 +73,7 @@ def test_a_quota_is_kept_by_all_programs(make_cluster, volume):
     assert used(volume, cluster, "team")["stored_bytes"] >= 5 * MIB
 
 
-def test_git_says_that_the_quota_is_used_up(make_cluster, volume):
+def test_git_reports_an_exceeded_quota(make_cluster, volume):
     cluster = make_cluster()
     volume("create", cluster, "team", "--files", "10")
     team = cluster.mount() / "team"
@@ -113,7 +113,7 @@ def test_volumes_and_quotas_outlive_a_leader(make_cluster, volume):
     assert used(volume, cluster, "team")["stored_bytes"] == 1_000_000
 
 
-def test_the_command(make_cluster, volume, wait_until):
+def test_the_volume_command(make_cluster, volume, wait_until):
     cluster = make_cluster()
     assert volume("create", cluster, "team", "--quota", "1GiB").stdout == (
         "created volume team at /team, 1 GiB at most\n"
@@ -167,7 +167,7 @@ def test_a_volume_is_mounted_by_itself_in_its_mode(make_cluster, volume, tidefs_
     assert os.getxattr(alone, "user.tidefs.mode") == b"strict"
     assert os.statvfs(alone).f_blocks * os.statvfs(alone).f_frsize == 1 << 30
     assert alone.stat().st_ino == (whole / "team").stat().st_ino
-    for number in range(20):  # what the kernel was told of the root, it forgets at once
+    for number in range(20):  # the kernel's cache of the root is invalidated at once
         (whole / "team" / str(number)).mkdir()
         assert len(os.listdir(alone)) == number + 1 == alone.stat().st_size
         assert not (alone / str(number) / "file").exists()

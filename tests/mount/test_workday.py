@@ -1,7 +1,7 @@
-"""A working day with a laptop: its files are taken along, changed without a network, brought back.
+"""A working day with a laptop: its files are hoarded, changed offline and reintegrated.
 
-Two machines are network namespaces. All that is done with TideFS are `tidefs` commands, and the
-same work is done in a local directory. In the end, both trees must be equal.
+The two machines are network namespaces, operated only through `tidefs` commands. The same work is
+done in a local directory, and both trees must be equal at the end.
 """
 
 import contextlib
@@ -27,7 +27,7 @@ FIXED = {
     "GIT_CONFIG_GLOBAL": "/dev/null",
     "GIT_CONFIG_SYSTEM": "/dev/null",
 }
-"""So that commits of the same content have the same names."""
+"""Fixed values, so that commits of the same content have the same ids."""
 
 MAKEFILE = """
 parts := $(sort $(wildcard *.part))
@@ -63,7 +63,7 @@ rm -r notes/older; git add -A; git commit -qm "Throw away"
 
 
 class Machines:
-    """One with all servers, and a laptop."""
+    """A machine with all servers, and a laptop."""
 
     def __init__(self, directory: Path, net: Net) -> None:
         self.directory = directory
@@ -92,7 +92,7 @@ class Machines:
             self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
     def tidefs(self, machine: str, *arguments: object, check: bool = True) -> str:
-        """Run ``tidefs`` on a machine; what it prints."""
+        """Run ``tidefs`` on a machine; return its output."""
         done = subprocess.run(
             self.net.inside(machine, *TIDEFS, *map(str, arguments)),
             env={**os.environ, "XDG_CACHE_HOME": str(self.directory / "cache")},
@@ -116,7 +116,7 @@ class Machines:
         return str(told["connection"]["state"])
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Unmount everything and kill the servers."""
         for machine in ("laptop", "home"):
             self.tidefs(machine, "umount", self.directory / machine, check=False)
         for process in self.processes:
@@ -136,14 +136,14 @@ def machines(tmp_path):
 
 
 def work(directory: Path, script: str) -> None:
-    """Do the same anywhere."""
+    """Run a script in a directory, with a fixed git environment."""
     subprocess.run(
         ["sh", "-ec", script], cwd=directory, env={**os.environ, **FIXED}, check=True, timeout=300
     )
 
 
 def contents(directory: Path) -> dict[str, object]:
-    """What a user finds there. The index of git has the inode numbers of its files."""
+    """Return the contents of a tree, except the git index, which contains inode numbers."""
     found: dict[str, object] = {}
     for path in sorted(directory.rglob("*")):
         name, stat = str(path.relative_to(directory)), path.lstat()

@@ -1,4 +1,4 @@
-"""What a mount changes here first, on a real one: others, kills, and what is left."""
+"""Write-back on a real mount: visibility to other mounts, and the state after kills."""
 
 import os
 import subprocess
@@ -21,7 +21,7 @@ def mode(request):
 
 
 def make_files(directory, count=FILES):
-    """Small ones and some that need a chunk, each with its number; each is renamed once."""
+    """Create inline and chunked files that contain their numbers; each file is renamed once."""
     for number in range(count):
         size = 40_000 if number % 10 == 5 else 100
         temporary = directory / "temporary"
@@ -36,7 +36,7 @@ def check_files(directory, names):
         assert (directory / name).read_bytes() == b"%07d," % number * (size // 8), name
 
 
-def test_another_mount_sees_all_of_it_at_once(make_cluster, mode):
+def test_another_mount_sees_all_buffered_changes_at_once(make_cluster, mode):
     cluster = make_cluster()
     one, two = cluster.mount("one", *mode), cluster.mount("two", *mode)
     (one / "folder").mkdir()
@@ -49,9 +49,11 @@ def test_another_mount_sees_all_of_it_at_once(make_cluster, mode):
         os.unlink(one / "folder" / f"turn{turn}")
 
 
-def test_of_a_client_that_is_killed_a_beginning_is_left(make_cluster, mode):
-    """And all that was there when fsync(2) returned. What is there is whole. (Several at once: what
-    each had for itself is everybody's again when its session has expired.)"""
+def test_a_killed_client_leaves_a_prefix_of_its_changes(make_cluster, mode):
+    """The prefix includes all changes before the last fsync(2), and each file in it is complete.
+
+    Several clients are killed at once. The write leases of each end when its session expires.
+    """
     cluster = make_cluster()
     points = [cluster.mount(f"one{number}", *mode) for number in range(3)]
     working = []
@@ -94,7 +96,7 @@ def start_making_more(directory):
 
 
 def make_more(directory):
-    """Until it is stopped; says when there are 200."""
+    """Create files until killed; print a line after file 200."""
     for number in range(50, 100_000):
         temporary = directory / "temporary"
         size = 40_000 if number % 10 == 5 else 100
@@ -104,7 +106,7 @@ def make_more(directory):
             os.write(1, b"200\n")
 
 
-def test_a_leader_that_is_killed_costs_nothing(make_cluster, mode):
+def test_a_leader_kill_loses_no_changes(make_cluster, mode):
     cluster = make_cluster(metaservers=3)
     point = cluster.mount("mnt", *mode)
     directory = point / "folder"
@@ -120,8 +122,8 @@ def test_a_leader_that_is_killed_costs_nothing(make_cluster, mode):
     check_files(point / "folder", os.listdir(point / "folder"))
 
 
-def test_there_is_space_for_what_was_just_made(make_cluster, mode):
-    """A linker asks for it before it writes."""
+def test_fallocate_and_statvfs_work_on_newly_created_inodes(make_cluster, mode):
+    """A linker allocates space before it writes."""
     directory = make_cluster().mount("here", *mode) / "folder"
     directory.mkdir()
     for number in range(5):
