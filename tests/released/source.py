@@ -2,7 +2,8 @@
 
     python tests/released/source.py COMMIT
 
-makes such an archive from the history of this repository. It has the product without docstrings.
+creates such an archive from the history of this repository. The archive contains the product
+without docstrings.
 """
 
 import ast
@@ -20,20 +21,19 @@ AT_CLUSTER_VERSION_1 = "fe62501"
 """A commit between 0.1 and 0.2. No numbered release has this cluster version as its newest."""
 PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
 
-# Python 3.11.2, which Debian 12 has, knows no filters (tarfile, "Extraction filters").
+# Python 3.11.2, as in Debian 12, has no extraction filters (tarfile, "Extraction filters").
 AS_DATA = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}
 
 
 def unpack(release, directory):
-    """Put the package ``tidefs`` of a release number, or of a commit, into ``directory``, which is
-    then its PYTHONPATH."""
+    """Unpack the ``tidefs`` package of a release number or commit; return its PYTHONPATH."""
     with tarfile.open(DIRECTORY / f"{RELEASES.get(release, release)}.tar.xz") as packed:
         packed.extractall(directory, **AS_DATA)
     return directory
 
 
 def pack(commit):
-    """Make the archive of a release."""
+    """Create the archive of a release."""
     history = ["git", "-C", DIRECTORY.parents[2], "archive", "--prefix=tidefs/", commit, *PRODUCT]
     tree = subprocess.run(history, capture_output=True, check=True).stdout
     DIRECTORY.mkdir(exist_ok=True)
@@ -49,7 +49,7 @@ def pack(commit):
 
 
 def without_docstrings(source):
-    """The same program: each docstring is empty."""
+    """Return the source with each docstring emptied."""
     lines = source.splitlines(keepends=True)
     for node in ast.walk(ast.parse(source)):
         match node:
