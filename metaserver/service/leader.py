@@ -108,7 +108,7 @@ class Leader:
             driver,
             driver.group_clock,
             self.chunks,
-            config.trash // 1000,
+            -(-config.trash // 1000),  # rounded up: 0 would disable the trash
             self.sessions.orphans.wake,
         )
         self.budgets = BudgetRecalls(

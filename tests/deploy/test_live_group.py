@@ -174,7 +174,7 @@ def test_members_are_added_and_removed(group, members, leader, tidefs_command, w
     """Grow from 3 to 5 members, remove the leader and another member, transfer the leadership."""
     refused = tidefs_command("cluster", "add", group.directory, "--count", 1, check=False)
     assert refused.returncode == Exit.USAGE
-    assert "have 3 or 5" in refused.stderr
+    assert "use 3 or 5" in refused.stderr
     assert not (group.directory / "meta-4").exists()
 
     done = tidefs_command("cluster", "add", group.directory)

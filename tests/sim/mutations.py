@@ -114,7 +114,11 @@ GROUP = {"members": 3, "callers": 3, "clients": 0, "applications": 0, "rivals": 
 MUTATIONS: dict[str, Mutation] = {
     "metaserver-replies-early": Mutation(Lies(metaserver=late_below("log/", 0.02))),
     "metaserver-never-syncs": Mutation(Lies(metaserver=late_below("log/", NEVER))),
-    "chunkserver-replies-early": Mutation(Lies(chunkserver=late_below("chunks/", 10.0))),
+    "chunkserver-replies-early": Mutation(
+        Lies(chunkserver=late_below("chunks/", 10.0)),
+        options={"members": 1, "callers": 0, "clients": 1, "applications": 2, "rivals": 0}
+        | {"chunkservers": 1, "replicas": 1, "faults": ("crash_chunkserver",), **NO_LOCKS},
+    ),
     "client-closes-early": Mutation(Lies(close_publishes_late=True)),
     "votes-twice": Mutation(
         patched=patching(Election, "vote_requested", _votes_twice),

@@ -125,7 +125,8 @@ class GroupFaults(Faults):
             self._stop_server(leader, machine=True)
 
     def _crash_after_promise(self) -> None:
-        """Crash a member's machine when it next sends one of the messages in ``BINDING_MESSAGES``."""
+        """Crash a member's machine when it next sends one of the messages in
+        ``BINDING_MESSAGES``."""
         member = self._random.choice(self._cluster.metaservers)
         lease = self._random.choice(BINDING_MESSAGES)
         traps = self._cluster.network.on_sent

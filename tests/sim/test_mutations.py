@@ -1,11 +1,11 @@
-"""The test of the test: products broken on purpose are caught, and the seed is named.
+"""The simulator detects each deliberately broken product of ``mutations.py``.
 
-How each is broken stands in ``mutations.py``. The first seed that is tried here is one that caught
-it when this was written; as the product changes, another one soon after it may have to. To search
-from the start: ``python tests/sim/run.py --seeds 500 --mutation NAME``.
+The search for each mutation starts at a seed that is known to detect it. After a change of the
+product, a later seed may be needed: ``python tests/sim/run.py --seeds 500 --mutation NAME``.
 """
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -82,7 +82,7 @@ CAUGHT_BY = {
 
 
 def violations(mutation, seeds):
-    """What each seed finds wrong, empty for nothing; in one process, and only when asked for."""
+    """Yield the violation of each seed, or an empty string. The seeds run lazily in one process."""
     command = [sys.executable, RUN, "--worker", "--mutation", mutation]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
@@ -97,7 +97,7 @@ def test_each_mutation_has_a_seed():
 
 
 @pytest.mark.parametrize("mutation", sorted(MUTATIONS))
-def test_what_is_to_be_broken_is_still_there(mutation):
+def test_the_patch_of_a_mutation_applies(mutation):
     with MUTATIONS[mutation].patched():
         pass
 
@@ -105,6 +105,8 @@ def test_what_is_to_be_broken_is_still_there(mutation):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutation", sorted(CAUGHT_BY))
-def test_what_is_broken_is_caught(mutation):
+def test_a_mutation_is_caught(mutation):
     first = CAUGHT_BY[mutation]
-    assert any(violations(mutation, range(first, first + SEEDS))), f"{SEEDS} seeds did not notice"
+    found = next(filter(None, violations(mutation, range(first, first + SEEDS))), "")
+    assert found, f"{SEEDS} seeds did not detect the mutation"
+    assert not re.search(r"(Attribute|Import|Name|Type)Error", found), "the mutation is outdated"

@@ -329,7 +329,7 @@ async def test_after_a_reconnect_all_is_confirmed_at_once(autojump_clock, cluste
         await close(other, handle)
         names(cluster)
         await trio.sleep(1)
-        assert names(cluster) == ["Confirm"] or not names(cluster)
+        assert names(cluster) in (["Confirm"], [])
         for number in (0, 1, 2, 4):
             assert await read_file(mount, b"%d" % number) == b"x" * 20_000
         assert names(cluster) == []

@@ -26,7 +26,7 @@ def test_handle_set_matches_builtin_set():
         assert len(found) == len(wanted)
         assert all((handle in found) == (handle in wanted) for handle in range(3_000))
         assert bool(found) == bool(wanted)
-        assert (found.first() or None) == (found.first() if wanted else None)
+        assert found.first() in (wanted or {0})
 
 
 def test_union_and_difference():
