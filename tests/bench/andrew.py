@@ -1,12 +1,13 @@
 """The Andrew benchmark (Howard et al. 1988) in each mode, and on the local disk.
 
-    python tests/bench/andrew.py [--rounds 3] [--modes afs,nfs] [--source FOLDER]
+    python tests/bench/andrew.py [--rounds 3] [--modes afs,nfs] [--source DIRECTORY]
 
-Five phases on a copy of our own tree: its directories are made, its files copied, all of them are
-looked at, all are read, all are compiled. Then looking and reading once more, when all is warm:
-what the compiler made was looked at and read once before.
-Makes a cluster of its own (one metaserver, one chunkserver); needs root. Prints a Markdown table:
-seconds of each phase (the median of the rounds), round trips, and CPU of the servers.
+Five phases run on a copy of the TideFS source tree: create the directories, copy the files, stat
+them, read them, and compile them. The stat and read phases are then repeated with warm caches,
+after one untimed pass that includes the compiler's output.
+
+Starts its own cluster (one metaserver, one chunkserver); needs root. Prints Markdown tables:
+seconds per phase (median of the rounds), round trips, and server CPU time.
 """
 
 import argparse
@@ -33,7 +34,7 @@ PHASES = ("MakeDir", "Copy", "ScanDir", "ReadAll", "Make", "ScanDir again", "Rea
 
 
 class Taken(NamedTuple):
-    """What one phase took."""
+    """The cost of one phase."""
 
     seconds: float
     server_cpu_s: float
@@ -69,7 +70,7 @@ def main() -> None:
 
 
 def _costs(cluster: Stage, point: Path) -> tuple[int, Counter[str]]:
-    """CPU of all servers so far, in ns, and round trips of the mount."""
+    """The cumulative CPU time of all servers, in ns, and the round trips of the mount."""
     pids = [pid for role in ("metaserver", "chunkserver") for pid in cluster.pids(role)]
     told = json.loads(os.getxattr(point, "user.tidefs.stats"))
     return sum(map(cpu_ns, pids)), Counter(told["round_trips"])
@@ -154,7 +155,7 @@ def _tables(found: dict[str, list[dict[str, Taken]]]) -> None:
 
 
 def _trips(trips: Counter[str]) -> str:
-    """The sum, and the kinds that are most of it."""
+    """Format the total and the most frequent request types."""
     kinds = ", ".join(f"{count:,} {name}" for name, count in trips.most_common(4))
     return f"{trips.total():,}" + (f" ({kinds})" if kinds else "")
 

@@ -1,4 +1,4 @@
-"""A backup beside a workload: its time, size and memory, and the time of its restoration.
+"""The time, size and memory of a backup under load, and the time to restore a backup.
 
     python tests/bench/backup.py [FILES]
 
@@ -40,14 +40,15 @@ def synthesize(directory, count):
 
 
 def measure(*words, server=None):
-    """Seconds and CPU seconds of a command, and its and a server's peak of anonymous memory."""
+    """Return a command's elapsed and CPU seconds, and the peak anonymous memory of the command and
+    of a server."""
     began_s, before, peaks = time.monotonic(), os.times(), [0, 0]
     process = subprocess.Popen([*TIDEFS, *map(str, words)], stdout=subprocess.DEVNULL)
     while process.poll() is None:
         try:
             peaks = [*map(max, peaks, (own_bytes(process.pid), own_bytes(server or "self")))]
         except (OSError, StopIteration):
-            continue  # it has just ended
+            continue  # the process has just exited
         time.sleep(0.05)
     if process.returncode:
         raise SystemExit(f"tidefs {words} failed")
@@ -87,7 +88,7 @@ def beside_workload(directory, point):
         f"backup: {took_s:.0f} s ({cpu_s:.0f} s of CPU in the command),"
         f" {(directory / 'backup').stat().st_size / MIB:.0f} MiB, command {own_mib:.0f} MiB,"
         f" metaserver from {idle_mib:.0f} to {server_mib:.0f} MiB\n"
-        f"workload alone: {pace(alone)}; beside the backup: {pace(times_s[len(alone) :])}\n"
+        f"workload alone: {pace(alone)}; during the backup: {pace(times_s[len(alone) :])}\n"
     )
 
 

@@ -1,11 +1,11 @@
-"""How many stats a second a mount answers from the client's cache, when the kernel caches nothing.
+"""The rate of stat calls served from the client's cache, with kernel caching disabled.
 
     python tests/bench/cached_stat.py [--rounds 5] [--files 1000]
 
-Makes a cluster of its own and mounts it with distrusted_mount.py; needs root. Prints a Markdown
-table: stats a second by so many processes in the median of the rounds, and the client's CPU for
-each. The client has one CPU for itself, the processes share the others: left to themselves they
-change places all the time, which costs more than the answers.
+Starts its own cluster and mounts it with distrusted_mount.py; needs root. Prints a Markdown table:
+calls per second by process count (median of the rounds), and client CPU time per call. The client
+is pinned to one CPU and the processes share the others. Without pinning, migrations between CPUs
+cost more than the requests.
 """
 
 import argparse
@@ -59,7 +59,7 @@ def _row(processes: int, names: list[str], pid: int, rounds: int) -> None:
 
 
 def _apart(pid: int, *, first: bool) -> None:
-    """The first CPU for this process, or all others, if there are any."""
+    """Pin the process to the first CPU or to all others, if there are several CPUs."""
     one, *others = sorted(os.sched_getaffinity(0))
     if others:
         os.sched_setaffinity(pid, [one] if first else others)

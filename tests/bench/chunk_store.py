@@ -1,8 +1,9 @@
-"""The chunk store alone, on a real directory: run it as ``python -m
-tidefs.tests.bench.chunk_store``.
+"""The chunk store in isolation, on a real directory.
 
-Prints MB/s for 1 MiB writes and reads, and microseconds for 4 KiB writes, reads and fsyncs, beside
-the same bytes through plain system calls.
+    python -m tidefs.tests.bench.chunk_store
+
+Prints MB/s for 1 MiB writes and reads, and microseconds for 4 KiB writes, reads and fsyncs. Plain
+system calls on the same data are the baseline.
 """
 
 import os
@@ -72,7 +73,7 @@ async def bench_store(directory: str) -> None:
         timed("read 1 MiB", CHUNKS * per_chunk, MIB, read_large)
         timed("read 4 KiB at random", 10_000, SMALL, read_small)
         store.create(100, 1)
-        timed("write 4 KiB, one behind the other", 10_000, SMALL, write_small)
+        timed("write 4 KiB, sequential", 10_000, SMALL, write_small)
         await store.sync(100)
         timed("write 4 KiB over synced bytes", 10_000, SMALL, write_small)
         began = time.perf_counter()
@@ -85,13 +86,13 @@ async def bench_store(directory: str) -> None:
             for worker in range(32):
                 many.start_soon(write_and_sync, store, 200 + worker, small)
         report(
-            "the same, 32 at once in a chunk each",
+            "write 4 KiB and sync, 32 chunks in parallel",
             time.perf_counter() - began,
             32 * SYNCS // 10,
             32 * SYNCS // 10 * SMALL,
         )
         sys.stdout.write(
-            f"{cold} of these were not done, for the page cache did not have the bytes\n"
+            f"{cold} operations were skipped because of page cache misses\n"
         )
         store.stop()
 
@@ -104,7 +105,7 @@ async def write_and_sync(store: Store, handle: int, data: memoryview) -> None:
 
 
 def bench_plain(directory: str) -> None:
-    """The floor: one file, system calls."""
+    """The baseline: system calls on one file."""
     large, small = os.urandom(MIB), os.urandom(SMALL)
     descriptor = os.open(os.path.join(directory, "plain"), os.O_RDWR | os.O_CREAT, 0o600)
     timed("plain: pwrite 1 MiB", 256, MIB, lambda n: os.pwrite(descriptor, large, n * MIB))

@@ -1,10 +1,10 @@
-"""Which process spends how much CPU on one operation: a mounted cluster directory, measured.
+"""The CPU time per operation of each process, on a mounted cluster directory.
 
     python tests/bench/cpu_per_operation.py CLUSTER MOUNTPOINT [--count 1000]
 
-Prints a Markdown table: operations a second, and microseconds of CPU (user + system) per operation
-for the client, the metaserver, and all chunkservers together. Ticks are 10 ms: take a count that
-runs for a second or so.
+Prints a Markdown table: operations per second, and microseconds of CPU (user + system) per
+operation for the client, the metaserver, and all chunkservers together. A clock tick is 10 ms, so
+choose a count that runs for about a second.
 """
 
 import argparse
@@ -45,7 +45,7 @@ def cpu_s(pids: list[int]) -> float:
 
 
 def drop_caches() -> None:
-    """What the kernel keeps of names, attributes and bytes."""
+    """Drop the kernel's dentry, inode and page caches."""
     os.sync()
     Path("/proc/sys/vm/drop_caches").write_text("3\n")
 
@@ -73,7 +73,7 @@ def main() -> None:
     pids = processes(options.cluster)
     count = options.count
     noise = os.urandom(MIB)
-    sys.stdout.write("| operation | a second | client us | metaserver us | chunkservers us |\n")
+    sys.stdout.write("| operation | ops/s | client us | metaserver us | chunkservers us |\n")
     sys.stdout.write("|---|---:|---:|---:|---:|\n")
     with tempfile.TemporaryDirectory(dir=options.point) as top:
 
@@ -109,7 +109,7 @@ def main() -> None:
 
 
 def read(path: str) -> None:
-    """All of a file."""
+    """Read a whole file."""
     with open(path, "rb") as handle:
         handle.read()
 

@@ -1,15 +1,15 @@
-"""Several processes that do one thing again and again for a while, and how often they did it."""
+"""Run an operation repeatedly in several processes, and measure the rate."""
 
 import os
 import time
 from collections.abc import Callable, Iterator
 
 Work = Callable[[int], Iterator[None]]
-"""Gets the number of the process; each step of what it gives is one operation."""
+"""Takes the process number and returns an iterator; each step performs one operation."""
 
 
 def in_shares(processes: int, work: Callable[[int], object]) -> None:
-    """``work(number)`` in ``processes`` forked ones, at once. SystemExit when one fails."""
+    """Run ``work(number)`` in parallel in forked processes. Raises SystemExit if one fails."""
     pids = []
     for number in range(processes):
         pid = os.fork()
@@ -25,9 +25,9 @@ def in_shares(processes: int, work: Callable[[int], object]) -> None:
 
 
 def operations_per_s(processes: int, seconds: float, work: Work) -> float:
-    """The sum over ``processes`` forked ones. SystemExit when one fails."""
+    """The total rate of the forked processes. Raises SystemExit if one fails."""
     pipes = []
-    begin_s = time.monotonic() + 0.1  # when all have been started
+    begin_s = time.monotonic() + 0.1  # allow all processes to start
     for number in range(processes):
         into, out_of = os.pipe()[::-1]
         if not os.fork():

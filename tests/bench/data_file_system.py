@@ -1,8 +1,8 @@
-"""One file in memory behind our own driver, as null_fs.c has it: what the driver alone costs.
+"""One in-memory file, as in null_fs.c, to measure the cost of the FUSE driver alone.
 
     python tests/bench/data_file_system.py MOUNTPOINT SIZE_BYTES DRIVER
 
-Mounts (as root), writes "ready" and serves until it is unmounted.
+Mounts (as root), prints "ready" and serves until it is unmounted.
 """
 
 import os
@@ -27,7 +27,7 @@ HANDLE = 1
 
 
 class DataFileSystem:
-    """What is read and written; the rest of ``FileSystem`` is missing, as nobody asks for it."""
+    """The part of ``FileSystem`` that reads and writes need."""
 
     def __init__(self, size_bytes: int) -> None:
         self.counters = Counters()
@@ -81,7 +81,7 @@ class DataFileSystem:
 
 
 async def serve(point: str, size_bytes: int, name: DriverName) -> None:
-    """Mount, say so, and serve until it is unmounted."""
+    """Mount, print "ready", and serve until unmounted."""
     tune_memory()
     file_system: Any = DataFileSystem(size_bytes)
     driver, _ = open_driver(name, file_system, MountTarget(point, "data", MountOptions()))

@@ -1,11 +1,11 @@
-"""The bytes on the network when a large file is edited, and the time beside that of release 0.2.
+"""The network traffic for edits of a large file, and the time relative to release 0.2.
 
     python tests/bench/delta_transfers.py [--mib 200] [--mode coda]
 
-Runs as root in a network namespace of its own, with one metaserver, one chunkserver, and two mounts
-that use TCP. The bytes are all that cross the loopback interface, in both directions and with
-headers. The mounts of release 0.2 transfer whole files. The exit code is 1 if a small edit takes
-more than 2 MiB in either direction.
+Runs as root in its own network namespace, with one metaserver, one chunkserver, and two mounts that
+use TCP. The traffic includes both directions of the loopback interface, with headers. The mounts of
+release 0.2 transfer whole files. The exit code is 1 if a small edit takes more than 2 MiB in either
+direction.
 """
 
 import argparse
@@ -31,16 +31,16 @@ SEALED = "TIDEFS_BENCH_SEALED"
 
 
 class Cost(NamedTuple):
-    """Of a save, or of the next read on the other mount."""
+    """The cost of a save, or of the next read on the other mount."""
 
     bytes: int
     seconds: float
     cpu_ticks: int
-    """Of the servers, the mounts and this script."""
+    """The total for the servers, the mounts and this script."""
 
 
 class Case(NamedTuple):
-    """``save`` gives the files below a mount point the ``contents``."""
+    """``save`` writes ``contents`` to the files below a mount point."""
 
     name: str
     is_edit: bool
@@ -156,14 +156,14 @@ def _offline(save: Callable[[bytes, Path], None], content: bytes, directory: Pat
 def _save(case: Case, directory: Path) -> None:
     case.save(directory)
     descriptor = os.open(directory, os.O_RDONLY)
-    os.fsync(descriptor)  # sends what is written back
+    os.fsync(descriptor)  # flushes the write-back log
     os.close(descriptor)
 
 
 def _read(case: Case, directory: Path) -> None:
     for name, content in case.contents.items():
         if (directory / name).read_bytes() != content:
-            sys.exit(f"{case.name}: {name} has other bytes on the second mount")
+            sys.exit(f"{case.name}: {name} has different contents on the second mount")
 
 
 def _cost(work: Callable[[], None]) -> Cost:

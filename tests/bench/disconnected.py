@@ -1,14 +1,14 @@
-"""What work without servers costs, and what coming back costs, as Markdown tables.
+"""The cost of offline work and of reconnection, as Markdown tables.
 
     tests/bench/disconnected.py [--quick] [--only untar,git,build,warm,return]
         [--tarball FILE] [--away SECONDS]
 
-- ``untar``, ``git``, ``build``: workloads without servers, and their reintegration, each with and
-  without the optimisations of the log.
-- ``warm``: work in a hoarded tree with and without servers, in turns.
-- ``return``: the round trips of mounts that come back after they were cut off for SECONDS.
+- ``untar``, ``git``, ``build``: offline workloads and their reintegration, each with and without
+  optimisation of the offline log.
+- ``warm``: work in a hoarded tree, alternately connected and offline.
+- ``return``: the round trips of mounts that reconnect after a partition of SECONDS.
 
-It starts clusters on this machine, in a temporary directory, and mounts them as root.
+Starts clusters on this machine, in a temporary directory, and mounts them as root.
 """
 
 import argparse
@@ -25,13 +25,13 @@ from tidefs.tests.bench.table import QUICK, Sizes, library_archive
 
 
 def tell(*cells: str) -> None:
-    """A row of a table."""
+    """Print a table row."""
     sys.stdout.write(f"| {' | '.join(cells)} |\n")
     sys.stdout.flush()
 
 
 def begin(headings: tuple[str, ...], texts: int = 1) -> None:
-    """A table, which has so many columns of text, and then numbers."""
+    """Print the header of a table with ``texts`` text columns followed by numeric columns."""
     sys.stdout.write("\n")
     tell(*headings)
     tell(*["---"] * texts, *["---:"] * (len(headings) - texts))
@@ -39,7 +39,7 @@ def begin(headings: tuple[str, ...], texts: int = 1) -> None:
 
 @contextmanager
 def cluster(directory: Path) -> Iterator[Path]:
-    """One with three copies."""
+    """Run a cluster with three replicas."""
     run(*TIDEFS, "up", directory)
     try:
         yield directory
@@ -48,7 +48,7 @@ def cluster(directory: Path) -> Iterator[Path]:
 
 
 def measure(asked: argparse.Namespace, top: Path) -> None:
-    """All that is asked for."""
+    """Run the selected parts."""
     archive = asked.tarball or library_archive(QUICK if asked.quick else Sizes())
     if names := [name for name in WORKLOADS if name in asked.only]:
         begin(disconnected_work.HEADINGS, 2)
@@ -75,8 +75,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--quick", action="store_true", help="little work: a smoke test")
-    parser.add_argument("--only", default="untar,git,build,warm,return", help="some of the parts")
+    parser.add_argument("--quick", action="store_true", help="small workloads: a smoke test")
+    parser.add_argument("--only", default="untar,git,build,warm,return", help="the parts to run")
     parser.add_argument(
         "--tarball",
         type=Path,

@@ -1,9 +1,9 @@
-"""Coming back after an absence with many cached files.
+"""Reconnection after a partition, with many cached files.
 
-Three mounts have cached the same number of files each. They are cut off: each one is in a network
-namespace of its own, whose packets to the servers go nowhere. Meanwhile nothing changes for the
-first one, some files are changed on the second, and another mount changes files that the third has
-cached. Then the network is back, and all files are looked at, and read.
+Three mounts cache the same number of files each. Each mount runs in its own network namespace,
+whose packets to the servers are then dropped. During the partition nothing changes for the first
+mount, the second changes some files locally, and another mount changes files that the third has
+cached. After the partition heals, each mount stats and reads all its files.
 """
 
 import subprocess
@@ -17,18 +17,18 @@ from pathlib import Path
 from tidefs.tests.bench.disconnected_mount import TIDEFS, Mount, mounted, run
 from tidefs.tests.namespaces import Net
 
-HEADINGS = "changed meanwhile", "until it is connected", "all files looked at", "all files read"
+HEADINGS = "changed while offline", "reconnect", "stat all files", "read all files"
 PER_DIRECTORY = 100
 CHANGED = 100
 PORT = 7000
 OLD, NEW = b"x" * 1_000, b"y" * 1_000
-CHANGES = {"still": "nothing", "here": f"{CHANGED} files here", "there": f"{CHANGED} files there"}
-"""What changes while each machine is away."""
+CHANGES = {"still": "nothing", "here": f"{CHANGED} local files", "there": f"{CHANGED} remote files"}
+"""The changes during each machine's partition."""
 
 
 @contextmanager
 def servers(directory: Path, net: Net) -> Iterator[str]:
-    """A metaserver and three chunkservers on the machine "home"; the address of the first."""
+    """Run a metaserver and three chunkservers on "home"; yield the metaserver's address."""
     addresses = [f"{net.address('home')}:{PORT + number}" for number in range(4)]
     processes = []
     try:
@@ -67,36 +67,36 @@ class Tree:
         ]
 
     def fill(self) -> None:
-        """Make them."""
+        """Create the files."""
         for directory in self._directories:
             directory.mkdir(parents=True)
         for path in sorted(self._files):
             path.write_bytes(OLD)
 
     def change(self) -> None:
-        """Change some, in as many directories as possible."""
+        """Change some files, in as many directories as possible."""
         for path in self._files[:CHANGED]:
             path.write_bytes(NEW)
 
     def is_changed(self) -> bool:
-        """Whether that is seen."""
+        """Whether the changes are visible."""
         return all(path.read_bytes() == NEW for path in self._files[:CHANGED])
 
     def look(self) -> None:
-        """At the attributes of all, as ``find -size`` does."""
+        """Stat all files, as ``find -size`` does."""
         for path in self.top.rglob("*"):
             if path.is_file() and path.stat().st_size != len(OLD):
                 raise SystemExit(f"{path} has a wrong size")
 
     def read(self, changed: int) -> None:
-        """Read all. So many must have been changed."""
+        """Read all files, and check that ``changed`` of them have the new contents."""
         found = [path.read_bytes() for path in self._files]
         if (found.count(NEW), found.count(OLD)) != (changed, len(found) - changed):
             raise SystemExit(f"{self.top}: {found.count(NEW)} of {len(found)} files are changed")
 
 
 def come_back(mount: Mount, tree: Tree, net: Net, machine: str) -> Iterator[str]:
-    """The round trips and KiB since the return, after each step."""
+    """Yield the round trips and KiB since the partition healed, after each step."""
     mount.wait_for("disconnected")
     bytes_before, trips_before = mount.bytes, mount.round_trips
     net.heal(machine, "home")
@@ -108,7 +108,7 @@ def come_back(mount: Mount, tree: Tree, net: Net, machine: str) -> Iterator[str]
 
 
 def rows(directory: Path, count: int, away_s: float) -> Iterator[list[str]]:
-    """``count``: so many files has each mount; it is cut off for ``away_s``."""
+    """Yield the table rows. Each mount has ``count`` files and is partitioned for ``away_s``."""
     with ExitStack() as stack:
         net = stack.enter_context(Net(["home", *CHANGES]))
         source = stack.enter_context(servers(directory, net))
@@ -116,12 +116,13 @@ def rows(directory: Path, count: int, away_s: float) -> Iterator[list[str]]:
         other = stack.enter_context(mounted(source, directory / "other", "strict", inside=home))
 
         def leave(machine: str) -> tuple[Mount, float]:
-            """Fill a mount, and cut it off; when that was."""
+            """Populate and partition a mount; return the mount and the start time of the
+            partition."""
             inside = net.inside(machine)
             mount = stack.enter_context(mounted(source, directory / machine, inside=inside))
             tree = Tree(mount.point / machine, count)
             tree.top.mkdir()
-            mount.disconnect()  # files are made in less time then
+            mount.disconnect()  # creating files is faster offline
             tree.fill()
             mount.reconnect()
             tree.look()
@@ -139,4 +140,4 @@ def rows(directory: Path, count: int, away_s: float) -> Iterator[list[str]]:
             tree = Tree(mount.point / machine, count)
             yield [CHANGES[machine], *come_back(mount, tree, net, machine)]
         if not Tree(other.point / "here", count).is_changed():
-            raise SystemExit("the servers do not have what was changed here")
+            raise SystemExit("the servers do not have the local changes")

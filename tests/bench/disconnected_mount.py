@@ -1,6 +1,6 @@
-"""A mount that counts the bytes of its connections, for benchmarks of work without servers.
+"""A mount that counts its network traffic, for benchmarks of offline work.
 
-Run as a program, this is the process of such a mount.
+Run as a program, this module is the client process of such a mount.
 """
 
 import argparse
@@ -35,17 +35,17 @@ def run(*words: str | Path, **options: Any) -> str:
 
 
 def run_json(*words: str | Path) -> Any:
-    """The answer of a ``tidefs`` command."""
+    """The JSON output of a ``tidefs`` command."""
     return json.loads(run(*TIDEFS, *words, "--json"))
 
 
 def unpack(archive: Path, directory: Path) -> None:
-    """The source in Python of a tree."""
+    """Extract the Python files of an archive."""
     run("tar", "-xf", archive, "-C", directory, "--wildcards", "*.py")
 
 
 class Mount:
-    """A mount, and what it has cost."""
+    """A mount and its traffic counters."""
 
     def __init__(self, directory: Path) -> None:
         self.point = directory / "point"
@@ -54,7 +54,7 @@ class Mount:
 
     @property
     def bytes(self) -> int:
-        """Sent and received."""
+        """Bytes sent and received."""
         return int.from_bytes(self._counts.read_bytes(), "little")
 
     @property
@@ -71,15 +71,15 @@ class Mount:
             threading.Event().wait(0.1)
 
     def disconnect(self) -> Any:
-        """The status."""
+        """Disconnect, and return the status."""
         return run_json("disconnect", self.point)
 
     def reconnect(self) -> float:
-        """Return when the servers have everything; the seconds for which it was being sent."""
+        """Reconnect and wait for reintegration; return its duration in seconds."""
         known = len(self._log.read_text())
         told = run_json("reconnect", self.point)
         if told["new_conflicts"]:
-            raise SystemExit(f"conflicts with nobody: {told['new_conflicts'][:3]}")
+            raise SystemExit(f"unexpected conflicts: {told['new_conflicts'][:3]}")
         lines = self._log.read_text()[known:].splitlines()
         began, ended = (
             max((_time_of(line) for line in lines if text in line), default=0.0)
@@ -102,8 +102,7 @@ def mounted(
     optimises: bool = True,
     inside: Sequence[str] = (),
 ) -> Iterator[Mount]:
-    """Mount on ``directory/point``. ``inside``: the command that runs another one on its
-    machine."""
+    """Mount on ``directory/point``. ``inside`` is the command prefix that selects the machine."""
     point, counts = directory / "point", directory / "counts"
     point.mkdir(parents=True)
     environment = {**os.environ, "XDG_CACHE_HOME": str(directory / "cache")}
@@ -129,7 +128,7 @@ def mounted(
 
 
 def serve(counts: Path, *, optimises: bool, words: list[str]) -> None:
-    """Run a mount in this process, which counts its bytes, and writes them to a file."""
+    """Run a mount in this process, and write its traffic in bytes to the file ``counts``."""
     defaults = offline_log.OfflineLog.__init__.__kwdefaults__
     defaults["optimises"] = optimises
     descriptor = os.open(counts, os.O_CREAT | os.O_RDWR)

@@ -1,6 +1,6 @@
-"""Work in a hoarded tree, with and without servers in turns.
+"""Work in a hoarded tree, alternately connected and offline.
 
-A ratio above 1 means that it is faster without.
+A ratio above 1 means that the work is faster offline.
 """
 
 import statistics
@@ -22,7 +22,7 @@ def edit(top: Path) -> None:
 
 
 def create(top: Path) -> None:
-    """Make small files, and remove them."""
+    """Create small files, and remove them."""
     directory = top / "created"
     directory.mkdir()
     for number in range(200):
@@ -36,14 +36,14 @@ WARM: dict[str, Callable[[Path], object]] = {
     "edit 5 % of the files": edit,
     "create and remove 200 files": create,
 }
-"""What people do all day in a tree that they have used before."""
+"""Everyday operations in a tree that is already cached."""
 
 
 def rows(mount: Mount, archive: Path, rounds: int) -> Iterator[list[str]]:
-    """Seconds with and without servers, the median of several rounds, and their ratio."""
+    """Yield the seconds connected and offline (median of the rounds), and their ratio."""
     top = mount.point / "tree"
     top.mkdir()
-    mount.disconnect()  # it is unpacked in less time then
+    mount.disconnect()  # unpacking is faster offline
     unpack(archive, top)
     mount.reconnect()
     run(*TIDEFS, "hoard", "add", top, "--recursive")
@@ -54,7 +54,7 @@ def rows(mount: Mount, archive: Path, rounds: int) -> Iterator[list[str]]:
             if not connected:
                 mount.disconnect()
             for name, work in WARM.items():
-                work(top) if name.endswith("all files") else None  # the kernel has it as well then
+                work(top) if name.endswith("all files") else None  # warm the kernel's cache
                 began = time.perf_counter()
                 work(top)
                 took.setdefault((name, connected), []).append(time.perf_counter() - began)
@@ -63,6 +63,6 @@ def rows(mount: Mount, archive: Path, rounds: int) -> Iterator[list[str]]:
         name: [statistics.median(took[name, connected]) for connected in (True, False)]
         for name in WARM
     }
-    found["all of it"] = [sum(seconds) for seconds in zip(*found.values(), strict=True)]
+    found["total"] = [sum(seconds) for seconds in zip(*found.values(), strict=True)]
     for name, (there, here) in found.items():
         yield [name, f"{there:.2f}", f"{here:.2f}", f"{there / here:.2f}"]

@@ -1,4 +1,4 @@
-"""Workloads without servers, and what it costs to send their logs.
+"""Offline workloads, and the cost of their reintegration.
 
 The columns are those of Kistler and Satyanarayanan (1992, table 1).
 """
@@ -16,7 +16,7 @@ HEADINGS = "workload", "log", "elapsed s", "reintegration s", "records", "MiB", 
 
 
 class Size(NamedTuple):
-    """How much work it is. ``archive``: a source tree."""
+    """The size of a workload. ``archive`` contains a source tree."""
 
     archive: Path
     is_quick: bool
@@ -50,7 +50,7 @@ def git(directory: Path, size: Size) -> None:
 
 
 def build(directory: Path, size: Size) -> None:
-    """What a compiler writes, and the clean builds that follow."""
+    """Simulate the file operations of a compiler in three clean builds."""
     count = 30 if size.is_quick else 200
     for _ in range(3):
         objects = directory / "objects"
@@ -72,7 +72,7 @@ WORKLOADS: dict[str, Callable[[Path, Size], None]] = {"untar": untar, "git": git
 
 
 def row(mount: Mount, name: str, size: Size) -> list[str]:
-    """A workload without servers, and its reintegration."""
+    """Measure an offline workload and its reintegration."""
     directory = Path(tempfile.mkdtemp(dir=mount.point))
     mount.disconnect()
     began = time.perf_counter()

@@ -1,8 +1,8 @@
-"""A real mount whose kernel believes nothing, and whose client believes what it knows for an hour.
+"""A real mount with kernel caching disabled and a time to live of one hour in the client.
 
     python tests/bench/distrusted_mount.py ADDRESS MOUNTPOINT
 
-Each stat comes to the client, and none goes on to a server. Writes "ready" when it is mounted, and
+Every stat reaches the client, and none reaches a server. Prints "ready" when it is mounted, and
 serves until it is unmounted.
 """
 
@@ -26,9 +26,9 @@ HOUR_MS = 3_600_000
 
 
 async def serve(address: str, point: str) -> None:
-    """Mount, say so, and serve until it is unmounted."""
+    """Mount, print "ready", and serve until unmounted."""
     tune_memory()
-    setattr(Cached, "trust_ms", lambda cached, now_ns: 0)  # noqa: B010 - what the kernel is told
+    setattr(Cached, "trust_ms", lambda cached, now_ns: 0)  # noqa: B010 - the kernel's TTL
     trust = Validity(ValidityBasis.UNTIL, HOUR_MS, HOUR_MS)
     mode = mode_named(DEFAULT_MODE)._replace(entries=trust, attributes=trust)
     options = MountOptions(mode=mode, driver=DriverName.KERNEL)

@@ -1,12 +1,12 @@
-"""Our driver beside pyfuse3, on one cluster, in one run.
+"""Compare the built-in FUSE driver with pyfuse3, on one cluster and in one run.
 
     python tests/bench/driver_ratio.py [--rounds 5] [--count 2000] [--mode strict]
 
-Makes a cluster of its own (one metaserver, one chunkserver), mounts it by each driver, and measures
-them in turn; needs root. Prints a Markdown table: the median of the rounds for each driver, and the
-median of the ratios, which is above 1 where ours is better. CPU is that of the client process. Four
-processes work at once where it is not said otherwise: of one alone, most of the CPU goes into
-waking and being woken, which no driver can help.
+Starts its own cluster (one metaserver, one chunkserver), mounts it with each driver, and measures
+the mounts alternately; needs root. Prints a Markdown table: the median of the rounds for each
+driver, and the median ratio, which is above 1 where the built-in driver is better. CPU time is that
+of the client process. Four processes run in parallel unless stated otherwise: with one process,
+most CPU time is spent on wake-ups, which no driver can avoid.
 """
 
 import argparse
@@ -39,7 +39,7 @@ class Place(NamedTuple):
 
 
 class Case(NamedTuple):
-    """What is measured. ``less_is_better``: it is a cost."""
+    """One measurement. ``less_is_better`` is true for a cost."""
 
     name: str
     unit: str
@@ -49,13 +49,13 @@ class Case(NamedTuple):
 
 CASES = (
     Case("create and close", "client us", True, 2.0),
-    Case("create and close", "a second", False, 1.0),
+    Case("create and close", "ops/s", False, 1.0),
     Case("stat, not cached by the kernel", "client us", True, 2.0),
-    Case("stat, not cached by the kernel", "a second", False, 1.0),
-    Case("the same, one process", "client us", True, 1.0),
+    Case("stat, not cached by the kernel", "ops/s", False, 1.0),
+    Case("stat, not cached by the kernel, one process", "client us", True, 1.0),
     Case("readdir with attributes, 10,000, one process", "entries/s", False, 3.0),
     Case("readdir with attributes, 10,000, one process", "client us", True, 3.0),
-    Case("the same again, known to the kernel", "entries/s", False, 2.0),
+    Case("readdir with attributes, cached by the kernel", "entries/s", False, 2.0),
     Case("4 KiB random reads, O_DIRECT", "reads/s", False, 2.0),
 )
 
@@ -65,11 +65,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--count", type=int, default=2000)
-    parser.add_argument("--mode", default="", help="of the mounts; else the default")
+    parser.add_argument("--mode", default="", help="the consistency mode of the mounts")
     options = parser.parse_args()
     Stage.mode = options.mode
     with stage(1, 1) as cluster:
-        first = cluster.mount("first")  # neither of the two knows more of these than the other
+        first = cluster.mount("first")  # a third mount, so that both drivers start with cold caches
         _prepare(first)
         cluster.umount(first)
         places = {}
@@ -84,7 +84,7 @@ def main() -> None:
 
 
 def _prepare(point: Path) -> None:
-    """A file that fits into the client's memory, and a large directory."""
+    """Create a file that fits into the client's memory, and a large directory."""
     (point / "file").write_bytes(os.urandom(FILE_MIB * MIB))
     (point / "many").mkdir()
     for number in range(ENTRIES):
@@ -98,7 +98,7 @@ def _measure(place: Place, number: int, count: int) -> list[float]:
     paths = [f"{top}/{index}" for index in range(count)]
     create_us, create_s = _cpu_us(place, count, lambda: _share(paths, _create))
     _forget_names()
-    _stat(paths)  # so that the client knows them all, and trusts what it knows
+    _stat(paths)  # populate the client's cache with valid entries
     _forget_names()
     stat_us, stat_s = _cpu_us(place, count, lambda: _share(paths, _stat))
     _forget_names()
@@ -115,7 +115,7 @@ def _measure(place: Place, number: int, count: int) -> list[float]:
 
 
 def _cpu_us(place: Place, count: int, work: Callable[[], object]) -> tuple[float, float]:
-    """Microseconds of the client's CPU for each of ``count``, and seconds in all."""
+    """Return the client's CPU microseconds per operation, and the elapsed seconds."""
     before = cpu_ns(place.pid)
     began = time.perf_counter()
     work()
@@ -124,7 +124,7 @@ def _cpu_us(place: Place, count: int, work: Callable[[], object]) -> tuple[float
 
 
 def _forget_names() -> None:
-    """The kernel's names and attributes."""
+    """Drop the kernel's dentry and inode caches."""
     Path("/proc/sys/vm/drop_caches").write_text("2\n")
 
 
@@ -150,7 +150,7 @@ def _list(directory: Path) -> None:
 
 
 def _read_directly(path: Path) -> float:
-    """Reads a second, after the client has it all in its memory."""
+    """Reads per second, with the whole file in the client's cache."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECT)
     buffer = mmap.mmap(-1, MIB)
     for offset in range(0, FILE_MIB * MIB, MIB):
@@ -170,7 +170,7 @@ def _read_directly(path: Path) -> float:
 
 
 def _table(found: dict[str, list[list[float]]]) -> None:
-    sys.stdout.write(f"| case | unit | {' | '.join(DRIVERS)} | ratio | aim |\n")
+    sys.stdout.write(f"| case | unit | {' | '.join(DRIVERS)} | ratio | target |\n")
     sys.stdout.write("|---|---|---:|---:|---:|---:|\n")
     for index, case in enumerate(CASES):
         ours, theirs = ([figures[index] for figures in found[driver]] for driver in DRIVERS)

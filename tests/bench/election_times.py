@@ -1,30 +1,40 @@
-"""How long a group is without a leader after a crash: Figure 16 of the Raft paper, simulated.
+"""The time without a leader after a crash: Figure 16 of the Raft paper, simulated.
 
     python tests/bench/election_times.py [--plain] [--trials 1000] [--seed 1] [--range 12-24 ...]
 
-The paper (section 9.3) crashes the leader of five servers, with a broadcast time of some 15 ms, at
-a random moment within a heartbeat interval (half the shortest election time-out) behind a heartbeat
-that all get at the same time, and measures until there is another leader. Logs differ in length, so
-that not everybody can be elected. It shows two things. Above: with time-outs that do not differ
-(150-150 ms) it takes longer than 10 s, for votes are split again and again; 5 ms of randomness
-bring the median to 287 ms, and 50 ms the worst of 1,000 trials to 513 ms. Below: shorter time-outs
-are quicker, down to 12-24 ms (35 ms on average, 152 ms at worst), which come near the broadcast
-time.
+The paper (section 9.3) uses five servers with a broadcast time of about 15 ms. The leader sends a
+heartbeat to all followers simultaneously, and crashes at a random time within the heartbeat
+interval (half the minimum election timeout). The logs differ in length, so some servers cannot be
+elected. The figure shows the time until a new leader is elected:
 
-Here the same is done with the pure core in virtual time; a message takes 7 to 8 ms (a round trip
-15), a sync nothing. Three things differ from the paper's algorithm: the core asks before it stands
-(pre-vote), a leader that hears no majority within the shortest time-out steps down (check-quorum),
-and who has just heard a leader gives no vote. They cannot be turned off; ``--plain`` takes them out
-of the core's source, as the tests of the tests do, for the algorithm of the paper.
+- Upper graph: without randomness (150-150 ms), repeated split votes make elections take over 10 s.
+  A range of 5 ms reduces the median to 287 ms, and 50 ms reduces the worst of 1,000 trials to 513
+  ms.
+- Lower graph: shorter timeouts are faster, down to 12-24 ms (mean 35 ms, worst 152 ms), which is
+  close to the broadcast time.
 
-What it finds (seed 1; median and worst, ms): plain, 150-150 never ends, 150-155 has 1,236 and
-9,428, 150-175 has 170 and 955, 150-200 has 164 and 817, 12-24 has 68 and 285. The shape is the
-paper's; narrow ranges do worse, for a request for votes is 7 ms on its way, in which others stand
-too, while the paper's 15 ms were perhaps mostly syncs (``--latency 0.5-1.5`` has 121 ms for
-150-155). With pre-vote a lost round costs a round trip and no time-out, so that hardly any
-randomness is needed: 150-150 has 160 and 803, 150-155 153 and 498, 150-200 166 and 391, 150-300 197
-and 442, 25-50 65 and 133. In exchange 12-24 cannot be: no leader hears a majority within less than
-a round trip.
+This script repeats the experiment with the pure core in virtual time. A message takes 7 to 8 ms (a
+round trip 15 ms), and a sync takes no time. The core differs from the paper's algorithm in three
+ways: it uses pre-vote; a leader steps down if no majority responds within the minimum timeout
+(check-quorum); and a member refuses votes shortly after a message from a leader. These features
+have no switch, so ``--plain`` removes them from the source, as the mutation tests do.
+
+Results for seed 1 (median / worst, in ms):
+
+    timeout   --plain         with pre-vote
+    150-150   no leader       160 / 803
+    150-155   1,236 / 9,428   153 / 498
+    150-175   170 / 955
+    150-200   164 / 817       166 / 391
+    150-300                   197 / 442
+    25-50                     65 / 133
+    12-24     68 / 285        no stable leader
+
+The plain results have the shape of the paper's. Narrow ranges are worse, because other members
+become candidates during the 7 ms that a vote request is in flight; the paper's 15 ms may have been
+mostly syncs (``--latency 0.5-1.5`` gives 121 ms for 150-155). With pre-vote, a failed round costs a
+round trip instead of a timeout, so little randomness is needed. However, 12-24 is unusable, because
+a majority cannot respond in less than a round trip.
 """
 
 import argparse
@@ -50,7 +60,7 @@ LATENCY_MS = "7-8"
 GIVE_UP_MS = 10_000
 HOPELESS_WIDTH_MS = 1
 HOPELESS_TRIALS = 100
-"""So many trials when time-outs are hardly random, for they take long; the paper does so too."""
+"""Trials with almost no randomness are slow, so fewer are run, as in the paper."""
 
 PLAIN = (
     Mutation(
@@ -70,24 +80,24 @@ PLAIN = (
         "return False",
     ),
 )
-"""Neither pre-vote, nor check-quorum, nor votes refused for a leader's sake."""
+"""Removes pre-vote, check-quorum, and the refusal of votes while a leader is active."""
 
 
 class Between(NamedTuple):
-    """Drawn evenly from this range."""
+    """The range of a uniform distribution."""
 
     least_ms: float
     most_ms: float
 
     @classmethod
     def parse(cls, said: str) -> "Between":
-        """``7-8``, ``0.5-1``."""
+        """Parse a range such as ``7-8`` or ``0.5-1``."""
         least, _, most = said.partition("-")
         return cls(float(least), float(most))
 
 
 class TimeOuts(NamedTuple):
-    """Drawn evenly from this range."""
+    """The range of uniformly distributed election timeouts."""
 
     least_ms: int
     most_ms: int
@@ -97,14 +107,14 @@ class TimeOuts(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """What is measured."""
+    """The core under test, and the network latency."""
 
     make: Callable[[Begin], Core]
     latency: Between
 
 
 def time_outs(said: str) -> TimeOuts:
-    """``150-300``."""
+    """Parse a range such as ``150-300``."""
     least, _, most = said.partition("-")
     found = TimeOuts(int(least), int(most))
     if not 0 < found.least_ms <= found.most_ms <= 2 * found.least_ms:
@@ -113,7 +123,7 @@ def time_outs(said: str) -> TimeOuts:
 
 
 def group(wanted: TimeOuts, dice: random.Random, setting: Setting) -> World:
-    """Five members whose logs are of different lengths for ever, the last one's the longest."""
+    """Five members whose logs always differ in length; the last member has the longest."""
     least_ns, width_ns = wanted.least_ms * MS, (wanted.most_ms - wanted.least_ms) * MS
     timing = Timing(least_ns // 2, least_ns, drift_parts=100, drift_ns=1)
     fast_ns, slow_ns = (int(ms * MS) for ms in setting.latency)
@@ -133,16 +143,16 @@ def group(wanted: TimeOuts, dice: random.Random, setting: Setting) -> World:
 
 
 def makes_logs_equal(envelope: Envelope) -> bool:
-    """Appends are lost: some followers cannot be elected, as in the paper."""
+    """Select Appends to be dropped, so that some followers cannot be elected, as in the paper."""
     return isinstance(envelope.message, Append)
 
 
 def trial(wanted: TimeOuts, dice: random.Random, setting: Setting) -> float:
-    """Milliseconds from the crash of the leader to the next; NaN: it could not go on leading."""
+    """Milliseconds from the crash to the next leader; NaN if the leader stepped down first."""
     world = group(wanted, dice, setting)
     leader = world[LEADER]
     elect(world, leader)
-    # Some heartbeats, so that all is quiet; the last one goes to all at the same moment.
+    # Reach a steady state. The last heartbeat is sent to all followers simultaneously.
     for _ in range(3):
         heartbeat_ns = world.due_ns(leader)
         assert heartbeat_ns is not None
@@ -157,23 +167,23 @@ def trial(wanted: TimeOuts, dice: random.Random, setting: Setting) -> float:
 
 
 def elect(world: World, leader: Server) -> None:
-    """Only this one loses patience, and all hear of it before they look at their clocks."""
+    """Elect ``leader``: expire only its timer, and deliver its messages before other ticks."""
     world.now_ns = world.due_ns(leader) or 0
     leader.tick()
     while (packet := world.network.first()) and (not leader.leads or world.network.flying(LEADER)):
         world.now_ns = max(world.now_ns, packet.due_ns)
         world.deliver(packet)
-    assert leader.leads, "who has the longest log is elected"
+    assert leader.leads, "the member with the longest log must be elected"
 
 
 def row(wanted: TimeOuts, trials: int, seed: int, setting: Setting) -> str:
-    """The line of a table."""
+    """Run the trials for one range, and return the table row."""
     hopeless = wanted.most_ms - wanted.least_ms <= HOPELESS_WIDTH_MS
     count = min(trials, HOPELESS_TRIALS) if hopeless else trials
     dice = random.Random(f"{seed} {wanted}")
     took = sorted(trial(wanted, dice, setting) for _ in range(count))
     if any(math.isnan(ms) for ms in took):
-        return f"| {wanted} | no leader hears a majority in time | | | | | {count} |\n"
+        return f"| {wanted} | no majority responds in time | | | | | {count} |\n"
     cells = [took[count // 10], statistics.median(took), took[count * 9 // 10], took[-1]]
     never = sum(ms >= GIVE_UP_MS for ms in took)
     figures = " | ".join("> 10,000" if ms >= GIVE_UP_MS else f"{ms:,.0f}" for ms in cells)
@@ -183,7 +193,7 @@ def row(wanted: TimeOuts, trials: int, seed: int, setting: Setting) -> str:
 def table(title: str, ranges: Sequence[TimeOuts], trials: int, seed: int, setting: Setting) -> None:
     """Print one of the figure's two graphs, a line for each range."""
     sys.stdout.write(f"\n{title}\n\n")
-    sys.stdout.write("| time-out ms | p10 ms | median ms | p90 ms | max ms | never | trials |\n")
+    sys.stdout.write("| timeout ms | p10 ms | median ms | p90 ms | max ms | never | trials |\n")
     sys.stdout.write("|---|---:|---:|---:|---:|---:|---:|\n")
     for wanted in ranges:
         sys.stdout.write(row(wanted, trials, seed, setting))
@@ -191,22 +201,22 @@ def table(title: str, ranges: Sequence[TimeOuts], trials: int, seed: int, settin
 
 
 def main() -> None:
-    """Both graphs, or the ranges that are asked for."""
+    """Print both graphs, or the requested ranges."""
     assert __doc__
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--trials", type=int, default=1000, help="for each range (default 1000)")
-    parser.add_argument("--seed", type=int, default=1, help="the same one, the same table")
+    parser.add_argument("--trials", type=int, default=1000, help="trials per range (default 1000)")
+    parser.add_argument("--seed", type=int, default=1, help="equal seeds give equal tables")
     parser.add_argument("--range", action="append", metavar="A-B", help="milliseconds; repeatable")
     parser.add_argument(
         "--plain", action="store_true", help="without pre-vote and check-quorum, as in the paper"
     )
-    parser.add_argument("--latency", default=LATENCY_MS, help="of a message, ms (default 7-8)")
+    parser.add_argument("--latency", default=LATENCY_MS, help="one-way latency, ms (default 7-8)")
     options = parser.parse_args()
     make = mutant("plain", *PLAIN) if options.plain else Member
     setting = Setting(make, Between.parse(options.latency))
-    graphs = {"Randomness": UPPER, "Shorter time-outs": LOWER}
+    graphs = {"Randomness": UPPER, "Shorter timeouts": LOWER}
     if options.range:
         graphs = {"Time without a leader": options.range}
     for title, ranges in graphs.items():

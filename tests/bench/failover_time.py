@@ -1,10 +1,10 @@
-"""How long a mount stands still when the leader is killed: the distribution over many kills.
+"""How long a mount stalls when the leader is killed: the distribution over many kills.
 
     python tests/bench/failover_time.py [--kills 50]
 
-On a group of three, with a real mount. One program creates and looks up names on it without a
-pause, another one kills the leader (kill -9) and starts it again. The time without service is the
-longest gap between two answers that begins at the kill, as that program sees it.
+Uses three metaservers and a real mount. One thread creates and removes a file continuously, while
+another kills the leader (kill -9) and restarts it. The outage is the longest gap between two
+replies that the first thread observes after the kill.
 """
 
 import argparse
@@ -27,7 +27,7 @@ LOOK_S = 2.5
 
 
 class Prober(threading.Thread):
-    """Makes and removes a file without a pause, and notes when each call returned."""
+    """Creates and removes a file continuously, and records when each call returns."""
 
     def __init__(self, point: Path) -> None:
         super().__init__()
@@ -47,12 +47,12 @@ class Prober(threading.Thread):
             self.failure = f"an application saw {error}"
 
     def stop(self) -> None:
-        """Wait for its end."""
+        """Stop the thread and wait for it."""
         self._stop_asked.set()
         self.join()
 
     def longest_gap(self, since: float, until: float) -> float:
-        """Between two answers, of those gaps that end in that time."""
+        """The longest gap between two replies that ends within the given interval."""
         answers = [at for at in list(self.answers) if at <= until]
         first = next((n for n, at in enumerate(answers) if at >= since), len(answers))
         near = answers[max(0, first - 1) :]
@@ -71,7 +71,7 @@ def leader(directory: Path) -> tuple[str, int]:
 
 
 def rest(seconds: float) -> None:
-    """Let time pass."""
+    """Sleep."""
     threading.Event().wait(seconds)
 
 
@@ -104,7 +104,7 @@ def measure(directory: Path, point: Path, kills: int) -> list[float]:
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -116,7 +116,7 @@ def main() -> int:
         gaps = sorted(measure(Path(name) / "cluster", point, options.kills))
     ms = [gap * 1000 for gap in gaps]
     sys.stdout.write(
-        f"{len(ms)} kills of the leader: without service for {ms[0]:.0f} ms at best,"
+        f"{len(ms)} kills of the leader: unavailable for {ms[0]:.0f} ms at best,"
         f" median {statistics.median(ms):.0f} ms, 90 % below {ms[int(len(ms) * 0.9)]:.0f} ms,"
         f" worst {ms[-1]:.0f} ms\n"
     )

@@ -1,10 +1,10 @@
-"""Three metaservers beside one, in one run: changes a second, and syncs of the log for each.
+"""Compare three metaservers with one: mutations per second, and log syncs per mutation.
 
     python tests/bench/group.py [--seconds 3] [--rounds 3]
 
-Callers create empty files over the RPC protocol, each in a slot of its own, one call at a time;
-first one caller, then sixteen. Groups of one and of three take turns. Each figure is the median
-of the rounds; a sync is an fdatasync of the leader's operation log, counted by the leader.
+Callers create empty files over the RPC protocol, each in its own slot and one call at a time: first
+one caller, then sixteen. The two groups are measured alternately. Each figure is the median of the
+rounds. A sync is an fdatasync of the leader's operation log, counted by the leader.
 """
 
 import argparse
@@ -38,7 +38,7 @@ SYNCS = "log_syncs_total"
 
 
 class Measured(NamedTuple):
-    """One stretch of work."""
+    """The result of one measurement."""
 
     per_second: float
     syncs_per_change: float
@@ -46,7 +46,7 @@ class Measured(NamedTuple):
 
 @contextlib.contextmanager
 def group(directory: Path, metaservers: int) -> Iterator[str]:
-    """A running cluster; the address of its leader."""
+    """Run a cluster, and yield the address of its leader."""
     up = [*TIDEFS, "up", str(directory), "--metaservers", str(metaservers)]
     subprocess.run([*up, "--chunkservers", "1", "--replicas", "1"], check=True, capture_output=True)
     try:
@@ -64,7 +64,7 @@ def leader_address(directory: Path) -> str:
 
 
 class Creator:
-    """One session on the leader, and the directory that its files go to."""
+    """One session on the leader, and the directory in which it creates files."""
 
     def __init__(self, peer: Peer, session: int, directory: int) -> None:
         self.peer = peer
@@ -73,10 +73,10 @@ class Creator:
         self._sequences = [1] * 64
         self._made = 0
         self.suffix = b""
-        """Of every name: long names make a long log."""
+        """Appended to every name, to enlarge the log."""
 
     async def create(self, slot: int) -> None:
-        """One more empty file."""
+        """Create one empty file."""
         self._made += 1
         self._sequences[slot] += 1
         request = Create(
@@ -99,7 +99,7 @@ class Creator:
         return dict(metrics.values)[SYNCS]
 
     async def work(self, callers: int, seconds: float) -> Measured:
-        """So many callers, for so long."""
+        """Measure ``callers`` concurrent callers for ``seconds``."""
         before, made = await self.syncs(), self._made
         began = time.monotonic()
         with trio.move_on_after(seconds * 2):
@@ -114,7 +114,7 @@ class Creator:
             await self.create(slot)
 
     async def work_until(self, callers: int, count: int) -> None:
-        """Until so many files are there."""
+        """Create files until there are ``count``."""
 
         async def repeat(slot: int) -> None:
             while self._made < count:
@@ -126,7 +126,7 @@ class Creator:
 
 
 async def open_creator(address: str, nursery: trio.Nursery, name: bytes) -> Creator:
-    """A connection, a session, a directory."""
+    """Connect, open a session, and create a directory."""
     ports = Ports(RealClock(), RealRandomness(), None, RealNetwork())  # type: ignore[arg-type]
     hello = Identity(ANY_CLUSTER, CLIENT, 0).hello()
     peer = await connect(ports, address, hello, no_requests, nursery)
@@ -140,7 +140,7 @@ async def open_creator(address: str, nursery: trio.Nursery, name: bytes) -> Crea
 
 
 async def measure(addresses: dict[int, str], rounds: int, seconds: float) -> None:
-    """Take turns, and print the table."""
+    """Measure the groups alternately, and print the table."""
     found: dict[tuple[int, int], list[Measured]] = {}
     async with trio.open_nursery() as nursery:
         creators = {
@@ -161,19 +161,19 @@ async def measure(addresses: dict[int, str], rounds: int, seconds: float) -> Non
             syncs = statistics.median(m.syncs_per_change for m in measured_here)
             sys.stdout.write(
                 f"{callers:3} callers, {members} members: {rates[members]:8,.0f} creates/s,"
-                f" {syncs:.3f} syncs of the leader's log for each\n"
+                f" {syncs:.3f} syncs of the leader's log per create\n"
             )
         sys.stdout.write(
-            f"{callers:3} callers: three members are {rates[3] / rates[1]:.2f} of one\n"
+            f"{callers:3} callers: ratio of three members to one: {rates[3] / rates[1]:.2f}\n"
         )
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--seconds", type=float, default=3.0, help="of each measurement")
+    parser.add_argument("--seconds", type=float, default=3.0, help="duration of each measurement")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as name:

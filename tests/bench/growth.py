@@ -1,10 +1,10 @@
-"""How the metaserver's work grows with what is stored, and with how many use it.
+"""How the metaserver scales with the number of files, chunks and clients.
 
     python tests/bench/growth.py [--quick] [--only idle,checkpoints,check,deletion,sessions]
         [--chunks 10000,100000,1000000] [--files 100000,1000000] [--sessions 1000] [--mounts 100]
 
-Files and chunks are synthetic: they are only in the metadata. One row of Markdown for each figure.
-The largest sizes need some minutes, and 2 GB in the directory for temporary files.
+Files and chunks are synthetic: they exist only in the metadata. Prints one Markdown row per figure.
+The largest sizes need several minutes, and 2 GB in the temporary directory.
 """
 
 import argparse
@@ -20,17 +20,17 @@ PARTS = ("idle", "checkpoints", "check", "deletion", "sessions")
 
 
 def numbers(text: str) -> list[int]:
-    """Numbers with commas between them."""
+    """Parse a comma-separated list of integers."""
     return [int(part) for part in text.split(",")]
 
 
 def arguments() -> argparse.Namespace:
-    """See the module's docstring, which is the help."""
+    """Parse the command line."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--quick", action="store_true", help="small sizes: a smoke test")
-    parser.add_argument("--only", default=",".join(PARTS), help="some of the parts")
+    parser.add_argument("--only", default=",".join(PARTS), help="the parts to run")
     parser.add_argument("--chunks", type=numbers, default=[10**4, 10**5, 10**6])
     parser.add_argument("--files", type=numbers, default=[10**5, 10**6])
     parser.add_argument("--sessions", type=int, default=1_000)

@@ -1,4 +1,4 @@
-"""What the check of a metaserver's state costs, and how long the event loop waits for it."""
+"""The cost of checking a metaserver's state, and the delay that it causes in the event loop."""
 
 import os
 import tempfile
@@ -15,7 +15,7 @@ from tidefs.metaserver.storage.scan_view import ScanView
 from tidefs.metaserver.storage.store_lmdb import LmdbStore
 
 CALLS_PER_REQUEST = 5
-"""The loop gives up the interpreter's lock at each system call, and has to get it back."""
+"""The event loop releases the GIL at each system call, and must reacquire it."""
 PAUSE_S = 0.001
 
 
@@ -28,8 +28,8 @@ def measure(counts: list[int]) -> list[str]:
             found = apart(lambda name=name: trio.run(_check, Path(name)))
         rows += [
             f"| check of the state, {count:,} files | s | {found['s']:,.0f} |",
-            f"| memory for it | MiB | {found['bytes'] / 2**20:,.0f} |",
-            f"| longest turn of the leader's loop meanwhile | ms | {found['turn_ms']:,.1f} |",
+            f"| memory for the check | MiB | {found['bytes'] / 2**20:,.0f} |",
+            f"| longest event loop iteration during the check | ms | {found['turn_ms']:,.1f} |",
         ]
     return rows
 
@@ -58,7 +58,7 @@ def _look(read: ScanView) -> int:
 
 
 async def _serve(turns_s: list[float]) -> None:
-    """As the loop of a leader does that answers small requests."""
+    """Simulate the event loop of a leader that serves small requests."""
     while True:
         began = time.monotonic()
         for _ in range(CALLS_PER_REQUEST):

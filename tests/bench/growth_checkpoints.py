@@ -53,7 +53,7 @@ async def _checkpoint(directory: str, count: int) -> dict[str, float]:
 
 
 def _change(store: Store, state: State, count: int) -> None:
-    """Some files, all over the table."""
+    """Change some files, spread evenly over the inode table."""
     inodes = state.tables.inodes
     for number in range(CHANGED):
         inode = inodes.require(ROOT + 1 + number * count // CHANGED)
@@ -62,6 +62,6 @@ def _change(store: Store, state: State, count: int) -> None:
 
 
 def _written() -> int:
-    """Bytes that this process has given to write(2) and its like."""
+    """The bytes that this process has passed to write(2) and related calls."""
     lines = Path("/proc/self/io").read_text().splitlines()
     return int(next(line.split()[1] for line in lines if line.startswith("wchar:")))

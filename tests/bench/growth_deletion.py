@@ -1,7 +1,7 @@
-"""How long one turn of the leader's loop takes while long files are deleted.
+"""The longest iteration of the leader's event loop while large files are deleted.
 
-The metaserver runs in this process, on synthetic files. The client that deletes them and the
-chunkservers are in another one, and have no bytes.
+The metaserver runs in this process, on synthetic files. The client and the chunkservers, which
+store no data, run in another process.
 """
 
 import gc
@@ -41,7 +41,7 @@ LOOK_S = 0.01
 
 
 class Sizes(NamedTuple):
-    """Chunks of the long file; how many others there are, and their chunks."""
+    """The chunk count of the large file, the number of other files, and their chunk count."""
 
     long: int = LONG_BYTES // CHUNK_BYTES
     files: int = 1_000
@@ -52,7 +52,7 @@ QUICK = Sizes(long=10_000, files=100, chunks_each=20)
 
 
 class Turns(trio.abc.Instrument):
-    """The CPU time of each turn of the loop, with the time of its end."""
+    """Records the end time and CPU time of each event loop iteration."""
 
     def __init__(self) -> None:
         self.taken: list[tuple[float, float]] = []
@@ -78,7 +78,7 @@ def measure(sizes: Sizes) -> list[str]:
         phases = trio.run(_serve, directory, others, instruments=[turns])
     rows = []
     for what, (begin, end) in phases.items():
-        rows.append(f"| longest turn: {what} | CPU ms | {turns.longest_ms(begin, end):,.0f} |")
+        rows.append(f"| longest loop iteration: {what} | CPU ms | {turns.longest_ms(begin, end):,.0f} |")
     return rows
 
 
@@ -102,7 +102,7 @@ async def _fill(directory: Path, sizes: Sizes) -> None:
 
 
 async def _serve(directory: Path, others: Apart) -> dict[str, tuple[float, float]]:
-    """The metaserver, until the others are done; what they did, and when."""
+    """Run the metaserver until the other process finishes; return the interval of each phase."""
     gc.set_threshold(*COLLECT_AFTER)  # as in a server's process
     ports = Ports(RealClock(), RealRandomness(), RealDisk(str(directory)), RealNetwork())
     stores = LmdbStores(ports.disk, str(directory), CLUSTER)
@@ -114,12 +114,12 @@ async def _serve(directory: Path, others: Apart) -> dict[str, tuple[float, float
 
 
 class Chunkserver:
-    """One that has no bytes, and does what it is told."""
+    """A fake chunkserver that stores no data and acknowledges every request."""
 
     def __init__(self, server: int, chunks: int) -> None:
         self.server = server
         self.left = chunks
-        """How many chunks it has not been told to delete."""
+        """The number of chunks whose deletion has not been requested yet."""
 
     async def start(self, directory: Path, nursery: trio.Nursery) -> None:
         peer = await _connect(directory, CHUNKSERVER, self.server, self._obey, nursery)
@@ -136,7 +136,7 @@ class Chunkserver:
 
 
 async def _use(directory: Path, sizes: Sizes) -> dict[str, tuple[float, float]]:
-    """Report chunks and delete files; when each of it was done."""
+    """Report chunks and delete files; return the interval of each phase."""
     while not (directory / SOCKET).exists():  # noqa: ASYNC110 - it is another process
         await trio.sleep(LOOK_S)
     phases = {}
@@ -168,7 +168,7 @@ async def _use(directory: Path, sizes: Sizes) -> dict[str, tuple[float, float]]:
 
 
 async def _insist(peer: Peer, request: Request[Any]) -> None:
-    """Ask until the metaserver leads."""
+    """Retry the request until the metaserver is the leader."""
     while True:
         try:
             await peer.call(request)
@@ -181,7 +181,7 @@ async def _insist(peer: Peer, request: Request[Any]) -> None:
 
 
 async def _repeat(peer: Peer, request: Request[Any]) -> None:
-    """Stay alive."""
+    """Send the request every second, as a keep-alive."""
     while True:
         await peer.call(request)
         await trio.sleep(1)

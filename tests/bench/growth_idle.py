@@ -1,7 +1,7 @@
-"""What the leader does for chunks while nobody does anything, and the memory that they take.
+"""The CPU time and memory that an idle leader spends on chunks.
 
-The leader's parts for chunks run alone, on a clock that jumps from one deadline to the next. So a
-minute costs only what is done in it.
+The leader's chunk management runs in isolation, on a virtual clock that jumps from one deadline to
+the next, so idle time costs nothing.
 """
 
 import tempfile
@@ -25,11 +25,11 @@ from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue
 CHUNKS_PER_FILE = 100
 SETTLING_S = 5
 WATCHED_S = 22
-"""Two of the intervals in which maintenance looks whether there is something to do."""
+"""Two polling intervals of the maintenance task."""
 
 
 class LoneDriver:
-    """Of a leader without others: it leads, and nothing is proposed."""
+    """A fake driver that is always the leader and receives no proposals."""
 
     async def confirm(self) -> None:
         await trio.lowlevel.checkpoint()
@@ -53,8 +53,8 @@ def measure(counts: list[int]) -> list[str]:
             apart(lambda count=count, name=name: _fill(Path(name), count))
             found = apart(lambda count=count, name=name: _watch(Path(name), count))
         rows += [
-            f"| leader idle, {count:,} chunks | CPU ms each second | {found['idle_ms']:,.2f} |",
-            f"| look at all {count:,} chunks after a failover | CPU s | {found['first_s']:,.2f} |",
+            f"| leader idle, {count:,} chunks | CPU ms/s | {found['idle_ms']:,.2f} |",
+            f"| scan of all {count:,} chunks after a failover | CPU s | {found['first_s']:,.2f} |",
             f"| memory for {count:,} chunks | bytes each | {found['bytes'] / count:,.0f} |",
         ]
     return rows

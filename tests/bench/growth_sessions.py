@@ -1,6 +1,6 @@
-"""Clients that do nothing: the leader's memory for them, and what one lost client costs the rest.
+"""The leader's memory for idle sessions, and the delay that one lost client adds to a failover.
 
-The metaservers are processes of their own. All clients are in this one, each with a connection.
+The metaservers are separate processes. All clients run in this process, with one connection each.
 """
 
 import os
@@ -29,7 +29,7 @@ from tidefs.fs.rpc.peer import Mutation, connect
 ROOT = 1
 AGAIN_S = 0.02
 SETTLED_S = 1.0
-"""After so long all members know who is there."""
+"""The time after which all members know the sessions."""
 
 
 def measure(sessions: int, mounts: int) -> list[str]:
@@ -58,7 +58,7 @@ async def _open(leader: str, count: int, nursery: trio.Nursery) -> list[LeaseHol
 
 
 async def _keep_alive(session: LeaseHolder) -> None:
-    """Until its connection ends."""
+    """Renew the session until its connection closes."""
     try:
         await session.keep_alive()
     except TideError as error:
@@ -78,7 +78,7 @@ async def _memory(leader: str, sessions: int) -> int:
 
 
 async def _claim_directory(session: LeaseHolder, number: int) -> int:
-    """Each mount works in a directory of its own, as in a home directory."""
+    """Create a home directory for the session, and acquire a write lease on it."""
     request = MakeDirectory(parent=ROOT, name=b"home-%d" % number, mode=0o755, uid=0, gid=0)
     made = await session.peer.call(request, mutation=Mutation(session.session, 0, 1))
     assert (await session.peer.call(Claim(made.attributes.inode))).leased
@@ -86,8 +86,8 @@ async def _claim_directory(session: LeaseHolder, number: int) -> int:
 
 
 async def _failover(leader: str, mounts: int) -> float:
-    """The leader and one client die together. How long it takes until all others have made a
-    change."""
+    """Kill the leader and one client; return the time until every other client completes a
+    mutation."""
     directory = Path(leader.removeprefix("unix:")).parent
     others = [f"unix:{path}" for path in directory.glob("meta*.sock") if f"unix:{path}" != leader]
     async with trio.open_nursery() as nursery:
@@ -108,7 +108,7 @@ async def _failover(leader: str, mounts: int) -> float:
 async def _go_on(
     session: LeaseHolder, home: int, addresses: list[str], nursery: trio.Nursery
 ) -> None:
-    """Make a change with whoever leads."""
+    """Resume the session at the new leader, and send one mutation."""
     await _resume(session, home, addresses, nursery)
     change, mutation = SetAttributes(home, mtime_now=True), Mutation(session.session, 0, 2)
     await session.peer.call(change, mutation=mutation, timeout_ms=60_000)

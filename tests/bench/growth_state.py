@@ -1,4 +1,4 @@
-"""Synthetic metadata for ``growth.py``: files and chunks without anybody who wrote them."""
+"""Synthetic metadata for ``growth.py``: files and chunks that no client has written."""
 
 import json
 import os
@@ -26,7 +26,7 @@ COMMIT_EVERY = 10_000
 
 
 class Synthetic:
-    """A state that is filled through its tables. ``commit`` is called now and then."""
+    """Populates a state directly through its tables, and calls ``commit`` periodically."""
 
     def __init__(self, state: State, commit: Callable[[], None]) -> None:
         self.state = state
@@ -44,7 +44,7 @@ class Synthetic:
         assert not isinstance(applied.reply, Exception), applied.reply
 
     def add_files(self, names: list[bytes], chunks_each: int = 0) -> None:
-        """Files in the root, each with so many chunks."""
+        """Add files to the root directory, with ``chunks_each`` chunks each."""
         tables = self.state.tables
         root = tables.inodes.require(ROOT)
         for number, name in enumerate(names):
@@ -65,7 +65,7 @@ class Synthetic:
         self.finish()
 
     def finish(self) -> None:
-        """As if no entry had been applied: a new log can continue the state."""
+        """Reset the applied index and term, so that a new log can continue the state."""
         totals = self.state.tables.totals
         totals.applied_index = totals.applied_term = 0
         self.state.tables.put_totals()
@@ -73,12 +73,12 @@ class Synthetic:
 
 
 def version_at(handle: int) -> int:
-    """Each chunk was granted at some time, so nearly all versions differ."""
+    """A distinct version per chunk, as separate write grants would produce."""
     return version_of(1, handle)
 
 
 def reports(handles: Iterator[int]) -> Iterator[ReportChunks]:
-    """What a chunkserver with these chunks sends, as it arrives."""
+    """The reports of a chunkserver with these chunks, decoded as the leader receives them."""
     while some := list(islice(handles, REPORT_CHUNKS_PER_MESSAGE)):
         found = [ChunkReport(handle, version_at(handle), True) for handle in some]
         yield decode(ReportChunks, pack(ReportChunks(found, last=False)))
@@ -86,10 +86,10 @@ def reports(handles: Iterator[int]) -> Iterator[ReportChunks]:
 
 
 class Apart:
-    """Work in a process of its own, whose memory is new."""
+    """Runs a function in a forked process, to isolate its memory use."""
 
     def __init__(self, work: Callable[[], object]) -> None:
-        """It begins at once. Not while trio runs in this thread."""
+        """Start the process. Must not be called while trio runs in this thread."""
         self._out_of, into = os.pipe()
         self._pid = os.fork()
         if not self._pid:
@@ -105,7 +105,7 @@ class Apart:
         os.close(into)
 
     def outcome(self) -> Any:
-        """Wait for it. SystemExit when it fails."""
+        """Wait for the result. Raises SystemExit if the process fails."""
         with os.fdopen(self._out_of) as file:
             found = file.read()
         if os.waitpid(self._pid, 0)[1]:
@@ -114,11 +114,11 @@ class Apart:
 
 
 def apart(work: Callable[[], object]) -> Any:
-    """The outcome of ``work``, done in a process of its own."""
+    """Run ``work`` in a forked process, and return its result."""
     return Apart(work).outcome()
 
 
 def own_bytes(pid: int | str = "self") -> int:
-    """The memory that a process has for itself, without pages of files."""
+    """The resident anonymous memory of a process."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return int(next(line.split()[1] for line in lines if line.startswith("RssAnon:"))) * 1024

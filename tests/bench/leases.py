@@ -1,12 +1,12 @@
-"""What one write costs when many sessions were promised the file that it changes, and many others.
+"""The cost of one write when many sessions hold leases on the file and on many other files.
 
     python tests/bench/leases.py [--sessions 1000] [--files 100] [--rounds 5]
 
-Each session lists the directory that the file is in, and is promised all that it finds. All
-sessions live in this process, each with a connection of its own, and answer their Recall at once.
-Times are those of one SetAttributes of another session, from its request to its reply, so this
-process' own work for a Recall is in them. CPU and memory are the leader's. One row of Markdown for
-each round's median: nobody was promised the file, one session was, all were.
+Each session lists the file's directory and receives a lease on every entry. All sessions run in
+this process, with one connection each, and answer a Recall immediately. The time is the latency of
+one SetAttributes from another session, so it includes this process's handling of the recalls. CPU
+and memory are the leader's. Prints one Markdown row (median of the rounds) each for no lease
+holder, one holder, and all sessions.
 """
 
 import argparse
@@ -36,14 +36,14 @@ KEEP_ALIVE_S = 3.0
 
 
 class Cost(NamedTuple):
-    """Of one write."""
+    """The cost of one write."""
 
     took_ms: float
     cpu_ms: float
 
 
 class LeaseHolder:
-    """A session that believes what it is promised."""
+    """A session that accepts leases."""
 
     def __init__(self, peer: Peer, session: int) -> None:
         self.peer = peer
@@ -56,7 +56,7 @@ class LeaseHolder:
 
 
 def give_up(incoming: Incoming) -> None:
-    """Believe it no more."""
+    """Acknowledge a recall."""
     assert isinstance(incoming.request, Recall)
     incoming.reply(Done())
 
@@ -69,7 +69,7 @@ async def open_lease_holder(ports: Ports, address: str, nursery: trio.Nursery) -
 
 
 def cpu_ms(pid: int) -> float:
-    """What the process has used so far."""
+    """The cumulative CPU time of the process."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) * 1000 / os.sysconf("SC_CLK_TCK")
 
@@ -80,7 +80,7 @@ def resident_kib(pid: int) -> int:
 
 
 class Bench:
-    """One writer, and those who may be promised its file."""
+    """One writer, and the sessions that can hold leases on its file."""
 
     def __init__(self, writer: Creator, pid: int, files: int, holders: list[LeaseHolder]) -> None:
         self._writer = writer
@@ -100,7 +100,7 @@ class Bench:
         return Cost(took * 1000, cpu_ms(self._pid) - used)
 
     async def lease(self, count: int) -> None:
-        """Have the files promised to so many."""
+        """Make ``count`` sessions acquire leases on the files."""
         question = ReadDirectory(self._writer.directory, 0, self._files)
         self._inode = (await self._writer.peer.call(question)).entries[0].attributes.inode
         for holder in self._holders[:count]:
@@ -132,7 +132,7 @@ async def measure(address: str, sessions: int, files: int, rounds: int) -> None:
         connected = resident_kib(pid)
         bench = Bench(writer, pid, files, holders)
         sys.stdout.write(
-            f"| sessions promised {files:,} files | one write to one of them, ms |"
+            f"| sessions with leases on {files:,} files | one write to one of them, ms |"
             " leader's CPU, ms |\n|---:|---:|---:|\n"
         )
         for count in (0, 1, sessions):
@@ -142,19 +142,19 @@ async def measure(address: str, sessions: int, files: int, rounds: int) -> None:
         sys.stdout.write(
             f"\nleader: {before:,} KiB resident, {connected - before:,} more with {sessions:,}"
             f" sessions, {resident_kib(pid) - connected:,} more with {told['promises_held']:,.0f}"
-            f" promises; {told['recalls_sent_total']:,.0f} recalls sent, the longest took"
+            f" leases; {told['recalls_sent_total']:,.0f} recalls sent, the longest took"
             f" {told['recall_longest_ms']:,.0f} ms\n"
         )
         nursery.cancel_scope.cancel()
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--sessions", type=int, default=1000)
-    parser.add_argument("--files", type=int, default=100, help="so many promises each")
+    parser.add_argument("--files", type=int, default=100, help="leases per session")
     parser.add_argument("--rounds", type=int, default=5)
     options = parser.parse_args()
     with (

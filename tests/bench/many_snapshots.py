@@ -83,7 +83,7 @@ class Bench:
 
 
 def measure(bench, snapshots):
-    """The longest times with so many snapshots."""
+    """Return the longest time of each operation with the given number of snapshots."""
     volume = bench.do(CreateVolume("v", 1, b"v", 0o755, 0, 0, Settings())).root
     inside, outside = bench.directory(volume, b"inside"), bench.directory(volume, b"outside")
     small, large = bench.file(inside, b"small"), bench.file(inside, b"large")

@@ -33,7 +33,7 @@ class Server(Metaserver):
 
 
 async def server_cost(nursery, directories):
-    """The best seconds of each kind of request, by mode."""
+    """The best time per request in seconds, by request type and mode."""
     clients, names = {}, map(str, itertools.count())
     for mode, directory in zip(MODES, directories, strict=True):
         clients[mode] = await (await Server(directory, nursery).start()).client()
@@ -55,7 +55,7 @@ async def server_cost(nursery, directories):
 
 
 def client_cost(mode):
-    """The best seconds that the meter adds to one read of a chunk."""
+    """The best time in seconds that the meter adds to one chunk read."""
     counters = Counters()
     meter = TransferMeter(RealClock(), counters)
     counters.timings = Timings() if mode == "metrics" else None

@@ -59,7 +59,7 @@ class Member:
 
 
 def fill(directory, count):
-    """A tree at cluster version 2; returns the size of the state."""
+    """Create a tree at cluster version 2; return the size of the state."""
     member = Member(directory)
     member.apply(entries.RaiseVersion(2))
     member.apply(entries.FormatCluster("bench", 1, 0o755, 0, 0))
@@ -98,7 +98,7 @@ def migrate(directory):
 
 
 def delete_and_purge(member):
-    """As ``rm -r`` with write-back, and the expiry of its hour."""
+    """Simulate ``rm -r`` with write-back, and the expiry of the hourly trash directory."""
     state = member.state
     session = member.apply(entries.StartSession(bytes(16), "bench", 1)).session
     log = member.apply(BeginLog(0), session).log

@@ -1,10 +1,10 @@
-"""What applications feel while copies are replaced and moved: a rack fails, servers come and go.
+"""Application latency during re-replication: a rack fails, and servers are added and drained.
 
     python tests/bench/moving_copies.py
 
-On a real mount of a cluster of six chunkservers in three racks. One program writes, syncs, reads
-and checks each byte. The table has the latency of its calls in each phase. Beside it fio(1)
-writes and verifies, and an archive is unpacked and compared.
+Uses a real mount of a cluster with six chunkservers in three racks. One program writes, syncs,
+reads and verifies every byte; the table shows the latency of its calls in each phase. Concurrently,
+fio(1) writes and verifies, and an archive is unpacked and compared.
 """
 
 import argparse
@@ -31,25 +31,25 @@ def tidefs(*arguments: object, check: bool = True) -> "subprocess.CompletedProce
 
 
 def until(condition: Callable[[], bool]) -> None:
-    """Look until it holds."""
+    """Poll until the condition holds."""
     while not condition():
         threading.Event().wait(1)
 
 
 def percentile(calls: list[Call], part: float) -> float:
-    """In milliseconds."""
+    """A latency percentile, in milliseconds."""
     return sorted(call.took_s for call in calls)[int(len(calls) * part)] * 1000
 
 
 def phases(racks: Racks) -> list[tuple[str, Callable[[], None]]]:
-    """What happens one after the other. Each ends when everything is in its place again."""
+    """The phases, in order. Each phase ends when the replica placement has settled."""
 
     def rack_off() -> None:
         racks.switch_off("b")
         until(lambda: racks.have_three_copies_without("b"))
 
     def rack_on() -> None:
-        before = set(racks.copies())  # others are being made all the time
+        before = set(racks.copies())  # the workload creates new chunks continuously
         racks.switch_on()
         until(lambda: racks.are_apart(before))
 
@@ -61,17 +61,17 @@ def phases(racks: Racks) -> list[tuple[str, Callable[[], None]]]:
     return [
         ("quiet", lambda: threading.Event().wait(QUIET_S) and None),
         ("a rack fails", rack_off),
-        ("it comes back", rack_on),
+        ("the rack returns", rack_on),
         ("a server is added", added),
         (
-            "one is drained",
+            "a server is drained",
             lambda: tidefs("chunkserver", "drain", racks.directory, "chunk-1") and None,
         ),
     ]
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,10 +1,10 @@
-"""Our driver beside a C program that does the least: sequential bytes that are all in memory.
+"""Compare the FUSE drivers with a minimal C file system: sequential I/O on in-memory data.
 
     python tests/bench/null_ratio.py [--size-mib 512] [--rounds 5]
 
-Compiles null_fs.c (needs cc and root), mounts it and our drivers with one file in memory, and reads
-and writes it in turn, 1 MiB at a time. Prints a Markdown table: MiB/s in the median of the rounds,
-and the ratio to C.
+Compiles null_fs.c (needs cc and root), and mounts it and both drivers with one in-memory file each.
+The files are read and written alternately, 1 MiB at a time. Prints a Markdown table: MiB/s (median
+of the rounds), and the ratio to C.
 """
 
 import argparse

@@ -1,11 +1,10 @@
-"""PostgreSQL's own benchmark, pgbench (TPC-B), with the database in each directory.
+"""PostgreSQL's benchmark, pgbench (TPC-B), with the database in each given directory.
 
-    python tests/bench/postgresql.py FOLDER... [--seconds 20] [--clients 4] [--rounds 2]
+    python tests/bench/postgresql.py DIRECTORY... [--seconds 20] [--clients 4] [--rounds 2]
 
-Prints a Markdown table: transactions a second. Each one is on stable storage when it returns. The
-directories take turns, so that a machine whose speed changes disturbs all of them. PostgreSQL does
-not run as root: who is root needs a user ``postgres``, who must be able to write to the
-directories.
+Prints a Markdown table of durable transactions per second. The directories are measured
+alternately, so that variations in machine speed affect all of them. PostgreSQL does not run as
+root: if this script does, a user ``postgres`` must exist and have write access to the directories.
 """
 
 import argparse
@@ -26,13 +25,13 @@ SCALE = 10
 
 
 def program(name: str) -> str:
-    """The newest installed one."""
+    """The path of a PostgreSQL program: from the PATH, or else of the newest installed version."""
     found = shutil.which(name) or max(map(str, PROGRAMS.glob(f"*/bin/{name}")), default=None)
     return found or sys.exit(f"{name} is missing: install PostgreSQL first")
 
 
 def run(name: str, *arguments: object) -> str:
-    """Run a program of PostgreSQL; what it printed."""
+    """Run a PostgreSQL program, and return its output."""
     command = [program(name), *map(str, arguments)]
     user = "postgres" if os.geteuid() == 0 else None
     done = subprocess.run(command, check=False, user=user, cwd="/", capture_output=True, text=True)
@@ -43,7 +42,7 @@ def run(name: str, *arguments: object) -> str:
 
 @contextmanager
 def database(directory: Path) -> Iterator[str]:
-    """A new one in a directory; the directory of its socket."""
+    """Run a new database in ``directory``, and yield its socket directory."""
     with (
         tempfile.TemporaryDirectory(dir=directory) as below,
         tempfile.TemporaryDirectory(prefix="tidefs-bench.") as sockets,
@@ -73,7 +72,7 @@ def database(directory: Path) -> Iterator[str]:
 
 
 def transactions_per_s(directory: Path, options: argparse.Namespace) -> float:
-    """By so many clients at once."""
+    """Run pgbench with the requested number of concurrent clients."""
     with database(directory) as sockets:
         length = ("--client", options.clients, "--jobs", 2, "--time", options.seconds)
         told = run("pgbench", "--host", sockets, *length, "postgres")
@@ -83,7 +82,7 @@ def transactions_per_s(directory: Path, options: argparse.Namespace) -> float:
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,8 +1,8 @@
-"""The round trips for unpacking an archive in volumes, beside those in the root volume.
+"""The round trips for unpacking an archive in volumes, relative to the root volume.
 
     python tests/bench/quota_round_trips.py [ARCHIVE] [--mode strict --mode afs --mode coda]
 
-Makes a cluster on this machine (one metaserver, one chunkserver). Each unpacking has a new mount,
+Starts a cluster on this machine (one metaserver, one chunkserver). Each unpacking has a new mount,
 whose requests to all servers are counted. The default archive is a part of Python's library;
 `pip download --no-deps --no-binary :all: django` fetches a larger one. The exit code is 1 if a
 volume takes more than 1.2 times the round trips of the root volume.
@@ -53,7 +53,7 @@ def _create_volumes(cluster: Stage) -> None:
 
 
 def _round_trips(cluster: Stage, mode: str, volume: str, archive: Path) -> int:
-    """Until the tree is durable."""
+    """Count the round trips to unpack the archive and make the tree durable."""
     point = cluster.mount(f"{mode}-{volume}", "--mode", mode)
     target = point / volume / mode
     target.mkdir()

@@ -1,11 +1,11 @@
-"""How long a metaserver takes to start behind a log of many entries, and the memory it needs.
+"""The start-up time and memory of a metaserver with a long operation log.
 
-    recovery_time.py [--entries 500000] [--folder WHERE]
+    recovery_time.py [--entries 500000] [--directory DIRECTORY]
 
-A first process puts that many entries into the log through the real driver, with checkpoints as
-ever, and is killed (SIGKILL). Others then start on what it left, each with a cold cache of its own:
-after the kill, when the working copy is believed; and as after a restart of the machine, when the
-newest checkpoint is copied and the log behind it replayed.
+A first process appends the entries through the real driver, with regular checkpoints, and is killed
+(SIGKILL). New processes then start on its data directory, each with a cold cache: once after the
+kill, when the working copy is valid, and once as after a reboot, when the newest checkpoint is
+copied and the subsequent log is replayed.
 """
 
 import argparse
@@ -38,7 +38,7 @@ CLUSTER = "bench"
 FILES_PER_DIRECTORY = 1_000
 IN_FLIGHT = 256
 WORKING_COPY_MARKERS = ("working/opened", "working/in-doubt")
-"""The second is its name while there is a reason for doubt."""
+"""The marker has the second name while the working copy is in doubt."""
 
 
 def say(text: str) -> None:
@@ -47,14 +47,14 @@ def say(text: str) -> None:
 
 
 def memory_mib() -> str:
-    """Of this process: what is its own, and what it has mapped of files (LMDB)."""
+    """Format this process's anonymous memory and mapped file memory (LMDB)."""
     fields = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text().splitlines())
     own, mapped = (int(fields[name].split()[0]) // 1024 for name in ("RssAnon", "RssFile"))
-    return f"{own} MiB of its own, {mapped} MiB mapped"
+    return f"{own} MiB anonymous, {mapped} MiB mapped"
 
 
 async def start(directory: str, nursery: trio.Nursery) -> tuple[Driver, Checkpointer, float, int]:
-    """A leading driver with its upkeep, the seconds that recovery took, what is to be replayed."""
+    """Start a leader; return driver, checkpointer, recovery seconds, and entries to replay."""
     disk = RealDisk(directory)
     ports = Ports(RealClock(), RealRandomness(), disk, RealNetwork())
     config = MetaserverConfig(cluster=CLUSTER, server=1, data=directory, listen=["unix:unused"])
@@ -71,7 +71,7 @@ async def start(directory: str, nursery: trio.Nursery) -> tuple[Driver, Checkpoi
 
 
 async def fill(directory: str, entries: int) -> None:
-    """Create files until the log has had so many entries, then say so and wait to be killed."""
+    """Create ``entries`` files, print "full", and wait to be killed."""
     async with trio.open_nursery() as nursery:
         driver, upkeep, _, _ = await start(directory, nursery)
         nursery.start_soon(upkeep.run)
@@ -97,13 +97,13 @@ async def fill(directory: str, entries: int) -> None:
         for _ in range(IN_FLIGHT):
             await space.acquire()
         took_s = time.perf_counter() - began
-        say(f"{entries} entries in {took_s:.1f} s; the process that made them: {memory_mib()}")
+        say(f"{entries} entries in {took_s:.1f} s; memory of the writer: {memory_mib()}")
         say("full")
         await trio.sleep_forever()
 
 
 async def restart(directory: str) -> None:
-    """Start, and say how long it took."""
+    """Start the metaserver, and print the time taken."""
     before = memory_mib()
     async with trio.open_nursery() as nursery:
         began, cpu_began = time.perf_counter(), time.process_time()
@@ -111,7 +111,7 @@ async def restart(directory: str) -> None:
         took_s, cpu_s = time.perf_counter() - began, time.process_time() - cpu_began
         oplog = driver.oplog
         say(
-            f"leads after {took_s:.2f} s, {cpu_s:.2f} s of CPU ({recovery_s:.2f} s of them until"
+            f"leader after {took_s:.2f} s, {cpu_s:.2f} s of CPU ({recovery_s:.2f} s of them until"
             f" {replayed} entries were to be replayed);"
             f" log {oplog.first_index} to {oplog.last_index};"
             f" memory: {memory_mib()} (before: {before})"
@@ -124,7 +124,7 @@ def run_self(*arguments: str) -> None:
 
 
 def measure(directory: Path, entries: int) -> None:
-    """All of it."""
+    """Fill the log, and measure each kind of restart."""
     command = [sys.executable, __file__, "--fill", str(directory), "--entries", str(entries)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
@@ -139,20 +139,20 @@ def measure(directory: Path, entries: int) -> None:
     for marker in WORKING_COPY_MARKERS:
         (directory / marker).unlink(missing_ok=True)
     run_self("--restart", str(directory))
-    say("the same without any checkpoint (all of the log that is left must not be missing):")
+    say("after a restart of the machine, without a checkpoint (needs the complete log):")
     if (directory / "log" / f"{1:020d}.log").exists():
         shutil.rmtree(directory / "checkpoints", ignore_errors=True)
         for marker in WORKING_COPY_MARKERS:
             (directory / marker).unlink(missing_ok=True)
         run_self("--restart", str(directory))
     else:
-        say("the log begins behind a checkpoint: not possible")
+        say("skipped: the log has been truncated at a checkpoint")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="how long a metaserver takes to start")
     parser.add_argument("--entries", type=int, default=500_000)
-    parser.add_argument("--directory", help="where a temporary folder may be made")
+    parser.add_argument("--directory", help="the parent of the temporary data directory")
     parser.add_argument("--fill")
     parser.add_argument("--restart")
     arguments = parser.parse_args()

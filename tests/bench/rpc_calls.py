@@ -1,4 +1,4 @@
-"""How many small RPC calls a second, beside blocking sockets in the same run.
+"""The rate of small RPC calls, compared with blocking sockets in the same run.
 
 Run it: ``python tests/bench/rpc_calls.py``. Two processes; one call at a time, then 32 at once.
 """
@@ -143,7 +143,7 @@ async def posts(peer: Peer, width: int, seconds: float) -> float:
 
 
 async def bulk(peer: Peer, width: int, seconds: float) -> float:
-    """MiB a second of 1 MiB payloads."""
+    """The throughput in MiB/s with 1 MiB payloads."""
     count = 0
 
     async def reader() -> None:

@@ -19,7 +19,7 @@ from tidefs.tests.metaserver.live import Metaserver
 
 
 class LongestStep(trio.abc.Instrument):
-    """The most processor time for which the keeper's task has held the event loop."""
+    """Records the longest CPU time for which the snapshot scheduler blocks the event loop."""
 
     longest_s = total_s = 0
 
@@ -44,8 +44,8 @@ async def measure(count, directory, steps):
                 inode = (await client.change(request)).attributes.inode
                 await client.call(SetOwnSchedule(inode, 0, 24, 7))
             each_ms = (steps.total_s - began_s) * 1000 / (count // 5)
-            click.echo(f"fifth {part + 1}: {each_ms:.2f} ms of the keeper for each schedule")
-        click.echo(f"longest step of the keeper: {steps.longest_s * 1000:.1f} ms")
+            click.echo(f"fifth {part + 1}: {each_ms:.2f} ms in the scheduler per schedule")
+        click.echo(f"longest step of the scheduler: {steps.longest_s * 1000:.1f} ms")
         began_s = time.process_time()
         found, paths = await of_cluster(client)
         took_s = time.process_time() - began_s

@@ -1,4 +1,4 @@
-"""Programs that serve a mount until it is unmounted, and what is measured through them."""
+"""Helpers to run a program that serves a mount, and to measure I/O on that mount."""
 
 import contextlib
 import os
@@ -16,9 +16,9 @@ MIB = 1 << 20
 
 @contextlib.contextmanager
 def served(*command: str | Path) -> Iterator[tuple[Path, int]]:
-    """Run ``command``, which says "ready" when it has mounted: where, and its process id.
+    """Run ``command``, which prints "ready" once mounted; yield the mount point and process id.
 
-    ``POINT`` among the words stands for the mount point; it is unmounted at the end.
+    The argument ``POINT`` is replaced by the mount point, which is unmounted on exit.
     """
     with tempfile.TemporaryDirectory(prefix="tidefs-bench.") as directory:
         words = [directory if word == "POINT" else str(word) for word in command]
@@ -37,7 +37,7 @@ def served(*command: str | Path) -> Iterator[tuple[Path, int]]:
 
 
 def cpu_ns(pid: int) -> int:
-    """What all living threads of a process have run, in ns (proc(5), schedstat)."""
+    """The CPU time of all live threads of a process, in ns (proc(5), schedstat)."""
     return sum(
         int((task / "schedstat").read_text().split()[0])
         for task in Path(f"/proc/{pid}/task").iterdir()
@@ -45,14 +45,14 @@ def cpu_ns(pid: int) -> int:
 
 
 def forget_pages(path: Path) -> None:
-    """Drop what the kernel holds of a file's bytes."""
+    """Drop a file from the kernel's page cache."""
     descriptor = os.open(path, os.O_RDONLY)
     os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
     os.close(descriptor)
 
 
 def read_mib_per_s(path: Path) -> float:
-    """All of a file, 1 MiB at a time, none of it in the kernel."""
+    """Read a whole file, 1 MiB at a time, with a cold page cache."""
     forget_pages(path)
     buffer = memoryview(bytearray(MIB))
     with open(path, "rb", 0) as file:
@@ -64,7 +64,7 @@ def read_mib_per_s(path: Path) -> float:
 
 
 def write_mib_per_s(path: Path, size_bytes: int) -> float:
-    """So many bytes over what is there, 1 MiB at a time."""
+    """Overwrite the first ``size_bytes`` of a file, 1 MiB at a time."""
     noise = os.urandom(MIB)
     descriptor = os.open(path, os.O_WRONLY)
     try:
@@ -77,5 +77,5 @@ def write_mib_per_s(path: Path, size_bytes: int) -> float:
 
 
 def median(values: Sequence[float]) -> float:
-    """The one in the middle."""
+    """The upper median."""
     return sorted(values)[len(values) // 2]

@@ -20,7 +20,7 @@ from pathlib import Path
 MIB = 1 << 20
 SIZE = 4 * MIB
 AWAY_S = 20
-"""Longer than a session lives."""
+"""Longer than the session lease."""
 TIMEOUT_S = 180
 TIDEFS = Path(sys.executable).with_name("tidefs")
 SERVER, LAPTOP = "10.77.0.1", "10.77.0.2"
@@ -54,7 +54,7 @@ def seconds(work: Callable[[], object]) -> float:
 
 
 class Site:
-    """A cluster with a strict mount, ``office``, and a coda mount behind the link, ``laptop``."""
+    """A cluster with a strict mount, ``office``, and a coda mount across the link, ``laptop``."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -104,7 +104,7 @@ class Site:
 
     @contextmanager
     def shaped(self, queue: str = "50ms") -> Iterator[None]:
-        """1 Mbit/s in each direction."""
+        """Limit the link to 1 Mbit/s in each direction."""
         for side in (self.here, self.there):
             side(*f"tc qdisc add dev wire root tbf rate 1mbit burst 16k latency {queue}".split())
         yield
@@ -112,7 +112,7 @@ class Site:
             side("tc", "qdisc", "delete", "dev", "wire", "root")
 
     def counter(self, *, sent: bool = True) -> Callable[[], float]:
-        """MiB on the wire from now on."""
+        """Return a function that reports the MiB transferred since this call."""
 
         def total() -> int:
             fields = self.here("cat", "/proc/net/dev").partition("wire:")[2].split()
@@ -178,7 +178,7 @@ def remount(site: Site) -> str:
         took_s = seconds(lambda: run(TIDEFS, "umount", site.laptop))
         site.mount()
         site.arrives("remount", content)
-    return f"4 MiB, remounted on the way: umount in {took_s:.1f} s, {sent():.2f} MiB sent"
+    return f"4 MiB, remounted during the upload: umount in {took_s:.1f} s, {sent():.2f} MiB sent"
 
 
 def fetch(site: Site) -> str:
@@ -193,7 +193,7 @@ def fetch(site: Site) -> str:
 
 
 def fast(site: Site) -> str:
-    """The best of three, on the unshaped link. Compare it with that of another release."""
+    """The best of three runs on the unshaped link, for comparison with another release."""
     content = os.urandom(64 * MIB)
     times: dict[str, list[float]] = {"close": [], "fetch": [], "reconnect": []}
     for number in range(3):

@@ -2,11 +2,10 @@
 
     python tests/bench/snapshot_time.py [--files 100000] [--rounds 20]
 
-Makes a cluster on this machine (one metaserver, three chunkservers, three copies), and a tree of
-small files in it. Snapshots are made in turns by the command, and by this process in the same way,
-which leaves out the start of Python.
-Afterwards both sides are changed by random operations, as far as they can be: each file of the last
-snapshot, and each of the directory itself, must have what it should.
+Starts a cluster on this machine (one metaserver, three chunkservers, three replicas), and creates a
+tree of small files. Snapshots are created alternately by the command and by the same code in this
+process, which excludes Python's start-up time. Random changes are then attempted on the tree and on
+the last snapshot, and every file of both is verified.
 """
 
 import argparse
@@ -91,7 +90,7 @@ def _create(work: Path, name: str) -> float:
 
 
 def _snapshots(work: Path, archive: Path, rounds: int) -> list[tuple[float, float]]:
-    """Each one while files are being made: seconds without the command, and with it."""
+    """Create snapshots under load; return the seconds in this process and with the command."""
     with _unpacking(archive, work):
         return [
             (_create(work, f"own-{one}"), _seconds("snapshot", "create", work, f"round-{one}"))
@@ -101,7 +100,7 @@ def _snapshots(work: Path, archive: Path, rounds: int) -> list[tuple[float, floa
 
 @contextlib.contextmanager
 def _unpacking(archive: Path, work: Path) -> Iterator[None]:
-    """An archive is unpacked there, again and again."""
+    """Unpack the archive into ``work`` repeatedly, in the background."""
     begun, stop = threading.Event(), threading.Event()
 
     def unpack() -> None:
@@ -124,7 +123,7 @@ def _unpacking(archive: Path, work: Path) -> Iterator[None]:
 
 
 def _change(top: Path, snapshot: Path, before: Tree, randomness: random.Random) -> Tree:
-    """Files are written, removed and moved, and the snapshot refuses that."""
+    """Write, remove and rename files, and check that the snapshot rejects each change."""
     now = dict(before)
     for number, path in enumerate(randomness.sample([*now], min(CHANGES, len(now)))):
         content, new = now.pop(path), f"moved-{number}"

@@ -1,11 +1,11 @@
-"""SQLite's transactions: each inserts one row, and is on stable storage when it returns.
+"""The rate of durable SQLite transactions that insert one row each.
 
-    python tests/bench/sqlite_commits.py FOLDER... [--count 200] [--rounds 5] [--journal wal]
+    python tests/bench/sqlite_commits.py DIRECTORY... [--count 200] [--rounds 5] [--journal wal]
 
-Prints a Markdown table: commits a second in each directory, by journal mode. A transaction with a
-rollback journal takes nine locks, makes, syncs and removes the journal, and syncs the database.
-A write-ahead log grows with each of its first 1,000 pages, and is overwritten from then on. The
-directories take turns, and each figure is the median of the rounds.
+Prints a Markdown table: commits per second in each directory, by journal mode. A transaction with a
+rollback journal takes nine locks, creates, syncs and removes the journal, and syncs the database. A
+write-ahead log grows with each of its first 1,000 pages, and is overwritten from then on. The
+directories are measured alternately, and each figure is the median of the rounds.
 """
 
 import argparse
@@ -21,7 +21,7 @@ ROW = "x" * 100
 
 
 def commits_per_s(directory: Path, journal: str, count: int) -> float:
-    """By one process that has the database open all the time."""
+    """The commit rate of one process that keeps the database open."""
     with tempfile.TemporaryDirectory(dir=directory) as below:
         database = sqlite3.connect(Path(below) / "database", isolation_level=None)
         database.execute(f"pragma journal_mode={journal}")
@@ -37,7 +37,7 @@ def commits_per_s(directory: Path, journal: str, count: int) -> float:
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

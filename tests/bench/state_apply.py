@@ -1,4 +1,4 @@
-"""How long the state machine takes for an entry, on the in-memory store: microseconds each."""
+"""The state machine's time per entry, in microseconds, on the in-memory store."""
 
 import sys
 import time
@@ -24,7 +24,7 @@ class Bench:
         self.session = 2
 
     def run(self, what: str, requests: list[tuple[Request, bytes]], say: bool = True) -> None:
-        """Apply the requests, each as one entry, and print what one took."""
+        """Apply each request as one entry, and print the mean time."""
         entries = []
         for request, payload in requests:
             self.index += 1
@@ -42,7 +42,7 @@ class Bench:
             sys.stdout.write(f"{what:24} {taken / len(entries) * 1e6:8.1f} us\n")
 
     def precheck(self, what: str, requests: list[Request]) -> None:
-        """The same for the leader's check before it proposes."""
+        """Print the mean time of the check that the leader runs before it proposes a request."""
         start = time.perf_counter()
         for request in requests:
             self.state.precheck(request)

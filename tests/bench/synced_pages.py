@@ -1,8 +1,8 @@
-"""A database's log: pages of a file are overwritten one by one, and synced each time.
+"""Simulate a database log: overwrite the pages of a file one by one, and sync each.
 
-    python tests/bench/synced_pages.py FOLDER... [--seconds 8]
+    python tests/bench/synced_pages.py DIRECTORY... [--seconds 8]
 
-Prints a Markdown table: fdatasync(2) calls a second in each directory.
+Prints a Markdown table: fdatasync(2) calls per second in each directory.
 """
 
 import argparse
@@ -17,7 +17,7 @@ FILE_BYTES = 16 << 20
 
 
 def syncs_per_s(directory: Path, seconds: float) -> float:
-    """By one process. The file is as long as it will be, as that of PostgreSQL is."""
+    """The sync rate of one process. The file is preallocated, like PostgreSQL's log."""
     page = os.urandom(PAGE_BYTES)
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(FILE_BYTES // PAGE_BYTES):
@@ -32,7 +32,7 @@ def syncs_per_s(directory: Path, seconds: float) -> float:
 
 
 def main() -> int:
-    """See the module's docstring, which is the help."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )

@@ -1,17 +1,17 @@
-"""What work on a directory costs, beside the same work on a local one, as a Markdown table.
+"""Compare the performance of a directory with that of a local one, as a Markdown table.
 
     tests/bench/table.py DIR [--label X] [--local DIR2] [--remount COMMAND] [--quick] ...
 
-Both directories are measured in the same run, in turns, because the figures of a machine change
-from hour to hour: the ratio is what counts. It is a ratio of speeds; 0.50 means half as fast as
-the local directory. Each figure is the median of the rounds.
+Both directories are measured alternately in the same run, because a machine's speed varies over
+time and only the ratio is meaningful. The ratio is of speeds: 0.50 means half as fast as the local
+directory. Each figure is the median of the rounds.
 
-"cold" means that this machine's kernel forgot what it had cached (drop_caches, which needs root;
-without it those lines say so), and, with --remount, that DIR was unmounted and mounted again, which
-empties the caches of its client. Caches of servers and of the disk stay.
+"cold" means that the kernel's caches were dropped (drop_caches needs root; without it, the rows are
+named "not_cold"). With --remount, DIR is also remounted, which empties the client's caches. The
+caches of the servers and the disk stay warm.
 
-What is written is pseudo-random, so nothing can compress it or find it twice, and what is read back
-is compared with what was written: a wrong byte ends the run.
+The data is pseudo-random, to defeat compression and deduplication. Data that is read back is
+verified, and a mismatch aborts the run.
 """
 
 import argparse
@@ -33,12 +33,12 @@ KIB = 1024
 MIB = 1024 * KIB
 
 Figure = tuple[str, str, float]
-"""The name of a case, its unit (s: less is better, all others: more), the value."""
+"""The case name, the unit (lower is better for s, higher for all others), and the value."""
 
 
 @dataclass(frozen=True)
 class Sizes:
-    """How much work each case is."""
+    """The workload size of each case."""
 
     files: int = 2000
     small_files: int = 1000
@@ -66,11 +66,11 @@ QUICK = Sizes(
 
 
 class WrongAnswerError(Exception):
-    """What was read is not what was written."""
+    """The data read differs from the data written."""
 
 
 class Stopwatch:
-    """Seconds since it was made."""
+    """Measures the time since its creation."""
 
     def __init__(self) -> None:
         self._start = time.perf_counter()
@@ -83,7 +83,7 @@ class Stopwatch:
 
 
 class Data:
-    """Pseudo-random bytes by number: the same number gives the same bytes, others differ."""
+    """Reproducible pseudo-random data, selected by number."""
 
     def __init__(self) -> None:
         self._bytes = random.Random(7).randbytes(4 * MIB)
@@ -98,18 +98,18 @@ DATA = Data()
 
 
 def expect(found: object, wanted: object, what: str) -> None:
-    """WrongAnswerError unless both are the same."""
+    """Raise WrongAnswerError unless the values are equal."""
     if found != wanted:
         raise WrongAnswerError(f"{what}: not what was written")
 
 
 def settle() -> None:
-    """Have older writes done, so that they are not paid for by the next case."""
+    """Flush earlier writes, so that they do not slow down the next case."""
     os.sync()
 
 
 class Remounting:
-    """The command that mounts anew what is being measured now, if there is one."""
+    """Holds the command, if any, that remounts the directory under measurement."""
 
     command = ""
 
@@ -127,7 +127,7 @@ def forget(level: int) -> bool:
 
 
 def cold(name: str, level: int) -> str:
-    """The name of a cold case, said honestly."""
+    """Drop the caches and return the case name, with "_not_cold" if that is not permitted."""
     return name if forget(level) else name.replace("_cold", "_not_cold")
 
 
@@ -280,7 +280,7 @@ def stream(directory: Path, sizes: Sizes) -> Iterator[Figure]:
 
 
 def random_access(path: Path, sizes: Sizes) -> Iterator[Figure]:
-    """4 KiB at random places of a file that `stream` wrote."""
+    """Read and write 4 KiB at random offsets of the file that `stream` wrote."""
     places = random.Random(3).sample(range(sizes.stream_mib * 256), sizes.random_ops)
     forget(3)
     descriptor = os.open(path, os.O_RDWR)
@@ -329,7 +329,7 @@ def appending(directory: Path, sizes: Sizes) -> Iterator[Figure]:
 
 
 def several_at_once(directory: Path, sizes: Sizes) -> Iterator[Figure]:
-    """Processes, each in a directory of its own: create and write 16 KiB, read it back, unlink."""
+    """Parallel processes, each in its own directory: write a 16 KiB file, read it, unlink it."""
     settle()
     watch = Stopwatch()
     children = []
@@ -382,7 +382,7 @@ def run(*command: str | Path) -> str:
 
 
 def library_archive(sizes: Sizes) -> Path:
-    """A tar archive of Python's own library, off the file systems that are measured."""
+    """A tar archive of Python's standard library, stored in the temporary directory."""
     library = Path(sysconfig.get_path("stdlib"))
     quick = sizes is QUICK
     name = f"tidefs-bench-{sys.version_info.minor}-{os.getuid()}{'-quick' if quick else ''}.tar"
@@ -399,7 +399,7 @@ def library_archive(sizes: Sizes) -> Path:
 
 
 def tell(text: str) -> None:
-    """What happens meanwhile."""
+    """Print a progress message."""
     sys.stderr.write(text + "\n")
 
 
@@ -413,7 +413,7 @@ def measure(top: Path, name: str, sizes: Sizes) -> list[Figure]:
 
 
 def table(label: str, found: dict[str, dict[str, list[float]]], units: dict[str, str]) -> str:
-    """The figures as Markdown; ``found``: case, then place (label or local), then values."""
+    """Format the figures as Markdown. ``found`` is keyed by case, then "measured" or "local"."""
     lines = [f"| case | unit | {label} | local | ratio |", "|---|---|---:|---:|---:|"]
     ratios = []
     for case, places in found.items():
@@ -427,19 +427,19 @@ def table(label: str, found: dict[str, dict[str, list[float]]], units: dict[str,
 
 
 def number(value: float) -> str:
-    """A figure with three digits that mean something."""
+    """Format a figure with at least three significant digits."""
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("directory", metavar="DIR", type=Path, help="what is measured")
-    parser.add_argument("--label", default="measured", help="its name in the table")
+    parser.add_argument("directory", metavar="DIR", type=Path, help="the directory to measure")
+    parser.add_argument("--label", default="measured", help="the column heading for DIR")
     parser.add_argument("--local", type=Path, default=Path(tempfile.gettempdir()), metavar="DIR2")
-    parser.add_argument("--remount", default="", metavar="COMMAND", help="mounts DIR anew")
+    parser.add_argument("--remount", default="", metavar="COMMAND", help="a command to remount DIR")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--only", default="", help=f"some of: {','.join(CASES)}")
-    parser.add_argument("--quick", action="store_true", help="little work, one round: a smoke test")
+    parser.add_argument("--only", default="", help=f"the cases to run: {','.join(CASES)}")
+    parser.add_argument("--quick", action="store_true", help="a smoke test: small sizes, one round")
     found = parser.parse_args()
     found.cases = found.only.split(",") if found.only else list(CASES)
     if unknown := set(found.cases) - set(CASES):

@@ -1,4 +1,4 @@
-"""The benchmark itself: its table, and that it does not measure wrong answers."""
+"""Tests of the benchmark: its table, and its detection of wrong data."""
 
 import subprocess
 import sys
@@ -24,7 +24,7 @@ TINY = table.Sizes(
 
 @pytest.fixture(autouse=True)
 def _gentle(monkeypatch):
-    """Leave the machine's caches alone: others are working on it."""
+    """Do not drop or flush the machine's caches, which other processes share."""
     monkeypatch.setattr(table, "forget", lambda level: True)
     monkeypatch.setattr(table, "settle", lambda: None)
 
@@ -37,12 +37,12 @@ def test_every_case_gives_figures_and_leaves_nothing(case, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-def test_the_tree(tmp_path):
+def test_tree_case_reports_its_figures(tmp_path):
     figures = table.measure(tmp_path, "tree", table.QUICK)
     assert {"untar", "tree_cat_cold", "tree_rm"} <= {name for name, _, _ in figures}
 
 
-def test_a_wrong_byte_is_no_figure(tmp_path, monkeypatch):
+def test_wrong_data_aborts_the_measurement(tmp_path, monkeypatch):
     monkeypatch.setattr(table, "read_whole", lambda path: b"something else")
     with pytest.raises(table.WrongAnswerError, match="not what was written"):
         table.measure(tmp_path, "small", TINY)

@@ -1,12 +1,12 @@
-"""What TLS costs: a closed cluster beside an open one, each used over TCP from "another machine".
+"""The cost of TLS: a secured and an unsecured cluster, each mounted over TCP.
 
     python tests/bench/tls_cost.py [--rounds 5] [--quick]
 
-Makes two clusters on this machine (one metaserver, one chunkserver), and measures them in turns;
-needs root. The client has a host name of its own, else it would use Unix sockets. Prints a Markdown
-table: the median of the rounds for each cluster, and the median of the ratios of their speeds; 0.50
-means half as fast with TLS. Before files are looked at and read, the client is mounted again, so it
-has none of them in memory. The servers have.
+Starts two clusters on this machine (one metaserver, one chunkserver), and measures them
+alternately; needs root. The client has its own host name, because it would otherwise use Unix
+sockets. Prints a Markdown table: the median of the rounds for each cluster, and the median ratio of
+their speeds; 0.50 means half as fast with TLS. The client is remounted before the stat and read
+cases, so its cache is cold. The servers' caches are warm.
 """
 
 import argparse
@@ -28,7 +28,7 @@ APPEND_BYTES = 512
 
 
 class Sizes(NamedTuple):
-    """How much work each case is."""
+    """The workload size of each case."""
 
     file_mib: int = 128
     files: int = 2_000
@@ -53,7 +53,7 @@ class Laptop:
         run("env", self._identity, *AS_ANOTHER, *TIDEFS, "mount", source, self.point)
 
     def forget(self) -> None:
-        """Mount again."""
+        """Remount, to empty the client's caches."""
         tidefs("umount", self.point)
         self._mount(self._source)
 
@@ -62,7 +62,7 @@ def main() -> None:
     """Measure."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--quick", action="store_true", help="little work, one round: a smoke test")
+    parser.add_argument("--quick", action="store_true", help="a smoke test: small sizes, one round")
     options = parser.parse_args()
     sizes, rounds = (QUICK, 1) if options.quick else (Sizes(), options.rounds)
     with stage(1, 1) as plain, stage(1, 1) as closed:
@@ -78,7 +78,7 @@ def main() -> None:
 
 
 def _address(cluster: Stage) -> str:
-    """Where the metaserver of an open cluster is reached."""
+    """The TCP address of the metaserver of an unsecured cluster."""
     ready = json.loads((cluster.cluster / "meta-1" / "ready").read_text())
     (address,) = (one for one in ready["addresses"] if one.startswith("tcp:"))
     return str(address).removeprefix("tcp:")
@@ -96,10 +96,10 @@ def _measure(laptop: Laptop, number: int, sizes: Sizes) -> dict[str, float]:
     stat_s = _seconds(_stat, paths)
     return {
         "write a file, fsync | MiB/s": sizes.file_mib / write_s,
-        "read it | MiB/s": read_mib_per_s(top / "file"),
-        "create empty files | a second": sizes.files / create_s,
-        "stat them | a second": sizes.files / stat_s,
-        f"append {APPEND_BYTES} bytes, fsync | a second": sizes.appends / append_s,
+        "read the file | MiB/s": read_mib_per_s(top / "file"),
+        "create empty files | ops/s": sizes.files / create_s,
+        "stat the files | ops/s": sizes.files / stat_s,
+        f"append {APPEND_BYTES} bytes, fsync | ops/s": sizes.appends / append_s,
     }
 
 
@@ -135,7 +135,7 @@ def _append(top: Path, count: int) -> None:
 
 
 def _table(speeds: list[list[dict[str, float]]]) -> None:
-    """``speeds``: for each round, those without and with TLS."""
+    """Print the table. ``speeds`` has the results without and with TLS for each round."""
     sys.stdout.write("| case | unit | without TLS | with TLS | ratio |\n|---|---|---:|---:|---:|\n")
     for name in speeds[0][0]:
         pairs = [(plain[name], closed[name]) for plain, closed in speeds]
