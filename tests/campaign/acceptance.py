@@ -1,10 +1,10 @@
-"""The campaigns: real programs, real mounts, real kills.
+"""Acceptance campaigns: real programs on real mounts, with processes killed under load.
 
     python tests/campaign/acceptance.py list
     python tests/campaign/acceptance.py tools --tarball Django.tar.gz
     python tests/campaign/acceptance.py all --tarball Django.tar.gz
 
-``--tarball`` is any source distribution; its tree is what is unpacked, compared and committed.
+``--tarball`` is any source distribution; its tree is unpacked, compared and committed.
 """
 
 import argparse
@@ -34,7 +34,7 @@ from stage import CampaignError, compare, local_copy, run, say, stage, unpack, w
 
 @campaign
 def remount(options: argparse.Namespace) -> None:
-    """cp -a of a tree, umount, mount again: the tree is there. Embedded cluster."""
+    """A tree copied with cp -a survives a remount of an embedded cluster."""
     directory = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
     here = local_copy(options.tarball)
     point = directory / "mnt"
@@ -45,7 +45,7 @@ def remount(options: argparse.Namespace) -> None:
         compare(here, point / here.name)
         s.tidefs("umount", point)
         s.tidefs("mount", directory / "tide", point)
-        say(f"{compare(here, point / here.name)} entries are there after a new mount")
+        say(f"{compare(here, point / here.name)} entries are identical after a remount")
     finally:
         subprocess.run([*s.TIDEFS, "umount", str(point)], check=False)
         shutil.rmtree(directory, ignore_errors=True)
@@ -54,7 +54,7 @@ def remount(options: argparse.Namespace) -> None:
 
 @campaign
 def tools(options: argparse.Namespace) -> None:
-    """tar, diff, git, venv and pip, SQLite, on three copies."""
+    """tar, diff, git, venv and pip, and SQLite, with three replicas."""
     here = local_copy(options.tarball)
     with stage(3, 3) as cluster:
         point = cluster.mount()
@@ -70,7 +70,7 @@ def tools(options: argparse.Namespace) -> None:
 
 @campaign
 def stress(options: argparse.Namespace) -> None:
-    """fio with verify, and stress-ng's file system stressors, on three copies."""
+    """fio with verify, and stress-ng's file system stressors, with three replicas."""
     with stage(3, 3) as cluster:
         point = cluster.mount()
         _fio(point)
@@ -80,7 +80,7 @@ def stress(options: argparse.Namespace) -> None:
 
 def _git(tree: Path, point: Path) -> None:
     run("git", "init", "-q", tree)
-    # What tar unpacked belongs to whoever packed it; git asks to be told that this is meant.
+    # tar preserves the owners in the archive, and git rejects foreign owners by default.
     os.environ.update(
         GIT_CONFIG_COUNT="1", GIT_CONFIG_KEY_0="safe.directory", GIT_CONFIG_VALUE_0="*"
     )
@@ -99,7 +99,7 @@ def _virtual_environment(point: Path) -> None:
     python = point / "venv" / "bin" / "python"
     run(python, "-m", "pip", "install", "-q", "--no-cache-dir", "msgpack", "lmdb")
     run(python, "-c", "import msgpack._cmsgpack, lmdb.cpython")
-    say("virtual environment made, packages with compiled parts installed and imported")
+    say("virtual environment created, packages with compiled parts installed and imported")
 
 
 def _sqlite(point: Path) -> None:
@@ -114,7 +114,7 @@ def _sqlite(point: Path) -> None:
     (count,) = database.execute("select count(*) from t").fetchone()
     database.close()
     if (answer, count) != ("ok", 5_000):
-        raise CampaignError(f"SQLite: integrity_check says {answer}, {count} rows")
+        raise CampaignError(f"SQLite: integrity_check reports {answer}, {count} rows")
     say("SQLite: 5,000 transactions, integrity_check ok")
 
 
@@ -142,7 +142,7 @@ def _stress(point: Path) -> None:
 
 @campaign
 def kills(options: argparse.Namespace) -> None:
-    """During the unpacking: kill -9 of the metaserver, of a chunkserver, of the client."""
+    """kill -9 of the metaserver, a chunkserver and the client while an archive is unpacked."""
     here = local_copy(options.tarball)
     for role in ("metaserver", "chunkserver"):
         with stage(3, 3) as cluster:
@@ -190,7 +190,7 @@ def _finish(unpacking: "subprocess.Popen[bytes]") -> None:
 
 @campaign
 def everything(options: argparse.Namespace) -> None:
-    """kill -9 of everything at once, after fsync or sync: nothing synced is missing."""
+    """kill -9 of all processes at once, after fsync or sync: no synced data is lost."""
     dice = random.Random(options.seed)
     with stage(3, 3, metaservers=options.metaservers) as cluster:
         point = cluster.mount()
@@ -208,7 +208,7 @@ def everything(options: argparse.Namespace) -> None:
             for path, content in synced.items():
                 if (point / path).read_bytes() != content:
                     raise CampaignError(f"round {round_number}: {path} differs after the kill")
-            say(f"round {round_number}: {len(synced)} synced files are there and identical")
+            say(f"round {round_number}: {len(synced)} synced files are identical")
 
 
 def _write_synced(top: Path, synced: dict[str, bytes], dice: random.Random, number: int) -> None:
@@ -267,17 +267,17 @@ def main() -> int:
     parser.add_argument("campaign", choices=[*CAMPAIGNS, "all", "list"])
     parser.add_argument("--tarball", type=Path, help="a source distribution to unpack")
     parser.add_argument("--rounds", type=int, default=1, help="kills during one unpacking")
-    parser.add_argument("--power-cuts", type=int, default=20, help="kills of everything")
-    parser.add_argument("--metaservers", type=int, default=3, help="in the campaign `everything`")
-    parser.add_argument("--mode", default="", help="of mounts, where the campaign says none")
+    parser.add_argument("--power-cuts", type=int, default=20, help="kills of all processes")
+    parser.add_argument("--metaservers", type=int, default=3, help="members, for `everything`")
+    parser.add_argument("--mode", default="", help="the mode, unless the campaign sets one")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--fsx", type=Path, help="the program, for the campaign of that name")
-    parser.add_argument("--fsstress", type=Path, help="the program, for the campaign of that name")
-    parser.add_argument("--operations", type=int, default=1_000_000, help="of fsx")
-    parser.add_argument("--copies", type=int, action="append", help="in fsx and fsstress; 1 and 3")
-    parser.add_argument("--pjdfstest", type=Path, help="a checkout of it, built")
-    parser.add_argument("--entries", type=int, default=1_000_000, help="in the campaign `million`")
-    parser.add_argument("--stressors", nargs="*", help="in stress_class, instead of all")
+    parser.add_argument("--fsx", type=Path, help="the path of the executable")
+    parser.add_argument("--fsstress", type=Path, help="the path of the executable")
+    parser.add_argument("--operations", type=int, default=1_000_000, help="operations of fsx")
+    parser.add_argument("--copies", type=int, action="append", help="replicas (default: 1 and 3)")
+    parser.add_argument("--pjdfstest", type=Path, help="a built checkout of pjdfstest")
+    parser.add_argument("--entries", type=int, default=1_000_000, help="entries, for `million`")
+    parser.add_argument("--stressors", nargs="*", help="stressors for `stress_class` (default: all)")
     options = parser.parse_args()
     if options.campaign == "list":
         for name, function in CAMPAIGNS.items():

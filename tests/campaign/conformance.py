@@ -20,7 +20,7 @@ COPIES = (1, 3)
 SUITE_MAX_S = 3 * 3600.0
 FILE_LINE = re.compile(r"^# files=(\d+) tests=(\d+) failed=(\d+) skipped=(\d+) todo=(\d+)$")
 
-# What prove prints at the end has no count of skipped tests: its parser has.
+# The summary of prove omits the number of skipped tests, so query its parser.
 COUNT = r"""
 use TAP::Harness;
 my $harness = TAP::Harness->new({ verbosity => -3, exec => ["sh"], merge => 1 });
@@ -38,7 +38,7 @@ printf "# files=%d tests=%d failed=%d skipped=%d todo=%d\n",
 
 
 class Total(NamedTuple):
-    """What a run of pjdfstest came to."""
+    """The totals of a pjdfstest run."""
 
     files: int
     tests: int
@@ -49,7 +49,7 @@ class Total(NamedTuple):
 
 @campaign
 def pjdfstest(options: argparse.Namespace) -> None:
-    """All of pjdfstest as root on a default mount, on 1 and on 3 copies."""
+    """All of pjdfstest as root on a default mount, with 1 and with 3 replicas."""
     checkout = options.pjdfstest
     if checkout is None or not (checkout / "pjdfstest").is_file():
         raise CampaignError("name a checkout of pjdfstest, built, with --pjdfstest")
@@ -58,13 +58,13 @@ def pjdfstest(options: argparse.Namespace) -> None:
             total = _run_suite(checkout.resolve(), cluster.mount())
             cluster.check_status()
         say(
-            f"pjdfstest, {copies} copies: {total.files} files, {total.tests} tests,"
+            f"pjdfstest, {copies} replicas: {total.files} files, {total.tests} tests,"
             f" {total.failed} failed, {total.skipped} skipped, {total.todo} todo"
         )
 
 
 def _run_suite(checkout: Path, point: Path) -> Total:
-    """In a directory of the mount to which all users get."""
+    """Run the suite in a directory of the mount that all users can reach."""
     for directory in (point.parent, point):
         directory.chmod(0o755)
     here = point / "pjdfstest"
@@ -100,23 +100,23 @@ def million(options: argparse.Namespace) -> None:
     with stage(1, 1) as cluster:
         here, there = cluster.mount("here"), cluster.mount("there")
         _fill(here / "large", options.entries)
-        say(f"{options.entries} files made")
+        say(f"{options.entries} files created")
         before = _memory_bytes(cluster, there)
         _list_while_it_changes(here / "large", there / "large", options.entries)
         _seek(there / "large")
         grown = _memory_bytes(cluster, there) - before
         if grown > CLIENT_MAX_BYTES:
-            raise CampaignError(f"the client that lists has grown by {grown >> 20} MiB")
-        say(f"the client that lists has grown by {grown >> 20} MiB")
+            raise CampaignError(f"the listing client has grown by {grown >> 20} MiB")
+        say(f"the listing client has grown by {grown >> 20} MiB")
         shutil.rmtree(here / "large")
         if os.listdir(there):
-            raise CampaignError(f"{os.listdir(there)} is left of it")
+            raise CampaignError(f"{os.listdir(there)} remains after the removal")
         say("removed while it was listed")
         cluster.check_status()
 
 
 def _fill(directory: Path, entries: int) -> None:
-    """Hard links cost the least; a new file every so often, for a file has so many names."""
+    """Fill with hard links, the cheapest entries; the link limit requires several files."""
     directory.mkdir()
     for at in range(entries):
         name = directory / f"{at:07}"
@@ -128,8 +128,11 @@ def _fill(directory: Path, entries: int) -> None:
 
 
 def _list_while_it_changes(here: Path, there: Path, entries: int) -> None:
-    """Every tenth is removed elsewhere while it is listed, and others come: names that stay are
-    listed once, others at most once."""
+    """List the directory while another mount adds and removes entries.
+
+    Only every tenth entry can be removed. Stable entries must be listed exactly once, and all
+    others at most once.
+    """
     seen = bytearray(entries)
     new: set[str] = set()
     with os.scandir(there) as listing:
@@ -146,7 +149,7 @@ def _list_while_it_changes(here: Path, there: Path, entries: int) -> None:
                 (here / f"{going:07}").unlink(missing_ok=True)
     missing = [at for at in range(entries) if at % 10 and not seen[at]]
     if missing:
-        raise CampaignError(f"{len(missing)} names that stay were not listed, {missing[:5]} too")
+        raise CampaignError(f"{len(missing)} stable entries were not listed, e.g. {missing[:5]}")
     say(f"listed while it changed: {sum(seen)} and {len(new)} new ones, none twice")
 
 
@@ -177,7 +180,7 @@ def _seek(directory: Path) -> None:
     )
     if done.returncode:
         raise CampaignError(f"seekdir: {done.stderr}")
-    say("telldir and seekdir come back to the same places")
+    say("telldir and seekdir return to the same positions")
 
 
 def _memory_bytes(cluster: Stage, point: Path) -> int:

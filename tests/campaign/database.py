@@ -1,6 +1,6 @@
-"""PostgreSQL on a mount: what it has committed is there whatever dies, also on another mount.
+"""PostgreSQL on a mount: committed rows survive any crash, and are visible on another mount.
 
-Needs Debian's ``postgresql``. The server runs as its own user, as it insists.
+Needs Debian's ``postgresql``. The server refuses to run as root, so it runs as its own user.
 """
 
 import argparse
@@ -22,8 +22,8 @@ OPTIONS = "-c listen_addresses= -c shared_buffers=16MB"
 
 
 class Database:
-    """One data directory, served from one mount or another. ``committed``: by writer, the last row
-    that the server has said to be there."""
+    """One data directory, served from either mount. ``committed`` maps each writer to its last
+    acknowledged row."""
 
     def __init__(self, cluster: Stage, point: Path) -> None:
         self.point = point
@@ -53,9 +53,9 @@ class Database:
         return run(*self._command(program, *words), cwd=Path("/"))
 
     def start(self) -> None:
-        """On the mount that it is at now; after a crash it recovers first."""
+        """Start the server on the current mount; after a crash it recovers first."""
         for left in (self._data / "postmaster.pid", *self._sockets.glob(".s.*")):
-            left.unlink(missing_ok=True)  # by who was killed
+            left.unlink(missing_ok=True)  # left by a killed server
         log = self._sockets / "log"
         options = f"-k {self._sockets} {OPTIONS}"
         try:
@@ -67,7 +67,7 @@ class Database:
         self._run("pg_ctl", "-D", self._data, "-m", "fast", "stop")
 
     def pids(self) -> list[int]:
-        """Of all its processes."""
+        """The ids of all processes of the user ``postgres``."""
         found = subprocess.run(["pgrep", "-u", USER], capture_output=True, text=True, check=False)
         return [int(word) for word in found.stdout.split()]
 
@@ -75,7 +75,7 @@ class Database:
         return self._run("psql", "-h", self._sockets, "-qAt", "-c", statement, USER).strip()
 
     def insert(self, writer: int, dice: random.Random) -> None:
-        """Row after row, each in a transaction of its own, until the server dies."""
+        """Insert rows, one per transaction, until the server dies."""
         psql = subprocess.Popen(
             self._command("psql", "-h", self._sockets, "-qAt", USER),
             stdin=subprocess.PIPE,
@@ -104,7 +104,7 @@ class Database:
             psql.wait()
 
     def check(self) -> None:
-        """All that was committed is there. Of one more row for each writer nobody knows."""
+        """Check that all committed rows exist. One further row per writer is in doubt."""
         for writer, last in self.committed.items():
             answer = self.ask(f"select count(*), max(row) from rows where writer = {writer}")
             count, newest = map(int, answer.split("|"))
@@ -113,7 +113,7 @@ class Database:
             self.committed[writer] = newest
 
     def verify(self) -> None:
-        """It is stopped, and every page of it has the right checksum."""
+        """Stop the server, and verify the checksum of every page."""
         self.stop()
         self._run("pg_checksums", "-c", "-D", self._data)
 
@@ -140,7 +140,7 @@ def database(options: argparse.Namespace) -> None:
             base.check()
             if not os.path.ismount(other):
                 cluster.mount(other.name)
-            say(f"{victim} died; {sum(base.committed.values())} commits are there")
+            say(f"{victim} died; {sum(base.committed.values())} commits survived")
         base.verify()
 
 

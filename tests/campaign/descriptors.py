@@ -1,7 +1,6 @@
-"""A few files, descriptors of all kinds at once, on one or two mounts: what one writes, all others
-read.
+"""Concurrent descriptors of all kinds, on one or two mounts: every read sees every earlier write.
 
-The kernel, the clients and the servers each keep a part of such a file. The model is a bytearray.
+The kernel, the clients and the servers each hold a part of such a file. The model is a bytearray.
 """
 
 import argparse
@@ -19,7 +18,7 @@ from stage import CampaignError, say, stage
 
 KIB = 1024
 SIZES = (200, 9 * KIB, 200 * KIB)
-"""In the inode, at its border, in a chunk."""
+"""Sizes for inline data, near the inline limit, and for a chunk."""
 FILE_MAX_BYTES = 2_000 * KIB
 FILES = 4
 SECONDS = 60
@@ -33,7 +32,7 @@ CHANGES_SHOWN = 15
 
 
 class File:
-    """One of them, with what should be in it."""
+    """A file and its expected contents."""
 
     def __init__(self, paths: list[Path], chance: random.Random) -> None:
         """``paths``: the same file, on each mount."""
@@ -46,7 +45,7 @@ class File:
         self._open("writer")
 
     def step(self) -> None:
-        """Anything; CampaignError when something else is read than was written."""
+        """Perform a random operation. Raises CampaignError if a read differs from the model."""
         doings: list[tuple[int, Callable[[], None]]] = [
             (30, self._write),
             (15, self._append),
@@ -64,7 +63,7 @@ class File:
         do()
 
     def check(self) -> None:
-        """All of it."""
+        """Verify the whole file on each mount."""
         for path in self._paths:
             self._compare(f"{path} read again", path.read_bytes(), 0, len(self._bytes))
 
@@ -83,7 +82,7 @@ class File:
         return bytes([self._random.randrange(256)]) * length
 
     def _somewhere(self) -> int:
-        """Near the beginning, or the end."""
+        """A random offset near the beginning or the end."""
         distance = self._random.randint(0, min(len(self._bytes), self._random.choice(SIZES)))
         return distance if self._random.random() < 0.6 else len(self._bytes) - distance
 
@@ -110,7 +109,7 @@ class File:
         descriptor, lock = self._open("writer"), self._random.choice((fcntl.flock, fcntl.lockf))
         lock(descriptor, fcntl.LOCK_EX)
         self._put(descriptor, "locked")
-        if len(self._paths) > 1 or self._random.random() < 0.7:  # else the other would wait
+        if len(self._paths) > 1 or self._random.random() < 0.7:  # a second mount would block
             lock(descriptor, fcntl.LOCK_UN)
 
     def _read(self) -> None:
@@ -120,10 +119,10 @@ class File:
         self._compare(f"{kind} read {length} at {offset}", found, offset, length)
         size = self._path.stat().st_size
         if size != len(self._bytes):
-            self._fail(f"stat says {size} bytes, and there are {len(self._bytes)}")
+            self._fail(f"stat reports {size} bytes instead of {len(self._bytes)}")
 
     def _map(self) -> None:
-        """Of two mounts, one may see in a mapping for a moment what was there before."""
+        """Verify a mapping. Skipped with two mounts, where a mapping can be briefly stale."""
         if self._bytes and len(self._paths) == 1:
             descriptor = self._open("reader")
             with mmap.mmap(descriptor, 0, prot=mmap.PROT_READ) as mapped:
@@ -172,7 +171,7 @@ class File:
 
 
 def work(points: list[Path], seed: int, seconds: float) -> int:
-    """On a few files for so long; how many steps that were."""
+    """Run random operations on a few files for ``seconds``; return the number of steps."""
     chance = random.Random(seed)
     names = [f"{len(points)}-{seed}-{number}" for number in range(FILES)]
     files = [File([point / name for point in points], chance) for name in names]
@@ -191,14 +190,13 @@ def work(points: list[Path], seed: int, seconds: float) -> int:
 
 @campaign
 def descriptors(options: argparse.Namespace) -> None:
-    """Descriptors of all kinds on the same files: what one writes, all others read, also when they
-    are on another mount."""
+    """Descriptors of all kinds on the same files, on one or two mounts: reads see all writes."""
     with stage(3, 3) as cluster:
         points = [cluster.mount("one"), cluster.mount("two")]
         for seed in range(options.seed, options.seed + 3):
             for some in (points[:1], points):
                 steps = work(some, seed, SECONDS)
                 say(
-                    f"seed {seed}, {len(some)} mounts: {steps:,} steps, all that was read was right"
+                    f"seed {seed}, {len(some)} mounts: {steps:,} steps, all reads were correct"
                 )
         cluster.check_status()

@@ -1,4 +1,4 @@
-"""Campaigns about the group of metaservers: its leader is killed, its members are exchanged."""
+"""Campaigns for the metaserver group: leader kills and membership changes."""
 
 import argparse
 import shutil
@@ -30,8 +30,7 @@ def failover(options: argparse.Namespace) -> None:
 
 @campaign
 def members(options: argparse.Namespace) -> None:
-    """A disk is wiped and replaced, 3 members become 5 and 3 again, the leader hands over: under
-    load."""
+    """Under load: replace a wiped disk, grow from 3 members to 5 and back, transfer leadership."""
     with stage(3, 3, metaservers=3) as cluster:
         _outgrow_the_log(cluster)
         with under_load(cluster, options.tarball) as load:
@@ -58,7 +57,7 @@ def members(options: argparse.Namespace) -> None:
 
 
 def _outgrow_the_log(cluster: Stage) -> None:
-    """Change so much that the log is cut off behind a checkpoint on every member."""
+    """Create files until every member has truncated its log at a checkpoint."""
 
     async def fill() -> None:
         async with trio.open_nursery() as nursery:
@@ -73,20 +72,20 @@ def _outgrow_the_log(cluster: Stage) -> None:
     def cut() -> bool:
         return all(int(str(member["first_index"])) > 1 for member in cluster.members())
 
-    wait_until(cut, "every member has cut off its log")
-    say(f"{CHECKPOINT_ENTRIES + 1_000:,} files made; the log begins behind a checkpoint")
+    wait_until(cut, "every member has truncated its log")
+    say(f"{CHECKPOINT_ENTRIES + 1_000:,} files created; the log is truncated at a checkpoint")
 
 
 def _came_by_snapshot(cluster: Stage, name: str) -> None:
-    """A member whose log begins where a checkpoint ends never had what came before."""
+    """Check that the member caught up from a Raft snapshot: its log does not start at 1."""
     member = next(member for member in cluster.members() if member["name"] == name)
     if int(str(member["first_index"])) == 1:
-        raise CampaignError(f"{name} was brought back by the log, not by a snapshot: {member}")
-    say(f"{name} was brought back by a snapshot; its log begins at {member['first_index']}")
+        raise CampaignError(f"{name} caught up from the log, not from a snapshot: {member}")
+    say(f"{name} caught up from a snapshot; its log begins at {member['first_index']}")
 
 
 def _wait(seconds: float, load: Load) -> None:
-    """Let it work for a while; stop early when it has something to complain about."""
+    """Let the load run for ``seconds``, or until it reports an error."""
     end = time.monotonic() + seconds
     wait_until(lambda: load.complaints or time.monotonic() > end, "time passes")
     load.check()
@@ -101,21 +100,21 @@ def _follower(cluster: Stage) -> dict[str, object]:
 
 
 def _wipe(cluster: Stage, member: dict[str, object]) -> None:
-    """Kill a member and lose its disk."""
+    """Kill a member and delete its data directory."""
     pid = int(str(member["pid"]))
     cluster.kill(pid)
     assert not alive(pid)
     shutil.rmtree(cluster.cluster / str(member["name"]) / "data")
-    say(f"{member['name']} ({member['role']}) was killed and its data folder removed")
+    say(f"{member['name']} ({member['role']}) was killed and its data directory removed")
 
 
 def _members_agree(cluster: Stage) -> None:
-    """All members hold the same state."""
+    """Check that all members have the same state."""
     say(tidefs("cluster", "status", cluster.cluster, "--verify").strip())
 
 
 def _check_name_space(cluster: Stage) -> None:
-    """A file-system check of each member's state, after all have stopped."""
+    """Stop all members, and check the consistency of each member's state."""
     for point in list(cluster.mounts):
         cluster.umount(point)
     names = _names_of(cluster)
@@ -127,5 +126,5 @@ def _check_name_space(cluster: Stage) -> None:
         finally:
             kv.close()
         if wrong:
-            raise CampaignError(f"{name}: the name space check finds {wrong[:10]}")
-    say(f"the name space check finds nothing on {', '.join(names)}")
+            raise CampaignError(f"{name}: the namespace check finds {wrong[:10]}")
+    say(f"the namespace check finds nothing on {', '.join(names)}")

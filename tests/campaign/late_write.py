@@ -1,7 +1,7 @@
-"""A write with the token of a lock that is lost, sent straight to the chunkservers.
+"""A write with the fencing token of a lost lock, sent directly to the chunkservers.
 
-A client knows that its session is over, and sends no such write: but one may be on its way, or the
-client may be broken. So this one knows nothing, and everything but the token is right.
+A correct client sends no such write after its session has expired, but a write can be in flight, or
+the client can be faulty. This client sends a write that is valid except for the token.
 """
 
 import os
@@ -28,7 +28,7 @@ LATE = b"late" * 1_000
 
 
 def refusal(cluster: Path, path: Path, token: int) -> str:
-    """What the first chunkserver of the file says. CampaignError when it takes the write."""
+    """Return the first chunkserver's error. Raises CampaignError if the write is accepted."""
     return trio.run(_write, Target(str(cluster)), os.stat(path).st_ino, token)
 
 
@@ -54,4 +54,4 @@ async def _write(target: Target, inode: int, token: int) -> str:
             connections.close()
             await client.close()
             nursery.cancel_scope.cancel()
-    raise CampaignError(f"a write with token {token} was taken")
+    raise CampaignError(f"a write with token {token} was accepted")

@@ -1,8 +1,8 @@
-"""kill -9 of whoever leads a group, on a fixed clock; the killed one is started again meanwhile.
+"""kill -9 of the current leader on a fixed schedule; each killed member is restarted.
 
-Kill number n is due n * EVERY_S after the start. It happens when every member answers, a majority
-names the same leader in the same term, and every application runs; the clock does not wait for
-that for longer than LATE_MAX_S.
+Kill number n is due n * EVERY_S after the start. A kill requires that every member responds, that a
+majority reports the same leader and term, and that every application is running. The schedule waits
+at most LATE_MAX_S for these conditions.
 """
 
 import os
@@ -29,25 +29,25 @@ LOOK_EVERY_S = 0.02
 
 @dataclass
 class Kill:
-    """One kill; times count from the start of the clock, in s."""
+    """One kill. Times are in seconds from the start of the schedule."""
 
     number: int
     name: str
     term: int
     at_s: float
     answer_age_ms: float
-    """How long before the kill the members were asked who leads."""
+    """The time from the status query to the kill."""
     next_leader_s: float | None = None
     back_s: float | None = None
 
     @property
     def due_s(self) -> float:
-        """When it was to happen."""
+        """The scheduled time."""
         return self.number * EVERY_S
 
     @property
     def sentence(self) -> str:
-        """For people."""
+        """A human-readable summary."""
         return (
             f"kill {self.number:2}, due at {self.due_s:.1f} s: at {self.at_s:.3f} s, of"
             f" {self.name}, which led in term {self.term} (asked {self.answer_age_ms:.1f} ms"
@@ -60,15 +60,15 @@ class Kill:
 
 
 class Victim(NamedTuple):
-    """Who leads, and when that was asked."""
+    """The leader's status, and the time of the query."""
 
     status: MemberStatus
     asked_s: float
 
 
 def kill_leaders(cluster: Stage, load: Load) -> None:
-    """COUNT kills while ``load`` is at work. CampaignError, in words: a kill did not happen in
-    time, a member did not come back, nobody led, or an application complained."""
+    """Kill the leader COUNT times while ``load`` runs. Raises CampaignError if a kill is late, a
+    member does not restart, no leader is elected, or an application fails."""
     target = Target(str(cluster.cluster))
     kills: list[Kill] = []
 
@@ -90,7 +90,7 @@ def kill_leaders(cluster: Stage, load: Load) -> None:
 
 
 def _raise_first(group: BaseExceptionGroup[BaseException]) -> Never:
-    """What went wrong first, without the groups around it."""
+    """Raise the first error, unwrapped from its exception groups."""
     found: BaseException = group.subgroup(CampaignError) or group
     while isinstance(found, BaseExceptionGroup):
         found = found.exceptions[0]
@@ -112,7 +112,7 @@ class _Clock:
         self._places = [local.address_of(member) for member in local.file.of(METASERVER)]
 
     async def run(self) -> None:
-        """From the moment that all applications are at work until EVERY_S after the last kill."""
+        """Run the schedule, from when all applications run until EVERY_S after the last kill."""
         while self._load.at_work != PROGRAMS:
             await self._pause()
         self._start_s = trio.current_time()
@@ -164,31 +164,31 @@ class _Clock:
         return kill, victim.status.pid
 
     async def _victim(self) -> Victim | str:
-        """Who is to be killed now, or why nobody can be."""
+        """Return the leader to kill, or the reason why no kill is possible."""
         asked_s = self._now_s
         found = await self._ask_all()
         if silent := [place.server for place in self._places if place.server not in found]:
             return f"{', '.join(map(self._target.name_of, silent))} did not answer"
         leader = _leader(found)
         if leader is None:
-            return "nobody leads"
+            return "there is no leader"
         wanted = (leader.server, leader.term)
         agreed = sum((one.leader, one.term) == wanted for one in found.values())
         if 2 * agreed <= len(found):
-            return f"only {agreed} of {len(found)} say that {self._target.name_of(wanted[0])} leads"
+            return f"only {agreed} of {len(found)} report that {self._target.name_of(wanted[0])} leads"
         if idle := PROGRAMS - self._load.at_work:
             return f"{', '.join(sorted(idle))} did not run"
         return Victim(leader, asked_s)
 
     async def _ask_all(self) -> dict[int, MemberStatus]:
-        """What those say that answer within ASK_MS, by id."""
+        """The status of each member that responds within ASK_MS, by id."""
         found: dict[int, MemberStatus] = {}
 
         async def ask(server: int, addresses: list[str]) -> None:
             try:
                 status = await self._client.call(addresses, GetMember(), timeout_ms=ASK_MS)
             except TideError:
-                return  # being started, or just killed: who calls sees that it is missing
+                return  # starting or just killed; the caller handles missing members
             found[server] = status
 
         async with trio.open_nursery() as nursery:
@@ -197,7 +197,7 @@ class _Clock:
         return found
 
     async def _look_for_another(self, kill: Kill) -> None:
-        """Until a member leads in a later term; the next kill complains when there is none."""
+        """Poll until a later term has a leader. If none appears, the next kill fails."""
         while True:
             leader = _leader(await self._ask_all())
             if leader is not None and leader.term > kill.term:
@@ -206,7 +206,7 @@ class _Clock:
         kill.next_leader_s = self._now_s
 
     async def _bring_back(self, kill: Kill, pid: int) -> None:
-        """`tidefs up`, beside the clock."""
+        """Run `tidefs up` in a thread, without delaying the schedule."""
         while alive(pid):
             await self._pause()
         await trio.to_thread.run_sync(self._cluster.up)
@@ -214,6 +214,6 @@ class _Clock:
 
 
 def _leader(found: dict[int, MemberStatus]) -> MemberStatus | None:
-    """One that was cut off may still believe that it leads: the highest term counts."""
+    """The leader with the highest term; a partitioned leader may not have stepped down yet."""
     leaders = [one for one in found.values() if one.role == LEADER]
     return max(leaders, key=lambda one: one.term, default=None)

@@ -15,9 +15,9 @@ NAMES_S = 5
 
 
 class Load:
-    """Applications at work on a mount, until told to stop; the first complaint ends it all.
+    """Runs applications on a mount until stopped; the first error fails the campaign.
 
-    Each program is started again as soon as it has ended, so that all of them run nearly always.
+    Each program is restarted as soon as it exits, so that all of them run almost continuously.
     """
 
     def __init__(self, point: Path, tarball: Path) -> None:
@@ -35,26 +35,26 @@ class Load:
 
     @property
     def complaints(self) -> list[str]:
-        """What went wrong so far."""
+        """The errors so far."""
         return list(self._complaints)
 
     @property
     def at_work(self) -> frozenset[str]:
-        """Those of PROGRAMS that run at this moment."""
+        """The PROGRAMS that are currently running."""
         return frozenset(self._running)
 
     def check(self) -> None:
-        """CampaignError when anything went wrong so far."""
+        """Raise CampaignError if any program has failed."""
         if self._complaints:
             raise CampaignError("\n".join(self._complaints))
 
     def start(self) -> None:
-        """Begin."""
+        """Start the programs."""
         for thread in self._threads:
             thread.start()
 
     def finish(self) -> None:
-        """Let each program end by itself, then compare. CampaignError when anything went wrong."""
+        """Wait for each program to exit, then compare. Raises CampaignError on any failure."""
         self._stop.set()
         for thread in self._threads:
             thread.join()
@@ -66,7 +66,7 @@ class Load:
             shutil.rmtree(self._pristine.parent, ignore_errors=True)
 
     def _compare(self) -> None:
-        """Only now: what comparing would notice at once, it notices after all that happened."""
+        """Verify the unpacked trees. A comparison at the end also detects earlier damage."""
         top = top_of(self._tarball)
         for number in range(self._done["tar"]):
             count = compare(self._pristine, self._unpacked(number) / top)
@@ -115,7 +115,7 @@ class Load:
 
 @contextlib.contextmanager
 def under_load(cluster: Stage, tarball: Path) -> Iterator[Load]:
-    """Applications work on a mount meanwhile."""
+    """Run the applications on a mount for the duration of the block."""
     load = Load(cluster.mount(), tarball.absolute())
     load.start()
     try:

@@ -1,5 +1,4 @@
-"""Random locks of processes on two mounts, beside the same ones on a local file: the kernel's own
-file locks are the model."""
+"""Random lock operations on two mounts, compared with the kernel's locks on a local file."""
 
 import argparse
 import random
@@ -15,7 +14,7 @@ LOCKER = Path(__file__).parents[1] / "mount" / "locker.py"
 LOCKERS = 4
 STEPS = 4_000
 PLACES = 12
-"""Locks begin and end at few places, so that they touch, overlap and cover each other."""
+"""Locks use few distinct offsets, so that they touch, overlap and cover each other."""
 
 HELD = "! EAGAIN"
 
@@ -31,7 +30,7 @@ class _Locker:
         self.both("open_(PATH, NAME)")
 
     def both(self, order: str) -> tuple[str, str]:
-        """The answers for the file on the mount and the one on the disk; NAME stands for each."""
+        """Run a command on the mounted and the local file (NAME), and return both results."""
         tide, local = (self._ask(order, name) for name in ("tide", "local"))
         return tide, local
 
@@ -90,6 +89,6 @@ def _order(dice: random.Random) -> str:
         case 10:
             return f"getlk('w', {start * 10}, {length}, NAME) is None"
         case _:
-            # The kernel does not wait for the end of what is closed. Who asks for locks on that
-            # mount does, so that the other mount, which is asked next, sees it as well.
+            # The kernel releases a closed file asynchronously. A lock query on the same mount waits
+            # for the release, so that the other mount sees the release too.
             return "(close(NAME), open_(PATH, NAME), getlk('r', 990, 1, NAME))"

@@ -1,4 +1,4 @@
-"""Campaigns about locks: while leaders are killed, and of a client that is paused."""
+"""Campaigns for locks: with leader kills, and with a paused client."""
 
 import argparse
 import os
@@ -84,29 +84,29 @@ def _end(workers: "list[subprocess.Popen[str]]") -> None:
 
 
 class _Holder:
-    """A process with one open file, told what to do."""
+    """A process that has one file open and executes commands."""
 
     def __init__(self, path: Path) -> None:
         self.process = _start("holder", path)
 
     def tell(self, words: str) -> None:
-        """Give an order, and do not wait for the answer."""
+        """Send a command without waiting for the result."""
         assert self.process.stdin is not None
         self.process.stdin.write(words + "\n")
         self.process.stdin.flush()
 
     def answer(self) -> str:
-        """What came of the oldest order that was not asked for."""
+        """Read the result of the oldest outstanding command."""
         assert self.process.stdout is not None
         return self.process.stdout.readline().strip()
 
     def do(self, words: str) -> str:
-        """Give an order; its answer."""
+        """Send a command, and return its result."""
         self.tell(words)
         return self.answer()
 
     def must(self, words: str) -> None:
-        """Give an order that must go well."""
+        """Send a command that must succeed."""
         answer = self.do(words)
         if answer != "ok":
             raise CampaignError(f"{words}: {answer}")
@@ -117,7 +117,7 @@ SIZE_BYTES = 1 << 20
 
 @campaign
 def paused(options: argparse.Namespace) -> None:
-    """A client is stopped past its lease: it loses its lock, and its late writes are refused."""
+    """A client is paused past its session lease: it loses its lock, and late writes are refused."""
     with stage(3, 3, metaservers=3) as cluster:
         points = [cluster.mount("one"), cluster.mount("two")]
         (points[0] / "shared").write_bytes(b"." * SIZE_BYTES)
@@ -134,7 +134,7 @@ def _pause(cluster: Stage, points: list[Path], holders: list[_Holder]) -> None:
     one.must("flock")
     one.must(f"write a {SIZE_BYTES}")
     one.must("sync")
-    one.must(f"write x {SIZE_BYTES}")  # not synced: still in the memory of who is stopped now
+    one.must(f"write x {SIZE_BYTES}")  # not synced: remains buffered in the paused client
     old = int(one.do("token"))
     client = cluster.client_pid(points[0])
     os.kill(client, signal.SIGSTOP)
@@ -152,8 +152,8 @@ def _pause(cluster: Stage, points: list[Path], holders: list[_Holder]) -> None:
         os.kill(client, signal.SIGCONT)
     refused = [one.answer(), *(one.do(words) for words in ("sync", "read 10", "flock"))]
     if set(refused) != {"Input/output error"}:
-        raise CampaignError(f"who lost its lock was answered {refused}")
-    say("mount one goes on: the write that waited, fsync, read and flock fail with EIO")
+        raise CampaignError(f"the holder of the lost lock received {refused}")
+    say("mount one resumes: the blocked write, fsync, read and flock fail with EIO")
     refusal = late_write.refusal(cluster.cluster, points[1] / "shared", old)
     say(f"a late write with the old token to the chunkserver: {refusal}")
     for point in points:

@@ -1,10 +1,10 @@
-"""A loop over names that notices every answer that is not the one of a local disk.
+"""A loop of namespace operations that detects any result that differs from a local disk's.
 
-    python names.py FOLDER SECONDS
+    python names.py DIRECTORY SECONDS
 
-It makes, renames, links and removes, and knows what each call must answer: a mutation that was
-done twice shows as EEXIST or ENOENT, one that was lost shows at the next look. Ends with 1 and one
-line at the first wrong answer.
+The loop creates, renames, links and removes entries, and checks the result of each call. A
+duplicated mutation shows as EEXIST or ENOENT, and a lost mutation shows at the next check. At the
+first wrong result, the program prints one line and exits with code 1.
 """
 
 import errno
@@ -15,7 +15,7 @@ from pathlib import Path
 
 
 class WrongAnswerError(Exception):
-    """Not what a local disk would have said."""
+    """A result differs from that of a local disk."""
 
 
 def expect(what: str, good: bool) -> None:
@@ -31,11 +31,11 @@ def refused(path: Path, wanted: int, call: str, *arguments: object) -> None:
     except OSError as error:
         expect(f"{call} {path}: {error}, not {errno.errorcode[wanted]}", error.errno == wanted)
     else:
-        raise WrongAnswerError(f"{call} {path} succeeded, where {errno.errorcode[wanted]} was due")
+        raise WrongAnswerError(f"{call} {path} succeeded, where {errno.errorcode[wanted]} was expected")
 
 
 def one_round(top: Path, number: int) -> int:
-    """Every kind of change of names once; how many calls that were."""
+    """Perform each kind of namespace operation once; return the number of calls."""
     here, there = top / f"d{number}", top / f"moved{number}"
     os.mkdir(here)
     refused(here, errno.EEXIST, "mkdir")
@@ -60,7 +60,7 @@ def one_round(top: Path, number: int) -> int:
 
 
 def main() -> int:
-    """Until the time is over."""
+    """Run rounds for the requested time."""
     top, seconds = Path(sys.argv[1]), float(sys.argv[2])
     end = time.monotonic() + seconds
     number = calls = 0

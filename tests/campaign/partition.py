@@ -1,7 +1,7 @@
-"""A leader that is cut off from its group, with real processes in network namespaces.
+"""A leader that is partitioned from its group, with real processes in network namespaces.
 
-Each server and each client has a namespace and an address of its own on a bridge; a cut is a
-pair of blackhole routes. Nothing outside of the namespaces is touched.
+Each server and each client has its own namespace and address on a bridge. A partition is a pair of
+blackhole routes. Nothing outside the namespaces is changed.
 """
 
 import argparse
@@ -24,7 +24,7 @@ from stage import TIDEFS, CampaignError, run, say, wait_until
 from tidefs.tests.namespaces import Net
 
 ROUNDS = 3
-CUT_S = 6.0  # well below a session's lease: sessions live on
+CUT_S = 6.0  # well below the session lease, so that sessions survive
 REGISTER = "user.value"
 PORT = 7000
 
@@ -105,7 +105,7 @@ class World:
             self._processes.append(subprocess.Popen(command, stdout=log, stderr=log))
 
     def members(self) -> list[dict[str, object]]:
-        """`tidefs cluster status --json`, as the client that is never alone sees it."""
+        """`tidefs cluster status --json`, run on the client that stays with the majority."""
         asked = (*TIDEFS, "cluster", "status", self.source, "--json")
         done = subprocess.run(
             self.net.inside("along", *asked), stdout=subprocess.PIPE, text=True, check=False
@@ -114,14 +114,14 @@ class World:
         return found
 
     def leader(self) -> str:
-        """The name of the one that leads in the highest term; empty when none is seen."""
+        """The name of the leader with the highest term, or an empty string."""
         led = [member for member in self.members() if member["role"] == "leader"]
         if not led:
             return ""
         return str(self.metaservers[int(str(max(led, key=_term)["id"]), 16) - 1])
 
     def close(self) -> None:
-        """Leave nothing behind."""
+        """Unmount, and stop all servers."""
         for client in self.clients:
             subprocess.run(["umount", "-f", "-l", str(self.point(client))], check=False)
         for process in self._processes:
@@ -135,7 +135,7 @@ def _term(member: dict[str, object]) -> int:
 
 
 class Client(threading.Thread):
-    """Repeats one call on a mount and notes when it returned what."""
+    """Repeats one call on a mount, and records each result with its times."""
 
     def __init__(self, work: Callable[[int], int], stop: threading.Event) -> None:
         super().__init__()
@@ -159,7 +159,7 @@ class Client(threading.Thread):
 
 @contextlib.contextmanager
 def world() -> Iterator[World]:
-    """Everything started; everything removed at the end, whatever happened."""
+    """Start servers and mounts, and always remove them on exit."""
     directory = Path(tempfile.mkdtemp(prefix="tidefs-partition."))
     with Net([*World.metaservers, "c1", *World.clients]) as net:
         made = World(directory, net)
@@ -173,8 +173,8 @@ def world() -> Iterator[World]:
 
 @campaign
 def cut_off(_options: argparse.Namespace) -> None:
-    """The leader is cut off from the others but not from one client, which gets no stale answer
-    and no acknowledgement that is undone; afterwards all members agree."""
+    """The leader is partitioned with one client, which sees no stale read and loses no acknowledged
+    change; afterwards all members agree."""
     with world() as cluster:
         for number in range(1, ROUNDS + 1):
             _one_cut(cluster, number)
@@ -217,14 +217,14 @@ def _one_cut(cluster: World, number: int) -> None:
         cut_s = time.monotonic()
         for one, other in cuts:
             cluster.net.cut(one, other)
-        wait_until(lambda: time.monotonic() > cut_s + CUT_S, "the cut lasts")
+        wait_until(lambda: time.monotonic() > cut_s + CUT_S, "the partition period ends")
         healed_s = time.monotonic()
         for one, other in cuts:
             cluster.net.heal(one, other)
         before = len(reader.seen), len(maker.seen)
         wait_until(
             lambda: len(reader.seen) > before[0] + 20 and len(maker.seen) > before[1] + 20,
-            "the client that was alone goes on",
+            "the partitioned client resumes",
         )
     finally:
         stop.set()
@@ -240,19 +240,19 @@ def _one_cut(cluster: World, number: int) -> None:
         raise CampaignError(f"round {number}: acknowledged and undone: {undone}")
     during = [s for s in writer.seen if cut_s + 2 < s.ended_s < healed_s]
     if not during:
-        raise CampaignError(f"round {number}: the majority did not go on without {leader}")
+        raise CampaignError(f"round {number}: the majority made no progress without {leader}")
     silent = [s for s in reader.seen if cut_s < s.ended_s < healed_s]
     say(
-        f"round {number}: {leader} was cut off for {CUT_S:.0f} s; {len(reader.seen)} reads, none"
-        f" stale ({len(silent)} of them during the cut, the last after"
+        f"round {number}: {leader} was partitioned for {CUT_S:.0f} s; {len(reader.seen)} reads, none"
+        f" stale ({len(silent)} of them during the partition, the last after"
         f" {max((s.ended_s - cut_s for s in silent), default=0.0):.2f} s);"
-        f" {len(maker.seen)} changes acknowledged, none undone; meanwhile the others took"
+        f" {len(maker.seen)} changes acknowledged, none undone; meanwhile the majority committed"
         f" {len(during)} changes"
     )
 
 
 def _judge(number: int, writes: list[Seen], reads: list[Seen]) -> None:
-    """A read that began after a write was acknowledged must not see less."""
+    """Check that no read returns a value older than a write acknowledged before it began."""
     ends = sorted((seen.ended_s, seen.value) for seen in writes)
     for seen in reads:
         known = max((value for ended_s, value in ends if ended_s < seen.began_s), default=0)

@@ -28,7 +28,7 @@ FSX_SKIPS = re.compile(r"does not support (.*), disabling")
 
 @campaign
 def fsx(options: argparse.Namespace) -> None:
-    """--operations of fsx on 1 and on 3 copies: mmap, fallocate, holes, copy_file_range."""
+    """fsx (--operations) with 1 and 3 replicas: mmap, fallocate, holes, copy_file_range."""
     program = _program(options.fsx, "fsx")
     if program is None:
         return
@@ -54,11 +54,11 @@ def _fsx_seeds(program: Path, point: Path, options: argparse.Namespace, copies: 
             output, _ = process.communicate(timeout=FSX_HOURS_MAX_S)
             if process.returncode != 0:
                 raise CampaignError(
-                    f"fsx with seed {seed} on {copies} copies ended with {process.returncode}:\n"
+                    f"fsx with seed {seed} on {copies} replicas ended with {process.returncode}:\n"
                     + output[-6000:]
                 )
             skipped = ", ".join(FSX_SKIPS.findall(output))
-            say(f"fsx, {copies} copies, seed {seed}: {each:,} operations; not served: {skipped}")
+            say(f"fsx, {copies} replicas, seed {seed}: {each:,} operations; unsupported: {skipped}")
     finally:
         for _, process in running:
             process.kill()
@@ -76,7 +76,7 @@ def _start(command: list[object]) -> "subprocess.Popen[str]":
 
 
 def _program(path: Path | None, name: str) -> Path | None:
-    """A program that was built by hand; None, and said so, when it was not named."""
+    """The absolute path of a separately built program. Prints a note if no path was given."""
     if path is None:
         say(f"not run: name the program with --{name}")
         return None
@@ -85,7 +85,7 @@ def _program(path: Path | None, name: str) -> Path | None:
 
 @campaign
 def fsstress(options: argparse.Namespace) -> None:
-    """fsstress, four processes, on 1 and on 3 copies; then everything is removed."""
+    """fsstress, four processes, with 1 and 3 replicas; then the tree is removed."""
     program = _program(options.fsstress, "fsstress")
     if program is None:
         return
@@ -95,7 +95,7 @@ def fsstress(options: argparse.Namespace) -> None:
             top.mkdir()
             for seed in range(options.seed, options.seed + 3):
                 run(program, "-d", top, "-p", 4, "-n", 5_000, "-s", seed)
-                say(f"fsstress, {copies} copies, seed {seed}: 20,000 operations")
+                say(f"fsstress, {copies} replicas, seed {seed}: 20,000 operations")
             shutil.rmtree(top)
             cluster.check_status()
 
@@ -109,7 +109,7 @@ class _Verdict(NamedTuple):
 
 @campaign
 def stress_class(options: argparse.Namespace) -> None:
-    """Each stressor of stress-ng's file system class for 30 s with --verify, on three copies."""
+    """Each stressor of stress-ng's file system class for 30 s with --verify, with 3 replicas."""
     verdicts: dict[str, _Verdict] = {}
     with stage(3, 3) as cluster:
         point = cluster.mount()
@@ -127,7 +127,7 @@ def stress_class(options: argparse.Namespace) -> None:
 
 
 def _class_members() -> list[str]:
-    """What this stress-ng counts to the class; it ends with 1 after it has told."""
+    """The stressors in the file system class. stress-ng lists them and exits with code 1."""
     told = subprocess.run(
         ["stress-ng", "--class", "filesystem?"], capture_output=True, text=True, check=False
     )
@@ -175,14 +175,14 @@ FIO_ENGINES = (
 
 @campaign
 def fio_engines(options: argparse.Namespace) -> None:
-    """fio with verify: psync, mmap and libaio, buffered and direct, on 1 and on 3 copies."""
+    """fio with verify: psync, mmap and libaio, buffered and direct, with 1 and 3 replicas."""
     for copies in options.copies or COPIES:
         with stage(copies, copies) as cluster:
             point = cluster.mount()
             for engine, direct in FIO_ENGINES:
                 _fio(point, engine, direct, options.seed)
                 how = "direct" if direct else "buffered"
-                say(f"fio verify, {copies} copies, {engine}, {how}: 4 files of 64 MiB")
+                say(f"fio verify, {copies} replicas, {engine}, {how}: 4 files of 64 MiB")
             cluster.check_status()
 
 

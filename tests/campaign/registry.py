@@ -1,11 +1,11 @@
-"""Which campaigns there are."""
+"""The registry of campaigns."""
 
 import argparse
 from collections.abc import Callable
 
 Campaign = Callable[[argparse.Namespace], None]
 CAMPAIGNS: dict[str, Campaign] = {}
-"""By the name of the function; its docstring is the help."""
+"""Campaigns by function name; the docstring is the help text."""
 
 
 def campaign(function: Campaign) -> Campaign:

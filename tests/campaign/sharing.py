@@ -1,4 +1,4 @@
-"""Campaigns in which two mounts write one thing: an SQLite database, a git repository."""
+"""Campaigns in which two mounts write to one SQLite database or one git repository."""
 
 import argparse
 import sqlite3
@@ -14,11 +14,11 @@ from stage import CampaignError, run, say, stage
 
 WORKER = Path(__file__).with_name("worker.py")
 MODES = ("nfs", "uncached", "strict")
-"""Unless --mode names one."""
+"""The modes to test, unless --mode selects one."""
 
 JOURNALS = ("delete", "truncate", "persist")
-"""WAL is left out: readers and writers share memory then, which two machines do not
-(sqlite.org/wal.html, under "disadvantages"). No network file system can carry it."""
+"""WAL is omitted: it needs shared memory between readers and writers, so it works on no network
+file system (sqlite.org/wal.html, under "disadvantages")."""
 TURNS = 20
 AT_ONCE = 250
 
@@ -33,7 +33,7 @@ def shared_sqlite(options: argparse.Namespace) -> None:
                 _share_database([point / f"{mode}-{journal}.db" for point in points], journal)
                 say(
                     f"SQLite, {mode}, journal_mode={journal}: {TURNS} turns of 5 transactions, then"
-                    f" 2 x {AT_ONCE} at once: integrity_check ok, every row there, sum unchanged"
+                    f" 2 x {AT_ONCE} at once: integrity_check ok, no row missing, sum unchanged"
                 )
             for point in points:
                 cluster.umount(point)
@@ -45,7 +45,7 @@ def _share_database(paths: list[Path], journal: str) -> None:
     database = sqlite3.connect(paths[0])
     (mode,) = database.execute(f"pragma journal_mode={journal}").fetchone()
     if mode != journal:
-        raise CampaignError(f"SQLite takes {mode} for {journal}")
+        raise CampaignError(f"SQLite uses journal mode {mode} instead of {journal}")
     database.executescript(
         "create table work (name text, number integer, primary key (name, number));"
         "create table accounts (name text primary key, value integer);"
@@ -72,12 +72,12 @@ def _check_database(path: Path, rows: int) -> None:
     database.close()
     if (answer, count, total) != ("ok", rows, 2000):
         raise CampaignError(
-            f"{path}: integrity_check says {answer}, {count} rows instead of {rows}, sum {total}"
+            f"{path}: integrity_check reports {answer}, {count} rows instead of {rows}, sum {total}"
         )
 
 
 def _at_once(works: list[Callable[[], object]]) -> None:
-    """Each in a thread; the first complaint is raised when all have ended."""
+    """Run each function in a thread, wait for all, and raise the first error."""
     complaints: list[BaseException] = []
 
     def guarded(work: Callable[[], object]) -> None:
@@ -100,8 +100,9 @@ GIT_TURNS = 40
 GIT_AT_ONCE = 30
 PUSH_TRIES_MAX = 200
 STALE_S = {"nfs": 3.5}
-"""docs/reference/modes.md: what changed within the last seconds is believed for 3 s. Git reads the
-files that it takes for changed, so all is well then. In the other modes nothing is ever old."""
+"""Mode nfs caches the attributes of recently changed files for 3 s (docs/reference/modes.md). Git
+reads the files that appear changed, so the status is clean after that time. The other modes never
+return stale attributes."""
 
 
 @campaign
@@ -115,7 +116,7 @@ def shared_git(options: argparse.Namespace) -> None:
             tries = _push_at_once(points, mode)
             say(
                 f"git, {mode}: 2 x {GIT_AT_ONCE} commits pushed to one branch at once with"
-                f" {tries} tries, gc meanwhile: fsck finds nothing, every commit is there"
+                f" {tries} tries, gc meanwhile: fsck finds nothing, no commit is missing"
             )
             for point in points:
                 cluster.umount(point)
@@ -127,8 +128,8 @@ def _git(directory: Path, *words: str | Path) -> str:
 
 
 def _commit_in_turn(trees: list[Path], stale_s: float) -> None:
-    """One working tree and one index, seen through two mounts. ``stale_s``: so old the size of a
-    file may be that stat(2) tells, which git takes for a change."""
+    """Commit alternately through two mounts to one working tree and index. ``stale_s`` is how long
+    stat(2) may return a stale size, which git treats as a change."""
     run(*GIT, "init", "-q", "-b", "main", trees[0])
     for turn in range(GIT_TURNS):
         tree = trees[turn % 2]
@@ -151,7 +152,7 @@ def _commit_in_turn(trees: list[Path], stale_s: float) -> None:
 
 
 def _push_at_once(points: list[Path], mode: str) -> int:
-    """A clone on each mount; both push to one branch of a bare repository. Tries needed."""
+    """Push from a clone on each mount to one branch of a bare repository; return the attempts."""
     bares = [point / f"{mode}-bare.git" for point in points]
     run(*GIT, "init", "-q", "--bare", "-b", "main", bares[0])
     _git(bares[0], "config", "receive.autogc", "false")
@@ -197,7 +198,7 @@ def _push_at_once(points: list[Path], mode: str) -> int:
 
 
 def _commit_and_push(clone: Path, name: str) -> int:
-    """GIT_AT_ONCE commits; who comes too late to push takes in what the other did. Tries needed."""
+    """Commit and push GIT_AT_ONCE times, rebasing after a rejected push; return the attempts."""
     tries = 0
     for number in range(GIT_AT_ONCE):
         _git(clone, "pull", "-q", "--rebase", "origin", "main")

@@ -1,7 +1,7 @@
-"""What every campaign needs: a cluster of real processes, mounts, kills by pid, comparisons.
+"""Shared campaign helpers: a cluster of real processes, mounts, kills by pid, comparisons.
 
-A campaign works as a person would: through the `tidefs` command, on a real mount, with real
-programs. It needs root, /dev/fuse, and the programs that it names.
+A campaign acts as a user: through the `tidefs` command, on a real mount, with real programs. It
+needs root, /dev/fuse, and the programs that it runs.
 """
 
 import contextlib
@@ -23,11 +23,11 @@ TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 
 
 class CampaignError(Exception):
-    """Something that was promised did not happen."""
+    """A guarantee was violated."""
 
 
 def say(text: str) -> None:
-    """One line of what is being done, with the time."""
+    """Print a progress line with a timestamp."""
     sys.stdout.write(f"{time.strftime('%H:%M:%S')} {text}\n")
     sys.stdout.flush()
 
@@ -35,7 +35,7 @@ def say(text: str) -> None:
 def run(
     *command: str | Path, cwd: Path | None = None, quiet: bool = True, timeout_s: float = 900
 ) -> str:
-    """Run a program to its end; its output. CampaignError with the output when it fails."""
+    """Run a program and return its output. Raises CampaignError with the output on failure."""
     done = subprocess.run(
         [str(part) for part in command],
         cwd=cwd,
@@ -57,10 +57,10 @@ def tidefs(*arguments: str | Path) -> str:
 
 
 class Stage:
-    """A cluster below ``directory``, and the mounts made here."""
+    """A cluster below ``directory``, and its mounts."""
 
     mode = ""
-    """Of mounts that ask for none; empty: the default."""
+    """The consistency mode of mounts that specify none; empty selects the default."""
 
     def __init__(self, directory: Path, chunkservers: int, replicas: int, metaservers: int) -> None:
         self.directory = directory
@@ -84,7 +84,7 @@ class Stage:
         tidefs("down", self.cluster)
 
     def mount(self, name: str = "mnt", *options: str) -> Path:
-        """Mount the cluster, in the mode of this run if no other is asked for; the mount point."""
+        """Mount the cluster, by default in the mode of this run; return the mount point."""
         if self.mode and "--mode" not in options:
             options = ("--mode", self.mode, *options)
         point = self.directory / name
@@ -101,7 +101,7 @@ class Stage:
         self.mounts.remove(point)
 
     def status(self) -> dict[str, object]:
-        """`tidefs status --json`; its exit code says health, which is not asked here."""
+        """`tidefs status --json`. The exit code, which reports health, is ignored."""
         done = subprocess.run(
             [*TIDEFS, "status", str(self.cluster), "--json"],
             stdout=subprocess.PIPE,
@@ -113,9 +113,9 @@ class Stage:
         return found
 
     def check_status(self) -> None:
-        """CampaignError when `tidefs status` has something to complain about."""
+        """Raise CampaignError if `tidefs status` reports a problem."""
         if problems := self.status()["problems"]:
-            raise CampaignError(f"status says: {problems}")
+            raise CampaignError(f"status reports: {problems}")
 
     def pids(self, role: str) -> list[int]:
         """The process ids of the running servers of a role."""
@@ -167,14 +167,14 @@ class Stage:
         raise CampaignError(f"no process serves {point}")
 
     def kill(self, *pids: int) -> None:
-        """kill -9, then wait until they are gone."""
+        """kill -9 the processes, and wait until they have exited."""
         for pid in pids:
-            with contextlib.suppress(ProcessLookupError):  # it went with one of the others
+            with contextlib.suppress(ProcessLookupError):  # exited with an earlier process
                 os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not any(alive(pid) for pid in pids), "the killed processes are gone")
 
     def close(self) -> None:
-        """Leave nothing behind, whatever happened."""
+        """Unmount everything and stop the servers, by force if necessary."""
         for point in list(self.mounts):
             subprocess.run([*TIDEFS, "umount", str(point)], capture_output=True, check=False)
             if os.path.ismount(point):
@@ -192,12 +192,12 @@ def alive(pid: int) -> bool:
 
 
 def wait_until(condition: "object", what: str, timeout_s: float = 60) -> None:
-    """Look at a condition until it holds."""
+    """Poll a condition until it holds."""
     assert callable(condition)
     end = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > end:
-            raise CampaignError(f"waited {timeout_s} s in vain: {what}")
+            raise CampaignError(f"timed out after {timeout_s} s waiting until: {what}")
         os.sched_yield()
         _pause()
 
@@ -211,7 +211,7 @@ def _pause() -> None:
 def stage(
     chunkservers: int, replicas: int, *, metaservers: int = 1, keep: bool = False
 ) -> Iterator[Stage]:
-    """A running cluster in a temporary directory; removed at the end, whatever happened."""
+    """Run a cluster in a temporary directory, which is removed on exit unless ``keep`` is set."""
     directory = Path(tempfile.mkdtemp(prefix="tidefs-campaign."))
     made = Stage(directory, chunkservers, replicas, metaservers)
     try:
@@ -224,19 +224,19 @@ def stage(
 
 
 def unpack(tarball: Path, into: Path) -> Path:
-    """`tar -x` as root keeps owners, modes and times; the tree's top."""
+    """Unpack with `tar -x` (as root: with owners, modes and times); return the top directory."""
     run("tar", "-xf", tarball, "-C", into)
     return into / top_of(tarball)
 
 
 def top_of(tarball: Path) -> str:
-    """The one directory that everything in a source distribution is in."""
+    """The top-level directory of a source distribution."""
     with tarfile.open(tarball) as archive:
         return archive.getnames()[0].split("/")[0]
 
 
 def local_copy(tarball: Path) -> Path:
-    """The same tree on the local disk."""
+    """Unpack the archive on the local disk."""
     return unpack(tarball, Path(tempfile.mkdtemp(prefix="tidefs-local.")))
 
 
@@ -264,7 +264,7 @@ def manifest(top: Path, leave_out: frozenset[str] = frozenset()) -> dict[str, tu
 
 
 def compare(here: Path, there: Path) -> int:
-    """The number of entries; CampaignError naming the first differences."""
+    """Compare two trees; return the entry count, or raise CampaignError with the differences."""
     left, right = manifest(here), manifest(there)
     if left == right:
         return len(left)

@@ -1,10 +1,10 @@
-"""What campaigns start as processes of their own: one on each mount, told apart by their names.
+"""Worker processes for campaigns, one per mount.
 
     python worker.py counter (flock|fcntl) FILE COUNT
     python worker.py sqlite DATABASE COUNT NAME
     python worker.py holder FILE
 
-Exit code 0 when all was done; what went wrong stands on standard error.
+The exit code is 0 on success; errors are printed to standard error.
 """
 
 import fcntl
@@ -29,7 +29,7 @@ def counter(kind: str, path: str, count: str) -> None:
 
 
 def sqlite(path: str, count: str, name: str) -> None:
-    """``count`` transactions: a row each, and 1 moved from the account of one to the other's."""
+    """Run ``count`` transactions; each inserts a row and transfers 1 between two accounts."""
     database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
     for number in range(int(count)):
         database.execute("begin immediate")
@@ -44,7 +44,7 @@ def sqlite(path: str, count: str, name: str) -> None:
 
 
 def holder(path: str) -> None:
-    """Do what standard input says, a word a line; answer each with ``ok`` or an errno's name."""
+    """Execute one command per input line; reply with ``ok``, a value or an error message."""
     descriptor = os.open(path, os.O_RDWR)
     for line in sys.stdin:
         word, *arguments = line.split()
