@@ -91,9 +91,7 @@ async def bench_store(directory: str) -> None:
             32 * SYNCS // 10,
             32 * SYNCS // 10 * SMALL,
         )
-        sys.stdout.write(
-            f"{cold} operations were skipped because of page cache misses\n"
-        )
+        sys.stdout.write(f"{cold} operations were skipped because of page cache misses\n")
         store.stop()
 
 

@@ -78,7 +78,9 @@ def measure(sizes: Sizes) -> list[str]:
         phases = trio.run(_serve, directory, others, instruments=[turns])
     rows = []
     for what, (begin, end) in phases.items():
-        rows.append(f"| longest loop iteration: {what} | CPU ms | {turns.longest_ms(begin, end):,.0f} |")
+        rows.append(
+            f"| longest loop iteration: {what} | CPU ms | {turns.longest_ms(begin, end):,.0f} |"
+        )
     return rows
 
 

@@ -1,10 +1,10 @@
-/* A file system with one file in memory, on the kernel's FUSE protocol: the least that a program
- * can do. What costs more than here, our driver costs.
+/* A file system with one file in memory, on the kernel's FUSE protocol: a minimal server that is the
+ * baseline for the overhead of the TideFS driver.
  *
  *     null_fs MOUNTPOINT SIZE_BYTES
  *
  * Mounts (as root), writes "ready" and serves until it is unmounted. The structures are those of
- * linux/fuse.h; the file is called "data" and is as long as SIZE_BYTES. Nothing is checked.
+ * linux/fuse.h; the file is called "data" and has SIZE_BYTES bytes. Requests are not validated.
  */
 
 #include <errno.h>
