@@ -277,7 +277,9 @@ def main() -> int:
     parser.add_argument("--copies", type=int, action="append", help="replicas (default: 1 and 3)")
     parser.add_argument("--pjdfstest", type=Path, help="a built checkout of pjdfstest")
     parser.add_argument("--entries", type=int, default=1_000_000, help="entries, for `million`")
-    parser.add_argument("--stressors", nargs="*", help="stressors for `stress_class` (default: all)")
+    parser.add_argument(
+        "--stressors", nargs="*", help="stressors for `stress_class` (default: all)"
+    )
     options = parser.parse_args()
     if options.campaign == "list":
         for name, function in CAMPAIGNS.items():

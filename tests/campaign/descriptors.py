@@ -196,7 +196,5 @@ def descriptors(options: argparse.Namespace) -> None:
         for seed in range(options.seed, options.seed + 3):
             for some in (points[:1], points):
                 steps = work(some, seed, SECONDS)
-                say(
-                    f"seed {seed}, {len(some)} mounts: {steps:,} steps, all reads were correct"
-                )
+                say(f"seed {seed}, {len(some)} mounts: {steps:,} steps, all reads were correct")
         cluster.check_status()

@@ -175,7 +175,9 @@ class _Clock:
         wanted = (leader.server, leader.term)
         agreed = sum((one.leader, one.term) == wanted for one in found.values())
         if 2 * agreed <= len(found):
-            return f"only {agreed} of {len(found)} report that {self._target.name_of(wanted[0])} leads"
+            return (
+                f"only {agreed} of {len(found)} report that {self._target.name_of(wanted[0])} leads"
+            )
         if idle := PROGRAMS - self._load.at_work:
             return f"{', '.join(sorted(idle))} did not run"
         return Victim(leader, asked_s)

@@ -31,7 +31,9 @@ def refused(path: Path, wanted: int, call: str, *arguments: object) -> None:
     except OSError as error:
         expect(f"{call} {path}: {error}, not {errno.errorcode[wanted]}", error.errno == wanted)
     else:
-        raise WrongAnswerError(f"{call} {path} succeeded, where {errno.errorcode[wanted]} was expected")
+        raise WrongAnswerError(
+            f"{call} {path} succeeded, where {errno.errorcode[wanted]} was expected"
+        )
 
 
 def one_round(top: Path, number: int) -> int:

@@ -243,8 +243,8 @@ def _one_cut(cluster: World, number: int) -> None:
         raise CampaignError(f"round {number}: the majority made no progress without {leader}")
     silent = [s for s in reader.seen if cut_s < s.ended_s < healed_s]
     say(
-        f"round {number}: {leader} was partitioned for {CUT_S:.0f} s; {len(reader.seen)} reads, none"
-        f" stale ({len(silent)} of them during the partition, the last after"
+        f"round {number}: {leader} was partitioned for {CUT_S:.0f} s; {len(reader.seen)} reads,"
+        f" none stale ({len(silent)} of them during the partition, the last after"
         f" {max((s.ended_s - cut_s for s in silent), default=0.0):.2f} s);"
         f" {len(maker.seen)} changes acknowledged, none undone; meanwhile the majority committed"
         f" {len(during)} changes"
