@@ -1,7 +1,7 @@
-"""What mypy is to check, as its arguments: the rooms that setup.cfg lists, one by one.
+"""Print the arguments for mypy: each package that setup.cfg lists.
 
-Asked for the whole (`-p tidefs`) it would also walk into the virtual environment and the build
-directory, which lie below the root of the package.
+With `-p tidefs`, mypy would also descend into the virtual environment and the build directory,
+which are below the package root.
 """
 
 import configparser

@@ -1,4 +1,4 @@
-"""Classes are composed of others, and inherit only where one *is* another."""
+"""Classes use composition, and inheritance only for an is-a relationship."""
 
 import importlib
 from pathlib import Path
@@ -21,13 +21,13 @@ def classes():
 
 
 def levels_above(kind):
-    """The length of the longest line of our own classes from which it inherits."""
+    """The inheritance depth of a class, counting only the product's own classes."""
     ours = [base for base in kind.__bases__ if base.__module__.startswith("tidefs.")]
     return max((1 + levels_above(base) for base in ours), default=0)
 
 
-def test_no_class_is_a_slice_of_a_tower():
-    """Messages are sorted into kinds: requests, and changes among them."""
+def test_inheritance_is_at_most_one_level_deep():
+    """Messages are exempt: their hierarchy distinguishes requests and mutations."""
     towers = [
         f"{kind.__module__}.{kind.__name__}"
         for kind in classes()

@@ -20,7 +20,7 @@ def test_times_and_sizes_end_in_their_unit():
     assert not wrong
 
 
-def test_relations():
+def test_relations_between_limits_hold():
     assert limits.SESSION_KEEPALIVE_MS * 2 < limits.SESSION_LEASE_MS
     assert limits.CALL_TIMEOUT_MS < limits.SESSION_LEASE_MS, "one slow call must not end a session"
     assert limits.CONNECT_TIMEOUT_MS < limits.CALL_TIMEOUT_MS

@@ -1,4 +1,4 @@
-"""The rules of the house that no other tool keeps, checked on the source itself."""
+"""Source conventions that no other tool enforces."""
 
 import ast
 import configparser
@@ -11,7 +11,7 @@ from pathlib import Path
 from tidefs.tests.tidy.packages import ROOT, packages
 
 GONE_FROM_PYTHON = {"chunk"}
-"""Removed from the standard library by PEP 594: nobody imports that one any more."""
+"""Modules that PEP 594 removed from the standard library; their names cause no conflict."""
 
 NOT_OURS = {"build", "dist", "mnt", "tide"}
 
@@ -44,7 +44,7 @@ BANNED_CALLS = {
 
 @cache
 def modules(below: str = "") -> list[str]:
-    """Every Python file of ours below a directory, as a path relative to the root of the tree."""
+    """Every Python file of the project below a directory, relative to the root of the tree."""
     found = []
     for path in sorted((ROOT / below).rglob("*.py")):
         parts = path.relative_to(ROOT).parts
@@ -66,7 +66,7 @@ def tree(name: str) -> ast.Module:
 
 @cache
 def nodes(name: str) -> list[ast.AST]:
-    """All of them."""
+    """All Python files of the project."""
     return list(ast.walk(tree(name)))
 
 
@@ -114,13 +114,13 @@ def test_every_package_is_listed_in_setup_cfg():
     assert set(packages()) == found | {"tidefs"}
 
 
-def test_every_module_stands_in_a_package():
+def test_every_module_is_in_a_package():
     bare = [name for name in product() if not (ROOT / name).with_name("__init__.py").exists()]
     assert not bare, "without an __init__.py beside it a module is missing from the wheel"
 
 
 def costly_annotations(name: str) -> list[str]:
-    """Functions within functions whose annotations have brackets."""
+    """Nested functions with subscripted annotations."""
     outer = [node for node in nodes(name) if isinstance(node, FUNCTIONS)]
     inner = {
         node
@@ -137,9 +137,9 @@ def costly_annotations(name: str) -> list[str]:
     ]
 
 
-def test_no_annotation_is_worked_out_at_each_call():
-    """Python does that at each definition: of an inner function each time that the outer one runs.
-    It was a tenth of what a request cost the client."""
+def test_no_annotation_is_evaluated_at_each_call():
+    """Python evaluates the annotations of a nested function each time the outer function runs. That
+    can amount to a tenth of the client's cost per request."""
     servers = [name for name in product() if not name.startswith("deploy/")]
     early = [name for name in servers if FUTURE not in (ROOT / name).read_text()]
     costly = [function for name in early for function in costly_annotations(name)]
@@ -158,7 +158,7 @@ def test_pure_modules_import_nothing_impure():
     assert not wrong
 
 
-def test_only_the_drivers_know_pyfuse3():
+def test_only_the_drivers_import_pyfuse3():
     wrong = [
         f"{name}:{line}"
         for name in product()
@@ -235,12 +235,12 @@ def is_false(node: ast.expr) -> bool:
     return isinstance(node, ast.Constant) and not node.value
 
 
-def test_the_first_line_says_the_files_duty():
+def test_every_module_has_a_docstring():
     wrong = [name for name in modules() if not ast.get_docstring(tree(name))]
     assert not wrong, "a module begins with a docstring"
 
 
-def test_nothing_is_left_for_later():
+def test_source_has_no_markers_of_unfinished_work():
     marks = re.compile(r"\b(TO" r"DO|FIX" r"ME|XX" r"X)\b")
     wrong = [
         f"{name}:{number}"
@@ -251,7 +251,7 @@ def test_nothing_is_left_for_later():
     assert not wrong
 
 
-def test_no_module_is_named_like_one_of_python():
+def test_no_module_is_named_like_a_standard_module():
     wrong = [
         name
         for name in product()
@@ -261,7 +261,7 @@ def test_no_module_is_named_like_one_of_python():
     assert not wrong
 
 
-def test_only_those_who_start_something_build_real_ports():
+def test_only_entry_points_create_real_ports():
     wrong = [
         f"{name}:{line} builds {what}"
         for name in product()

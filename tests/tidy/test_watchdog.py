@@ -1,4 +1,4 @@
-"""The last resort of the watchdog: who does not even clear up is ended, by name."""
+"""The watchdog's last resort: it kills a process that stays hung, and names the test."""
 
 import json
 import re
@@ -14,7 +14,7 @@ watchdog.Watchdog(int(sys.argv[1])).run()
 """
 
 
-def test_who_does_not_end_is_ended(tmp_path):
+def test_hung_process_is_killed_and_its_test_is_named(tmp_path):
     hanging = subprocess.Popen(["sleep", "1000"])
     try:
         told = [

@@ -1,4 +1,4 @@
-"""What is installed is what stands in the tree: a package that is not listed would be missing."""
+"""The wheel contains the whole source tree; an unlisted package would be missing."""
 
 import shutil
 import subprocess
