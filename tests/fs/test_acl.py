@@ -1,4 +1,4 @@
-"""Access lists: their format, and how they and modes follow each other (acl(5))."""
+"""POSIX ACLs: their format, and their relation to mode bits (acl(5))."""
 
 import struct
 
@@ -11,7 +11,7 @@ from tidefs.fs.errors import Code, TideError
 
 
 def a_list(*entries):
-    """From (tag, permissions[, id])."""
+    """Build an ACL from (tag, permissions[, id]) tuples."""
     return tuple(AclEntry(Tag(tag), *rest) for tag, *rest in entries)
 
 
@@ -37,12 +37,12 @@ def test_the_format_is_the_kernels():
 
 
 @pytest.mark.parametrize("value", [MINIMAL, FULL, ()])
-def test_what_was_encoded_is_decoded(value):
+def test_encoding_round_trips(value):
     assert acl.decode(acl.encode(value)) == value
     assert acl.decode(memoryview(acl.encode(value))) == value
 
 
-def test_an_id_that_means_nothing_is_not_looked_at():
+def test_the_id_of_an_unnamed_entry_is_ignored():
     assert acl.decode(packed((1, 6, 0), (4, 4, 5), (32, 4, 0))) == MINIMAL
 
 
@@ -66,19 +66,19 @@ def test_an_id_that_means_nothing_is_not_looked_at():
         (packed(BASE[0], (2, 4, 9), (2, 6, 9), BASE[1], (16, 4, 0), BASE[2]), "named twice"),
     ],
 )
-def test_what_is_no_list(value, word):
+def test_invalid_acls_are_rejected(value, word):
     with pytest.raises(TideError) as caught:
         acl.decode(value)
     assert caught.value.code is Code.INVALID
     assert word in caught.value.detail
 
 
-def test_a_user_and_a_group_may_have_one_number():
+def test_a_user_and_a_group_may_have_the_same_id():
     value = packed(BASE[0], (2, 4, 9), BASE[1], (8, 4, 9), (16, 4, NONE), BASE[2])
     assert [entry.id for entry in acl.decode(value) if entry.id != NONE] == [9, 9]
 
 
-def test_the_mode_that_a_list_stands_for():
+def test_the_mode_bits_of_an_acl():
     assert acl.mode_bits(MINIMAL) == 0o644
     assert acl.mode_bits(FULL) == 0o761, "the group's bits are the mask"
     assert acl.is_minimal(MINIMAL)
@@ -93,7 +93,7 @@ def test_chmod_changes_the_mask_where_there_is_one():
     )
 
 
-def test_without_a_default_list_the_umask_counts():
+def test_the_umask_applies_without_a_default_acl():
     assert acl.initial_permissions(0o2777, 0o027, None, is_directory=True) == (0o2750, None, None)
     assert acl.initial_permissions(0o4666, 0o7777, None, is_directory=False).mode == 0o4000, (
         "only permissions"
@@ -103,7 +103,7 @@ def test_without_a_default_list_the_umask_counts():
     )
 
 
-def test_with_a_default_list_the_umask_does_not_count():
+def test_the_umask_is_ignored_with_a_default_acl():
     initial_permissions = acl.initial_permissions(0o666, 0o077, FULL, is_directory=False)
     assert initial_permissions.mode == 0o660
     assert initial_permissions.default is None
@@ -112,7 +112,7 @@ def test_with_a_default_list_the_umask_does_not_count():
     )
 
 
-def test_a_directory_hands_the_default_list_on():
+def test_a_directory_inherits_the_default_acl():
     initial_permissions = acl.initial_permissions(0o1777, 0o077, FULL, is_directory=True)
     assert (initial_permissions.mode, initial_permissions.access, initial_permissions.default) == (
         0o1761,
@@ -121,14 +121,14 @@ def test_a_directory_hands_the_default_list_on():
     )
 
 
-def test_a_minimal_default_list_leaves_nothing_but_a_mode():
+def test_a_minimal_default_acl_sets_only_the_mode():
     initial_permissions = acl.initial_permissions(
         0o666, 0, a_list((OWNER, 7), (GROUP, 4), (OTHER, 0)), is_directory=False
     )
     assert initial_permissions == (0o640, None, None)
 
 
-def test_privileges():
+def test_setuid_and_setgid_are_cleared():
     assert acl.without_privileges(0o6777) == 0o777
     assert acl.without_privileges(0o6767) == 0o2767, "no group execute: mandatory locking"
     assert acl.without_privileges(0o1755) == 0o1755
@@ -151,7 +151,7 @@ def lists(draw):
 
 
 @given(lists(), st.integers(0, 0o7777), st.integers(0, 0o777), st.booleans())
-def test_list_and_mode_agree(value, mode, umask, is_directory):
+def test_acl_and_mode_agree(value, mode, umask, is_directory):
     assert acl.decode(acl.encode(value)) == value
     assert acl.mode_bits(acl.with_mode(value, mode)) == mode & 0o777
     initial_permissions = acl.initial_permissions(mode, umask, value, is_directory=is_directory)

@@ -1,4 +1,4 @@
-"""The system calls behave alike whether CPython has them or ctypes makes them."""
+"""The system calls behave the same through CPython and through ctypes."""
 
 import errno
 import importlib.util
@@ -81,7 +81,7 @@ def test_a_cached_page_is_read_beyond_4_gib(linux, tmp_path):
         assert buffer[:count] == b"cached"
 
 
-def test_the_kernel_knows_the_socket_option(linux):
+def test_the_kernel_supports_the_socket_option(linux):
     with socket.socket() as connection:
         connection.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, 12345)
         assert connection.getsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT) == 12345

@@ -1,4 +1,4 @@
-"""What a user may do with a file is what the kernel says of such a file."""
+"""Permission checks agree with those of the kernel."""
 
 import json
 import os
@@ -21,7 +21,7 @@ print(json.dumps([[os.access(str(one), bits) for bits in range(1, 8)] for one in
 
 
 def random_acl(randomness, mode):
-    """A list that the kernel takes."""
+    """A random ACL that the kernel accepts."""
 
     def entry(tag, *number):
         return AclEntry(tag, randomness.randrange(8), *number)
@@ -35,7 +35,7 @@ def random_acl(randomness, mode):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="acts as several users")
-def test_directories_as_the_kernel_has_it(tmp_path):
+def test_directory_permissions_match_the_kernel(tmp_path):
     randomness, made = random.Random(4), []
     tmp_path.chmod(0o755)
     for number in range(60):

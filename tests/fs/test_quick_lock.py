@@ -1,4 +1,4 @@
-"""The lock that belongs to no task."""
+"""A lock that is not owned by a task."""
 
 import pytest
 import trio
@@ -7,7 +7,7 @@ from tidefs.fs.quick_lock import QuickLock
 
 
 @pytest.mark.parametrize("places", [1, 3])
-async def test_first_come_first_served_and_who_gives_up_takes_no_place(places):
+async def test_waiters_are_served_in_order_and_a_cancelled_one_takes_no_slot(places):
     lock, order = QuickLock(places), []
     scopes = [trio.CancelScope() for _ in range(4)]
 

@@ -39,7 +39,7 @@ def test_durations(text, duration_ms):
 
 
 @pytest.mark.parametrize("text", ["", "x", "-1", "5 parsecs", "1e3", "1.MiB", "٣", "5 5", "1.5.5k"])
-def test_what_is_no_quantity(text):
+def test_invalid_quantities_are_rejected(text):
     with pytest.raises(TideError, match="is not a size"):
         parse_size(text)
     with pytest.raises(TideError, match="is not a duration"):
@@ -63,7 +63,7 @@ def test_format_size(size_bytes, text):
 
 
 class Drawn:
-    """A randomness that gives what it is told."""
+    """A source of randomness that returns a fixed fraction of the range."""
 
     def __init__(self, fraction):
         self.fraction = fraction
@@ -76,7 +76,7 @@ class Drawn:
 
 
 @given(st.floats(0, 1))
-def test_backoff_doubles_to_its_limit_and_begins_anew(fraction):
+def test_backoff_doubles_to_its_limit_and_resets(fraction):
     backoff = Backoff(Drawn(fraction), first_ms=10, max_ms=100)
     for bound_ms in (10, 20, 40, 80, 100, 100):
         assert bound_ms / 2 <= backoff.next_ms() <= bound_ms
@@ -113,7 +113,7 @@ def test_a_log_level_that_does_not_exist():
         log.set_up("loud")
 
 
-def test_once(caplog):
+def test_a_warning_is_logged_once_until_recovery(caplog):
     caplog.set_level("INFO")
     once = log.WarningLimiter(logging.getLogger("x"))
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""Who did what is in the log, and nobody can flood it."""
+"""The audit log records each caller and request, and is rate-limited."""
 
 from types import SimpleNamespace
 
@@ -27,7 +27,7 @@ def audit(clock, caplog):
     return Audit(clock)
 
 
-def test_a_line_says_who_where_and_what_without_secrets(audit, caplog):
+def test_a_line_has_identity_address_and_request_but_no_secrets(audit, caplog):
     audit.requested(PEER, "laptop", Enrol(b"the secret", b"a key"))
     audit.refused(PEER, "laptop", RemoveAccess("a\nb"), "not allowed")
     assert caplog.messages == [
@@ -37,7 +37,7 @@ def test_a_line_says_who_where_and_what_without_secrets(audit, caplog):
     ]
 
 
-def test_each_machine_has_so_many_lines_a_minute(audit, clock, caplog):
+def test_lines_are_rate_limited_per_machine(audit, clock, caplog):
     for _ in range(LINES_PER_MINUTE + 5):
         audit.refused(PEER, "laptop", RemoveAccess("x"), "no")
     audit.refused(PEER, "office", RemoveAccess("x"), "no")

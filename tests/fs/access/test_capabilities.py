@@ -1,4 +1,4 @@
-"""A capability is for one chunk, one right, and as long as its key counts."""
+"""A capability covers one chunk and one right, for as long as its key is valid."""
 
 import pytest
 from tidefs.fs.access.capabilities import TO_READ, TO_WRITE, Right, allows, capability
@@ -7,7 +7,7 @@ OLD, NEW = b"a" * 32, b"b" * 32
 
 
 @pytest.mark.parametrize("write", [False, True])
-def test_it_lets_its_holder_do_that_and_no_more(write):
+def test_a_capability_allows_only_its_chunk_and_right(write):
     shown = capability(OLD, 7, Right(write))
     assert allows(shown, [NEW, OLD], 7, TO_READ)
     assert allows(shown, [NEW, OLD], 7, TO_WRITE) == write
@@ -16,6 +16,6 @@ def test_it_lets_its_holder_do_that_and_no_more(write):
 
 
 @pytest.mark.parametrize("wrong", [b"", b"x", bytes(16), capability(OLD, 7, Right.READ_WRITE)[:-1]])
-def test_nothing_else_does(wrong):
+def test_an_invalid_capability_allows_nothing(wrong):
     assert not allows(wrong, [NEW, OLD], 7, TO_READ)
     assert not allows(wrong, [], 7, TO_READ)

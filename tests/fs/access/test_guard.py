@@ -1,4 +1,4 @@
-"""Who may send what to a server. Each message of the protocol is looked at."""
+"""Which principals may send which requests to a server, for every message of the protocol."""
 
 import pkgutil
 from importlib import import_module
@@ -49,11 +49,11 @@ for _module in pkgutil.iter_modules(messages.__path__):
 
 
 def all_messages():
-    """Those that go to servers; a mount has others on a socket of its own."""
+    """The messages sent to servers, excluding those of a mount's own socket."""
     return [one for one in METHODS.values() if one.__module__.rpartition(".")[2] != "mount"]
 
 
-def test_each_message_was_thought_of():
+def test_every_message_is_classified():
     reserved = BETWEEN_SERVERS | IN_THE_LOG | TO_CLIENTS | OWNER_ONLY_REQUESTS
     assert {*all_messages()} == CLIENT_REQUESTS | UNAUTHENTICATED_REQUESTS | reserved
 
@@ -73,7 +73,7 @@ OFFICE = access.Access(5, "office", servers=[(CHUNKSERVER, 7)])
 
 
 def admission(principal):
-    """As a metaserver has it."""
+    """Look up a principal's access as a metaserver does."""
     found = {one.number: one for one in (LAPTOP, READER, OFFICE)}
     if principal.role == CLIENT:
         return found.get(principal.number)
@@ -92,7 +92,7 @@ def guard(clock):
 
 
 class Peer:
-    """One connection, as far as the guard sees it."""
+    """The part of a connection that the guard uses."""
 
     closed = False
     name = "client at tcp:10.0.0.7:5"
@@ -103,7 +103,7 @@ class Peer:
 
 
 def asked(guard, principal, request):
-    """What becomes of a request: it is served, or the code of the error."""
+    """Submit a request; return "served" or the error code."""
     served = []
     peer = Peer(principal, principal.role or CLIENT if principal else CLIENT)
     if principal is not None:
@@ -119,7 +119,7 @@ def asked(guard, principal, request):
 
 
 @pytest.mark.parametrize("kind", all_messages(), ids=lambda kind: kind.__name__)
-def test_who_may_send_it(guard, kind):
+def test_each_principal_may_send_only_its_requests(guard, kind):
     request = kind(*[()] * len(kind.__struct_fields__))
     assert asked(guard, None, request) == "served", "a local process"
     assert asked(guard, Principal("test", METASERVER, 1), request) == "served"
@@ -160,7 +160,7 @@ def test_an_unknown_step_is_for_the_server_to_refuse(guard):
         (UNAUTHENTICATED, CHUNKSERVER, 7, Code.ACCESS_DENIED),
     ],
 )
-def test_who_may_connect(guard, principal, role, server, code):
+def test_connections_are_admitted_by_principal_and_role(guard, principal, role, server, code):
     opened = []
     peer = Peer(principal, role, server)
     if code is None:
@@ -173,7 +173,7 @@ def test_who_may_connect(guard, principal, role, server, code):
     assert not opened
 
 
-def test_a_client_may_connect_until_its_access_is_over(guard, clock):
+def test_a_client_may_connect_until_its_access_expires(guard, clock):
     opened = []
     peer = Peer(Principal("test", CLIENT, LAPTOP.number), CLIENT)
     guard.wrap_on_open(opened.append)(peer)

@@ -7,7 +7,9 @@ from tidefs.fs.access import renewer
 from tidefs.fs.errors import Code, TideError
 
 
-async def test_a_member_that_fails_a_command_identity_is_left(monkeypatch, autojump_clock):
+async def test_another_member_is_tried_when_renewing_a_command_identity_fails(
+    monkeypatch, autojump_clock
+):
     command = Mock(**{"read.side_effect": TideError(Code.BAD_CONFIG, "an older authority")})
     network = Mock(apply=AsyncMock(), metaservers={})
     network.files.command_identities.return_value = [command]

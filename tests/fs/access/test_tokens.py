@@ -1,4 +1,4 @@
-"""Tokens, as people copy them."""
+"""Parsing of tokens that users copy and paste."""
 
 import pytest
 from tidefs.fs.access.tokens import new_token, parse_token
@@ -6,7 +6,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.tls.certificates import new_authority
 
 
-def test_a_token_is_copied_whole_or_not_at_all():
+def test_an_incompletely_copied_token_is_rejected():
     token = new_token(b"0123456789", new_authority("test").certificate)
     assert parse_token(str(token)) == token
     assert parse_token(str(token).upper()) == token

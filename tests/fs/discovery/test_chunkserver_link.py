@@ -1,4 +1,4 @@
-"""Chunkservers with several addresses, not all of which lead there."""
+"""Chunkservers with several addresses, some of which are unreachable or wrong."""
 
 import socket
 
@@ -25,7 +25,7 @@ async def ports(tmp_path):
 
 @pytest.fixture
 def silent():
-    """The address of somebody who does not answer: the queue of connections is full."""
+    """An address that does not respond, because its accept queue is full."""
     with socket.socket() as listening, socket.socket() as waiting:
         listening.bind(("127.0.0.1", 0))
         listening.listen(0)
@@ -33,7 +33,7 @@ def silent():
         yield f"tcp:127.0.0.1:{listening.getsockname()[1]}"
 
 
-async def test_the_address_that_answers_is_taken(ports, silent, nursery):
+async def test_the_address_that_responds_is_used(ports, silent, nursery):
     addresses, listeners = ["unix:/of/another/machine"], []
     for number in (8, 7):
         listener = await ports.network.listen("tcp:127.0.0.1:0")

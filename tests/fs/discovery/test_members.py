@@ -1,4 +1,4 @@
-"""What is learned about the group of metaservers, and from whom."""
+"""Discovery of the members of the metaserver group."""
 
 from tidefs.fs.discovery.members import Contact, Members
 from tidefs.fs.messages.locations import ServerAddress
@@ -26,12 +26,12 @@ def status(
     return MemberStatus("c", server, "", 1, role, *numbers, configuration=configuration, lag=[])
 
 
-def test_at_first_there_are_the_addresses_it_was_told() -> None:
+def test_the_initial_contacts_are_the_configured_addresses() -> None:
     members = Members([*TOLD, TOLD[0]], "here")
     assert members.contacts() == [Contact(0, (TOLD[0],)), Contact(0, (TOLD[1],))]
 
 
-def test_members_are_learned_and_an_address_that_one_answered_at_is_no_contact_of_its_own() -> None:
+def test_a_configured_address_is_merged_into_the_member_that_answers_there() -> None:
     members = Members(TOLD, "here")
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7), place(8)))
@@ -44,7 +44,7 @@ def test_members_are_learned_and_an_address_that_one_answered_at_is_no_contact_o
     assert members.contact(7) == Contact(7, ("tcp:7:1", "tcp:one:1"))
 
 
-def test_what_was_told_can_be_told_anew() -> None:
+def test_the_configured_addresses_can_be_replaced() -> None:
     members = Members(TOLD, "here")
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7)))
@@ -53,7 +53,7 @@ def test_what_was_told_can_be_told_anew() -> None:
     assert members.any_unix
 
 
-def test_who_is_gone_is_forgotten_and_what_was_told_is_kept() -> None:
+def test_removed_members_are_dropped_and_configured_addresses_are_kept() -> None:
     members = Members(TOLD, "here")
     members.record_address("tcp:one:1", 7)
     members.record_status(status(7, place(7), place(8)))
@@ -65,7 +65,7 @@ def test_who_is_gone_is_forgotten_and_what_was_told_is_kept() -> None:
     ]
 
 
-def test_who_is_behind_tells_nothing_new() -> None:
+def test_the_configuration_of_a_lagging_member_is_ignored() -> None:
     members = Members(TOLD, "here")
     members.record_status(status(8, place(8), commit_index=5))
     members.record_status(status(7, place(7), term=9, commit_index=4))
@@ -76,7 +76,7 @@ def test_who_is_behind_tells_nothing_new() -> None:
     assert members.contact(7) is None
 
 
-def test_a_member_that_belongs_nowhere_yet_tells_nothing() -> None:
+def test_the_status_of_a_joining_member_is_ignored() -> None:
     members = Members(TOLD, "here")
     members.record_status(status(8, place(8)))
     members.record_status(status(9, role="joining", commit_index=7))
@@ -95,12 +95,12 @@ def test_unix_sockets_come_first_on_the_same_machine_and_nowhere_else() -> None:
     assert told.contact(2) == Contact(2, ("unix:/x", "tcp:x:1"))
 
 
-def test_a_leader_is_one_of_the_latest_term_that_was_led() -> None:
+def test_only_the_leader_of_the_latest_term_with_a_leader_counts() -> None:
     members = Members(TOLD, "here")
     old = status(1, role="leader", term=3)
     members.record_status(old)
     assert members.leads(old)
-    members.record_status(status(2, term=5))  # a term that nobody leads yet
+    members.record_status(status(2, term=5))  # a term that has no leader yet
     assert members.leads(old)
     members.record_status(status(2, term=5, leader=3))
     assert not members.leads(old)

@@ -54,7 +54,7 @@ def test_a_file_that_cannot_be_written_is_only_logged(tmp_path, caplog):
     assert "cannot be remembered" in caplog.text
 
 
-def test_remembered_addresses_are_asked_but_are_not_configured():
+def test_remembered_addresses_are_contacts_but_are_not_configured():
     members = Members(["tcp:1:1"], "here")
     members.remembered = ["tcp:2:1", "tcp:1:1"]
     assert members.contacts() == [Contact(0, ("tcp:1:1",)), Contact(0, ("tcp:2:1",))]

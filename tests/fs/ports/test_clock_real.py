@@ -1,4 +1,4 @@
-"""The clocks of this machine, read by a process that may stand still at any moment."""
+"""The real clocks, read by a process that can be paused at any moment."""
 
 import itertools
 import time
@@ -6,8 +6,8 @@ import time
 from tidefs.fs.ports.clock import RealClock, elapsed_ns
 
 
-def test_a_pause_between_two_readings_takes_no_time_away(monkeypatch):
-    """Or who had a lease before the pause would believe that it goes on."""
+def test_a_pause_between_two_clock_reads_does_not_reduce_elapsed_time(monkeypatch):
+    """Otherwise a lease holder would consider its lease valid for too long after the pause."""
     readings = itertools.count(1_000, 100)
     monkeypatch.setattr(time, "monotonic_ns", lambda: next(readings))
     monkeypatch.setattr(time, "clock_gettime_ns", lambda clock: next(readings))

@@ -15,7 +15,7 @@ def disk(tmp_path):
     return RealDisk(str(tmp_path))
 
 
-async def test_what_is_written_is_read(disk):
+async def test_written_data_is_read_back(disk):
     file = disk.open("log", create=True)
     file.write(0, [b"abc", bytearray(b"def"), memoryview(b"ghi"), b""])
     assert file.size() == 9
@@ -33,14 +33,14 @@ async def test_what_is_written_is_read(disk):
     file.close()
 
 
-async def test_a_write_of_more_buffers_than_one_system_call_takes(disk):
+async def test_a_write_of_more_buffers_than_one_system_call_accepts(disk):
     file = disk.open("many", create=True)
     buffers = [bytes([n % 251]) * 3 for n in range(5000)]
     file.write(7, buffers)
     assert await file.read(7, 15_000) == b"".join(buffers)
 
 
-async def test_a_write_goes_on_where_the_kernel_stopped(disk, monkeypatch):
+async def test_a_short_write_is_continued(disk, monkeypatch):
     real = os.pwritev
     monkeypatch.setattr(
         os, "pwritev", lambda fd, buffers, offset: real(fd, [buffers[0][:2]], offset)
@@ -50,7 +50,7 @@ async def test_a_write_goes_on_where_the_kernel_stopped(disk, monkeypatch):
     assert await file.read(0, 10) == b"abcdefgh"
 
 
-async def test_a_cold_read_comes_from_a_thread(disk):
+async def test_a_cold_read_runs_in_a_thread(disk):
     file = disk.open("cold", create=True)
     file.write(0, [bytes(range(256)) * 4096])
     await file.sync()
@@ -94,7 +94,7 @@ async def test_errors_name_the_path_and_the_reason(disk, tmp_path):
     await refused(Code.NOT_A_DIRECTORY, disk.names, "file")
 
 
-async def test_a_full_disk_is_no_space():
+async def test_a_full_disk_raises_no_space():
     disk = RealDisk("/dev")
     with pytest.raises(TideError) as caught:
         disk.open("full").write(0, [b"x"])
@@ -139,7 +139,7 @@ async def test_a_file_is_closed_only_when_its_threads_are_done(disk, monkeypatch
 
 
 class Syncs:
-    """Syncs that last as long as they are told to, by a clock that they move."""
+    """Simulated syncs of a chosen duration, which advance a fake clock."""
 
     def __init__(self, monkeypatch) -> None:
         self.pace = LatencyTracker()
@@ -148,7 +148,7 @@ class Syncs:
         monkeypatch.setattr(disk_real, "waited_for_cpu_ns", lambda: self.waited_us * 1000)
 
     def take(self, device_us: int, cpu_us: int = 0) -> None:
-        """As many as are remembered, and the first, which only raises a doubt."""
+        """Run as many syncs as are tracked, plus a first one that only triggers the check."""
 
         def sync():
             self.now_us += device_us + cpu_us
@@ -158,7 +158,7 @@ class Syncs:
             self.pace.measure(sync)
 
 
-def test_syncs_are_made_in_place_only_while_they_are_short(monkeypatch):
+def test_syncs_run_inline_only_while_they_are_fast(monkeypatch):
     syncs = Syncs(monkeypatch)
     assert not syncs.pace.inline(0)
     syncs.take(80)
@@ -170,7 +170,7 @@ def test_syncs_are_made_in_place_only_while_they_are_short(monkeypatch):
     assert syncs.pace.inline(0)
 
 
-def test_the_wait_for_a_cpu_is_not_the_device(monkeypatch):
+def test_cpu_wait_time_does_not_count_as_device_latency(monkeypatch):
     syncs = Syncs(monkeypatch)
     syncs.take(300, cpu_us=4000)
     assert syncs.pace.inline(0)
@@ -178,7 +178,7 @@ def test_the_wait_for_a_cpu_is_not_the_device(monkeypatch):
     assert not syncs.pace.inline(0)
 
 
-def test_a_busy_machine_is_not_asked_at_each_sync(monkeypatch):
+def test_cpu_wait_time_is_not_queried_at_each_sync(monkeypatch):
     syncs, asked = Syncs(monkeypatch), []
     monkeypatch.setattr(
         disk_real, "waited_for_cpu_ns", lambda: asked.append(1) or syncs.now_us * 900
@@ -188,7 +188,7 @@ def test_a_busy_machine_is_not_asked_at_each_sync(monkeypatch):
     assert len(asked) < disk_real.CALLS_TRACKED / 2
 
 
-def test_short_reads_wait_in_place_only_while_the_disk_is_fast(disk, monkeypatch):
+def test_short_reads_run_inline_only_while_the_disk_is_fast(disk, monkeypatch):
     file = disk.open("chunk", create=True)
     content = bytes(range(256)) * 2048
     file.write(0, [content])
@@ -204,7 +204,7 @@ def test_short_reads_wait_in_place_only_while_the_disk_is_fast(disk, monkeypatch
     assert file.read_nowait(0, 5000) is None
 
 
-async def test_after_large_reads_in_a_row_the_next_one_is_fetched(disk, monkeypatch):
+async def test_large_sequential_reads_trigger_readahead(disk, monkeypatch):
     advice = []
     monkeypatch.setattr(disk_real.os, "posix_fadvise", lambda _, *asked: advice.append(asked))
     file = disk.open("chunk", create=True)
@@ -217,7 +217,7 @@ async def test_after_large_reads_in_a_row_the_next_one_is_fetched(disk, monkeypa
     assert advice == [(6 * size, size, will_need), (7 * size, size, will_need)]
 
 
-def test_the_kernel_tells_how_long_a_thread_waited():
+def test_the_kernel_reports_the_cpu_wait_time_of_a_thread():
     before = disk_real.waited_for_cpu_ns()
     assert disk_real.waited_for_cpu_ns() >= before >= 0
 

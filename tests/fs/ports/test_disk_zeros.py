@@ -1,4 +1,4 @@
-"""Zeros ahead of small records: most records go to blocks that were written before."""
+"""Zeros are written ahead of small records, so that most records overwrite existing blocks."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -9,7 +9,7 @@ from tidefs.tests.sim.ports import SimulatedRandomness
 
 
 class Appended:
-    """A file with records, and which of its blocks were written for the first time by each."""
+    """A file of records that tracks which writes touched new blocks."""
 
     def __init__(self, allocated_bytes: int = MIB, capacity_bytes: int = 64 * MIB) -> None:
         disk = CrashDisk(SimulatedRandomness("zeros"), capacity_bytes=capacity_bytes)
@@ -44,7 +44,7 @@ async def test_most_small_records_overwrite_zeros():
     assert await log.stored() == log.content.ljust(log.allocated_bytes, b"\0")
 
 
-async def test_large_records_go_without():
+async def test_no_zeros_are_written_ahead_of_large_records():
     log = Appended()
     for number in range(5):
         log.append(bytes([number + 1]) * (SMALL_BYTES + 1))
@@ -61,9 +61,9 @@ async def test_the_file_does_not_grow_by_zeros():
     assert await log.stored() == log.content
 
 
-async def test_on_a_full_disk_records_go_where_the_zeros_found_space():
+async def test_on_a_full_disk_records_use_the_space_of_the_zeros():
     log = Appended(allocated_bytes=0, capacity_bytes=64 * KIB)
-    log.allocated_bytes = MIB  # it could not be allocated
+    log.allocated_bytes = MIB  # the allocation failed
     for number in range(16):
         log.append(bytes([number + 1]) * 4 * KIB)
     with pytest.raises(TideError) as caught:

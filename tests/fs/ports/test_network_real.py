@@ -1,4 +1,4 @@
-"""Real sockets: errors in words, and the life of a Unix socket's file."""
+"""Real sockets: error messages, and the life cycle of a Unix socket file."""
 
 import errno
 import os
@@ -16,7 +16,7 @@ NETWORK = RealNetwork()
 
 
 class Names(trio.abc.HostnameResolver):
-    """Every host has these addresses."""
+    """Make every host name resolve to these addresses."""
 
     def __init__(self, *addresses) -> None:
         self.addresses = addresses
@@ -37,7 +37,7 @@ IPV4 = (socket.AF_INET, "127.0.0.1")
 SILENT = (socket.AF_INET, "127.0.0.2")
 IPV6 = (socket.AF_INET6, "::1", 0, 0)
 ELSEWHERE = (socket.AF_INET, "127.0.0.3")
-"""Of another machine, if ``elsewhere`` is used."""
+"""An address of another machine, if ``elsewhere`` is used."""
 
 
 @pytest.fixture
@@ -53,7 +53,7 @@ def elsewhere(monkeypatch):
 
 
 def names(*addresses) -> None:
-    """These are the addresses of all hosts, as long as this run of trio lasts."""
+    """Resolve all host names to these addresses for the rest of this trio run."""
     trio.socket.set_custom_hostname_resolver(Names(*addresses))
 
 
@@ -84,7 +84,7 @@ def test_ipv6():
     assert parse_address("tcp:[::1]:80")[2:] == ("::1", 80)
 
 
-async def test_a_path_of_just_the_right_length(tmp_path):
+async def test_a_socket_path_of_the_maximum_length(tmp_path):
     path = str(tmp_path) + "/" + "x" * (107 - len(str(tmp_path)) - 1)
     listener = await NETWORK.listen("unix:" + path)
     assert len(os.listdir(tmp_path)) == 1
@@ -101,7 +101,7 @@ async def refused_listening(address, words):
 
 
 @pytest.mark.usefixtures("elsewhere")
-async def test_what_cannot_be_listened_on(tmp_path):
+async def test_unusable_listen_addresses_are_reported(tmp_path):
     names()
     listener = await NETWORK.listen("tcp:127.0.0.1:0")
     assert listener.address != "tcp:127.0.0.1:0"
@@ -127,7 +127,7 @@ async def test_a_socket_file_of_a_dead_server_is_replaced_that_of_a_live_one_is_
 
 
 async def test_the_successor_of_a_server_keeps_its_socket_file(tmp_path, monkeypatch):
-    """It may start to listen while the old one is closing."""
+    """The successor may start to listen while the old server is closing."""
     path = tmp_path / "sock"
     listener = await NETWORK.listen(f"unix:{path}")
     successors = []
@@ -144,7 +144,7 @@ async def test_the_successor_of_a_server_keeps_its_socket_file(tmp_path, monkeyp
     successors[0].close()
 
 
-async def test_nobody_there(tmp_path):
+async def test_connecting_without_a_listener_fails(tmp_path):
     names()
     for address in (
         f"unix:{tmp_path}/none",
@@ -158,7 +158,7 @@ async def test_nobody_there(tmp_path):
         assert address in caught.value.detail
 
 
-async def test_who_waits_wakes_up_when_the_stream_is_closed():
+async def test_closing_a_stream_wakes_its_waiters():
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
     stream = RealStream(ours, "x")
@@ -186,7 +186,7 @@ async def test_who_waits_wakes_up_when_the_stream_is_closed():
     theirs.close()
 
 
-async def test_a_closed_listener_accepts_no_more_and_its_connections_live_on(tmp_path):
+async def test_a_closed_listener_stops_accepting_and_keeps_its_connections(tmp_path):
     listener = await NETWORK.listen(f"unix:{tmp_path}/s")
     accepted, leave = trio.Event(), trio.Event()
     returned = False
@@ -218,7 +218,7 @@ async def test_a_closed_listener_accepts_no_more_and_its_connections_live_on(tmp
 
 
 class Refusing(socket.socket):
-    """Its first calls of accept end in these errors."""
+    """A socket whose first accept calls fail with these errors."""
 
     def fail(self, *errors) -> None:
         self.errors = list(errors)
@@ -229,7 +229,7 @@ class Refusing(socket.socket):
         return super().accept()
 
 
-async def test_errors_of_the_network_and_of_new_connections_end_no_server(monkeypatch):
+async def test_transient_accept_errors_do_not_stop_the_server(monkeypatch):
     monkeypatch.setattr(network_real, "ACCEPT_PAUSE_S", 0)
     listening = Refusing()
     listening.setblocking(False)
@@ -256,7 +256,7 @@ async def test_errors_of_the_network_and_of_new_connections_end_no_server(monkey
 
 
 async def test_an_address_that_does_not_answer_is_not_waited_for():
-    """Its queue is full, so Linux drops what asks for a connection, as a bad route does."""
+    """The accept queue is full, so Linux drops connection requests, as a bad route does."""
     listener = await NETWORK.listen("tcp:127.0.0.1:0")
     port = int(listener.address.rpartition(":")[2])
     with socket.socket() as silent, socket.socket() as waiting:
@@ -293,7 +293,7 @@ async def test_a_name_is_listened_on_at_all_its_addresses():
 
 
 @pytest.mark.usefixtures("elsewhere")
-async def test_a_name_of_which_no_address_can_be_listened_on():
+async def test_listening_fails_if_no_address_of_a_name_is_usable():
     names(ELSEWHERE)
     await refused_listening("tcp:elsewhere:5000", "no network interface of this machine has")
     taken = await NETWORK.listen("tcp:127.0.0.1:0")
@@ -303,7 +303,7 @@ async def test_a_name_of_which_no_address_can_be_listened_on():
     taken.close()
 
 
-# --- a network that says nothing -----------------------------------------------------------------
+# --- a network that drops all packets ----------------------------------------------------------
 
 CUT = """if True:
     import subprocess
@@ -333,8 +333,8 @@ CUT = """if True:
 """
 
 
-def test_a_connection_with_bytes_on_their_way_ends_soon_after_the_network():
-    """In a network namespace of its own, whose loopback goes down."""
+def test_a_connection_with_data_in_flight_fails_soon_after_the_network():
+    """Runs in a separate network namespace, whose loopback interface goes down."""
     done = subprocess.run(
         ["unshare", "--net", sys.executable, "-c", CUT],
         capture_output=True,

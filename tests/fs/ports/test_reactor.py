@@ -1,4 +1,4 @@
-"""Descriptors are served without tasks, and trio misses nothing meanwhile."""
+"""The reactor serves descriptors without tasks, and does not starve trio."""
 
 import socket
 import threading
@@ -25,7 +25,7 @@ class Steps(trio.abc.Instrument):
         self.count += 1
 
 
-async def test_no_task_runs_for_what_arrives(pair):
+async def test_incoming_data_is_handled_without_a_task(pair):
     """This fails when trio changes the private names that the reactor uses."""
     ours, theirs = pair
     steps, numbers = Steps(), []
@@ -42,7 +42,7 @@ async def test_no_task_runs_for_what_arrives(pair):
     assert steps.count < 10
 
 
-async def test_without_those_names_the_task_reads(pair, monkeypatch):
+async def test_a_task_reads_if_the_private_names_of_trio_are_missing(pair, monkeypatch):
     ours, theirs = pair
 
     def renamed(self):
@@ -54,7 +54,7 @@ async def test_without_those_names_the_task_reads(pair, monkeypatch):
     assert ours.recv(1) == b"x"
 
 
-async def test_trio_goes_on_beside_a_descriptor_that_is_always_readable(pair):
+async def test_an_always_readable_descriptor_does_not_starve_trio(pair):
     ours, theirs = pair
     theirs.send(b"never read")
     other, sender = socket.socketpair()
@@ -66,7 +66,7 @@ async def test_trio_goes_on_beside_a_descriptor_that_is_always_readable(pair):
             await trio.to_thread.run_sync(threading.get_ident)  # a thread
             sender.send(b"x")
             await trio.lowlevel.wait_readable(other)  # a descriptor of trio's own
-            await trio.lowlevel.wait_writable(ours)  # and one of both
+            await trio.lowlevel.wait_writable(ours)  # a descriptor that both use
             nursery.cancel_scope.cancel()
 
 

@@ -30,7 +30,7 @@ async def with_old_file() -> SteppedDisk:
 
 
 @pytest.mark.parametrize("crash", [True, False], ids=["crash", "kill"])
-async def test_a_death_at_any_step_leaves_the_old_content_or_the_new(crash):
+async def test_a_crash_at_any_step_leaves_the_old_content_or_the_new(crash):
     seen = []
     for step in count(1):
         disk = await with_old_file()
@@ -40,7 +40,7 @@ async def test_a_death_at_any_step_leaves_the_old_content_or_the_new(crash):
         except Died:
             disk.fail(step, crash=crash)
             seen.append(await content_of(disk))
-            await replace_file(disk, PATH, NEW)  # whatever the attempt before has left
+            await replace_file(disk, PATH, NEW)  # despite any leftovers of the failed attempt
         else:
             break
         assert await content_of(disk) == b"".join(NEW)
@@ -49,7 +49,7 @@ async def test_a_death_at_any_step_leaves_the_old_content_or_the_new(crash):
     assert {*seen} <= {OLD, b"".join(NEW)}
 
 
-async def test_it_is_durable_when_it_returns():
+async def test_the_replacement_is_durable_on_return():
     for seed in range(20):
         disk = await with_old_file()
         await replace_file(disk, PATH, NEW)
@@ -66,7 +66,7 @@ async def test_without_space_the_old_content_stays():
     assert await content_of(disk) == OLD
 
 
-async def test_a_longer_temporary_file_of_before_does_not_show(tmp_path):
+async def test_a_longer_leftover_temporary_file_has_no_effect(tmp_path):
     (tmp_path / temporary_path("name")).write_bytes(bytes(100))
     await replace_file(RealDisk(str(tmp_path)), "name", [b"short"])
     assert [one.name for one in tmp_path.iterdir()] == ["name"]

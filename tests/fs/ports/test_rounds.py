@@ -1,4 +1,4 @@
-"""What is put off is done once, when the outermost round ends."""
+"""Deferred calls run once, when the outermost round ends."""
 
 import threading
 
@@ -23,7 +23,7 @@ def test_calls_come_in_order_after_the_outermost_round():
     assert not at_end_of_round(pytest.fail)
 
 
-def test_an_error_loses_nothing_that_was_put_off():
+def test_an_error_loses_no_deferred_call():
     log = []
 
     def failing():

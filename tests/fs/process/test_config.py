@@ -1,4 +1,4 @@
-"""Configuration files: each mistake is named with its file and key."""
+"""Configuration files: each error is reported with its file and key."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -17,7 +17,7 @@ class Example(Config):
     verbose: bool = False
 
 
-def test_sizes_and_durations_as_people_write_them(tmp_path):
+def test_human_readable_sizes_and_durations(tmp_path):
     path = tmp_path / "a.toml"
     path.write_text('name = "x"\ncache = "64 MiB"\nwait = "1.5s"\n[[listen]]\nport = 80\n')
     found = load(path, Example)
@@ -41,7 +41,7 @@ def test_sizes_and_durations_as_people_write_them(tmp_path):
         ("name = ", "is not TOML"),
     ],
 )
-def test_mistakes_are_named(text, words):
+def test_errors_name_the_file_and_key(text, words):
     with pytest.raises(TideError) as caught:
         parse(text, "some.toml", Example)
     assert caught.value.code is Code.BAD_CONFIG

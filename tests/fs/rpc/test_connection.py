@@ -1,4 +1,4 @@
-"""The protocol without a socket: two ends joined by hand, time by argument."""
+"""The protocol without a socket: two directly connected ends, with explicit time."""
 
 import pytest
 from tidefs.fs.attributes import Attributes
@@ -21,7 +21,7 @@ BEAT = Heartbeat(total_bytes=10, free_bytes=5)
 
 
 class Ends:
-    """A client and a server; ``flow`` carries what they have put out."""
+    """A client and a server; ``flow`` transfers their pending output."""
 
     def __init__(self, hello=None, identity=SERVER, expected_role=None):
         self.client = Connection(
@@ -54,7 +54,7 @@ class Ends:
 
 
 def taken(connection):
-    """The frames that wait to be sent; they are gone from there."""
+    """Remove and return the frames that are waiting to be sent."""
     data = b"".join(connection.out)
     connection.sent(len(data))
     reader = FrameReader()
@@ -67,13 +67,13 @@ def frame_of(*header):
 
 
 def refusal(ends):
-    """The error that ends the connection, and what the other side then gets to know."""
+    """The error that closes the connection, and the error that the peer receives."""
     with pytest.raises(TideError) as caught:
         ends.flow()
     return caught.value
 
 
-def test_a_greeting():
+def test_the_handshake_succeeds():
     ends = Ends().flow()
     assert ends.client.state is ends.server.state is State.OPEN
     assert ends.client.remote.role == "chunkserver"
@@ -96,7 +96,7 @@ def test_a_client_that_does_not_know_the_cluster_yet():
         (Hello(1, 1, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
 )
-def test_mismatches_are_refused_in_words(hello, code, words):
+def test_mismatches_are_refused_with_a_reason(hello, code, words):
     ends = Ends(hello)
     error = refusal(ends)
     assert (error.code, words in error.detail) == (code, True)
@@ -106,19 +106,19 @@ def test_mismatches_are_refused_in_words(hello, code, words):
     assert (caught.value.code, caught.value.detail) == (error.code, error.detail)
 
 
-def test_a_server_of_another_role_than_was_looked_for():
+def test_a_server_with_an_unexpected_role_is_refused():
     error = refusal(Ends(expected_role="metaserver"))
     assert error.code is Code.WRONG_ROLE
     assert "expected a metaserver, but a chunkserver answered" in error.detail
 
 
-def test_a_server_of_another_cluster_that_does_not_mind():
+def test_the_client_rejects_a_server_of_another_cluster():
     error = refusal(Ends(identity=SERVER._replace(cluster="lake"), hello=CLIENT.hello()))
     assert error.code is Code.WRONG_CLUSTER
 
 
 @pytest.mark.parametrize("header", [(REQUEST, 1, 2, 3, []), (REPLY, 1, []), (HELLO,), (77, 1), 5])
-def test_what_is_no_greeting_ends_the_connection(header):
+def test_an_invalid_handshake_closes_the_connection(header):
     server = Connection("x", identity=SERVER)
     with pytest.raises(TideError) as caught:
         server.received(Frame(unpack(pack(header)), EMPTY))
@@ -172,7 +172,7 @@ def test_only_the_first_answer_counts():
     assert len(taken(ends.server)) == 1
 
 
-def test_more_than_the_credits_wait_their_turn():
+def test_calls_beyond_the_credits_are_queued():
     ends = Ends().flow()
     for _ in range(5):
         ends.ask()
@@ -186,8 +186,9 @@ def test_more_than_the_credits_wait_their_turn():
     assert len(ends.asked) == 5
 
 
-def test_what_is_asked_comes_behind_what_was_answered_before():
-    """Promises rest on that. What waits for a credit lets later answers pass, and nothing else."""
+def test_a_request_is_sent_after_earlier_replies():
+    """Leases depend on this order. Only a request that waits for a credit can be overtaken, and
+    only by replies."""
     ends = Ends().flow()
 
     def answer():
@@ -214,7 +215,7 @@ def test_what_is_asked_comes_behind_what_was_answered_before():
     assert kinds() == [REQUEST, REPLY]
 
 
-def test_a_caller_that_ignores_its_credits_is_told_to_wait():
+def test_a_caller_that_exceeds_its_credits_is_refused():
     ends = Ends().flow()
     ends.client._credits = 100
     for _ in range(4):
@@ -246,7 +247,7 @@ def test_a_backlog_holds_calls_back_and_answers_busy(monkeypatch):
     assert ends.client._held == {}
 
 
-def test_what_was_sent_is_cut_off_at_any_byte():
+def test_partial_sends_resume_at_any_byte():
     whole = b"".join(three().out)
     for count in range(len(whole) + 1):
         connection = three()
@@ -314,7 +315,7 @@ def test_deadlines_of_answered_calls_do_not_pile_up():
     assert len(ends.client._deadlines) < 500
 
 
-def test_a_forgotten_call_frees_its_credit_and_its_answer_is_ignored():
+def test_an_abandoned_call_frees_its_credit_and_its_reply_is_ignored():
     ends = Ends().flow()
     all_calls = [ends.ask() for _ in range(5)]
     ends.flow()
@@ -392,7 +393,7 @@ def test_a_bad_request_is_answered(header, code):
         {},
     ],
 )
-def test_a_header_without_sense_ends_the_connection(header):
+def test_an_invalid_header_closes_the_connection(header):
     server = Ends().flow().server
     with pytest.raises(TideError) as caught:
         server.received(Frame(unpack(pack(header)), EMPTY))
@@ -419,7 +420,7 @@ def test_an_error_code_of_a_newer_version():
     assert ends.outcomes[0][0].code is Code.INTERNAL
 
 
-def test_closing_fails_everything():
+def test_closing_fails_all_pending_calls():
     ends = Ends().flow()
     for _ in range(5):
         ends.ask()
@@ -433,7 +434,7 @@ def test_closing_fails_everything():
     assert ends.client.next_deadline() is None
 
 
-def test_what_does_not_fit_a_frame_leaves_no_trace():
+def test_an_oversized_message_has_no_effect():
     ends = Ends().flow()
     with pytest.raises(TideError) as caught:
         ends.ask(payload=[bytes(5 << 20)])
@@ -443,14 +444,14 @@ def test_what_does_not_fit_a_frame_leaves_no_trace():
 
 
 class Grown(Heartbeat):
-    """As a later release knows it."""
+    """The message as a later release defines it."""
 
     rate: int = 0
 
 
 @pytest.mark.parametrize("rate", [0, 5])
 def test_a_field_that_the_other_side_does_not_know(rate):
-    """It is not sent while it says nothing, and left out of account when it does."""
+    """The field is omitted while it has its default value, and ignored by the peer otherwise."""
     ends = Ends().flow()
     ends.ask(Grown(10, 5, rate=rate))
     ends.flow()
@@ -458,7 +459,7 @@ def test_a_field_that_the_other_side_does_not_know(rate):
     assert to_wire(Grown(10, 5, rate=rate)) == ((10, 5) if rate == 0 else (10, 5, 0, 5))
 
 
-def test_a_last_list_is_not_sent_while_it_is_empty():
+def test_an_empty_trailing_list_is_not_sent():
     """A release without the field would refuse it."""
     attributes = Attributes(*range(1, 15))
     assert len(to_wire(Layout(attributes, []))) == 2

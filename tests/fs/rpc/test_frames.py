@@ -56,7 +56,7 @@ def test_any_split_gives_the_same_frames(parts, data):
 
 @pytest.mark.parametrize("size", [50, 30_000])
 def test_more_small_frames_than_fit_the_buffer(size):
-    """A frame that lies across the end of the buffer is moved to its beginning."""
+    """A frame that spans the end of the buffer is moved to its start."""
     sent = [([n], bytes([n % 256]) * size) for n in range(3 * RECEIVE_BUFFER_BYTES // size)]
     stream = b"".join(b"".join(encode(header, [payload])) for header, payload in sent)
     reader = FrameReader()
@@ -101,7 +101,7 @@ def test_garbage_is_an_error(garbage):
         take()
 
 
-def test_lengths_that_trade_a_byte_are_noticed():
+def test_a_byte_moved_between_header_and_payload_is_detected():
     """The checksum covers the lengths: a byte cannot move from header to payload."""
     stream = b"".join(encode([1, 2], [b"\x03abc"]))
     magic, header_bytes, payload_bytes, digest = PREFIX.unpack_from(stream)
@@ -110,7 +110,7 @@ def test_lengths_that_trade_a_byte_are_noticed():
         feed(FrameReader(), moved)
 
 
-def test_frames_before_a_bad_one_count():
+def test_frames_before_a_bad_one_are_delivered():
     stream = b"".join(encode([1])) + b"".join(encode([2])) + b"GET / HTTP/1.1\r\n\r\n........"
     reader = FrameReader()
     buffer = reader.buffer()
@@ -126,14 +126,14 @@ def test_a_foreign_protocol_is_recognised_by_its_first_bytes():
         feed(FrameReader(), b"GET ")
 
 
-def test_a_frame_that_is_announced_too_long():
+def test_a_frame_with_an_excessive_length_is_refused():
     for lengths in ((FRAME_HEADER_MAX_BYTES + 1, 0), (10, FRAME_PAYLOAD_MAX_BYTES + 1)):
         with pytest.raises(TideError, match="the limit is") as caught:
             feed(FrameReader(), PREFIX.pack(frames.MAGIC, *lengths, 0))
         assert caught.value.code is Code.MALFORMED
 
 
-def test_what_would_be_refused_is_not_sent():
+def test_an_oversized_frame_is_not_sent():
     with pytest.raises(TideError, match="a header of") as caught:
         encode([bytes(FRAME_HEADER_MAX_BYTES)])
     assert caught.value.code is Code.TOO_LARGE
@@ -162,8 +162,8 @@ def test_a_large_payload_is_neither_joined_nor_copied_when_sent():
     assert all(a is b for a, b in zip(encode([1], pieces)[1:], pieces, strict=True))
 
 
-def test_a_large_payload_is_received_where_it_stays():
-    """What comes behind the prefix goes straight into the memory that is handed on."""
+def test_a_large_payload_is_received_without_a_copy():
+    """The data after the prefix is received directly into the buffer that the caller gets."""
     stream = b"".join(encode([1], [payload_of(100_000)[:100_000]]))
     reader = FrameReader()
     assert feed(reader, stream[:1000]) == []
@@ -174,7 +174,7 @@ def test_a_large_payload_is_received_where_it_stays():
     assert frame.payload.obj is own.obj
 
 
-def test_a_kept_payload_survives_what_comes_later():
+def test_a_retained_payload_is_not_overwritten_by_later_frames():
     reader = FrameReader()
     data = b"".join(encode([1], [b"first"]))
     reader.buffer()[: len(data)] = data
@@ -184,7 +184,7 @@ def test_a_kept_payload_survives_what_comes_later():
 
 
 def test_connections_share_their_buffer():
-    """Each keeps only what is not a frame yet, also when it is read while another one is."""
+    """Each connection retains only its incomplete frame, even if reads are nested."""
     sent = [([n, "x" * n], bytes(n)) for n in range(40)]
     stream = b"".join(b"".join(encode(header, [payload])) for header, payload in sent)
     cut = len(stream) - 10

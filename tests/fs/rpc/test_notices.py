@@ -1,4 +1,4 @@
-"""Notices: one way, no answer; first without a socket, then over real ones."""
+"""Notices (one-way messages), without a socket and over real sockets."""
 
 import logging
 from contextlib import asynccontextmanager
@@ -33,7 +33,7 @@ APPEND = Append(
 
 
 def ends():
-    """Two greeted ends."""
+    """Two ends that have completed the handshake."""
     near = Connection("unix:/x", hello=NEAR.hello())
     far = Connection("unix:/x#1", identity=FAR)
     for sender, receiver in ((near, far), (far, near)):
@@ -103,7 +103,7 @@ def test_notices_to_a_closed_connection_are_dropped():
     assert not Connection("x", hello=NEAR.hello()).notify(PULSE)
 
 
-def test_a_notice_that_fits_no_frame_leaves_no_trace():
+def test_an_oversized_notice_has_no_effect():
     near, _ = ends()
     with pytest.raises(TideError) as caught:
         near.notify(APPEND, [bytes(5 << 20)])
@@ -120,7 +120,7 @@ def test_a_notice_that_fits_no_frame_leaves_no_trace():
         ((NOTICE, PULSE.METHOD, [1, 2, "x"]), Code.MALFORMED, "Heartbeat: "),
     ],
 )
-def test_a_bad_notice_is_refused_and_the_connection_goes_on(header, code, words):
+def test_a_bad_notice_is_refused_and_the_connection_survives(header, code, words):
     near, far = ends()
     with pytest.raises(BadNoticeError) as caught:
         far.received(frame_of(*header))
@@ -140,7 +140,7 @@ def test_a_notice_of_the_wrong_shape_ends_the_connection(header):
     assert not isinstance(caught.value, BadNoticeError)
 
 
-def test_a_notice_before_the_greeting_ends_the_connection():
+def test_a_notice_before_the_handshake_closes_the_connection():
     far = Connection("x", identity=FAR)
     with pytest.raises(TideError, match="not a greeting"):
         far.received(frame_of(NOTICE, PULSE.METHOD, PULSE))
@@ -158,7 +158,7 @@ def test_a_notice_in_place_of_a_welcome_that_was_lost_is_lost_as_well():
     assert near.state is State.OPEN
 
 
-def test_who_asks_a_notice_is_told_so():
+def test_a_notice_sent_as_a_request_gets_an_error():
     _, far = ends()
     assert far.received(frame_of(REQUEST, 1, PULSE.METHOD, 1, PULSE)) is None
     assert taken(far)[0].header[2] == Code.UNKNOWN_METHOD
@@ -195,7 +195,7 @@ async def until(condition):
 
 @pytest.fixture
 def sends(monkeypatch):
-    """How many system calls have sent something."""
+    """Count the system calls that send data."""
     counted = []
     real = RealStream.send_nowait
 
@@ -225,8 +225,8 @@ async def test_notices_both_ways(address):
     assert near_got == [PULSE]
 
 
-async def test_a_notice_has_left_when_tell_returns(address, sends):
-    """A leader's entries must be on their way before it waits for its own disk."""
+async def test_a_notice_is_sent_before_tell_returns(address, sends):
+    """A leader must send its entries before it waits for its own disk."""
     got = []
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
         del sends[:]
@@ -236,7 +236,7 @@ async def test_a_notice_has_left_when_tell_returns(address, sends):
         await until(lambda: got)
 
 
-async def test_notices_that_are_told_together_share_a_system_call(address, sends):
+async def test_batched_notices_share_a_system_call(address, sends):
     got = []
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
         del sends[:]
@@ -249,14 +249,14 @@ async def test_notices_that_are_told_together_share_a_system_call(address, sends
         assert len(sends) == 1
 
 
-async def test_a_notice_of_which_more_were_to_follow_leaves_anyway(address):
+async def test_a_notice_is_sent_even_if_its_batch_is_not_continued(address):
     got = []
     async with joined(address, lambda incoming: got.append(incoming.request)) as (near, _):
         near.notify(PULSE, more=True)
         await until(lambda: got)
 
 
-async def test_notices_that_a_handler_tells_go_with_the_answers_of_its_pass(address, sends):
+async def test_notices_from_a_handler_are_sent_with_the_replies_of_its_pass(address, sends):
     answers = []
 
     def tells_back(incoming):
@@ -272,8 +272,8 @@ async def test_notices_that_a_handler_tells_go_with_the_answers_of_its_pass(addr
     assert [incoming.request.term for incoming in answers] == list(range(6))
 
 
-async def test_notices_to_one_that_does_not_read_are_dropped_and_those_after_it_arrive(address):
-    """The other side is only slow: what was taken arrives, in order; no memory piles up."""
+async def test_notices_to_a_stalled_peer_are_dropped_and_later_ones_arrive(address):
+    """The peer is only slow: accepted notices arrive in order, and memory stays bounded."""
     gate = trio.Event()
     got = []
 
@@ -294,7 +294,7 @@ async def test_notices_to_one_that_does_not_read_are_dropped_and_those_after_it_
         assert near.notify(PULSE)
 
 
-async def test_an_error_about_a_notice_is_logged_once_and_answered_never(address, caplog):
+async def test_an_error_about_a_notice_is_logged_once_and_not_answered(address, caplog):
     served = []
 
     def refuses(incoming):
@@ -318,7 +318,7 @@ async def test_an_error_about_a_notice_is_logged_once_and_answered_never(address
     assert "a notice is dropped: method 65535 is not a notice" in warnings[1]
 
 
-async def test_what_is_wrong_with_a_peer_is_not_said_again_when_it_comes_back(address, caplog):
+async def test_an_error_of_a_peer_is_not_logged_again_when_it_reconnects(address, caplog):
     served = []
 
     def refuses(incoming):
@@ -340,7 +340,7 @@ async def test_what_is_wrong_with_a_peer_is_not_said_again_when_it_comes_back(ad
     assert len([record for record in caplog.records if "not for me" in record.getMessage()]) == 2
 
 
-async def test_a_handler_of_a_notice_that_breaks_hurts_nobody(address, caplog):
+async def test_an_exception_in_a_notice_handler_is_contained(address, caplog):
     served = []
 
     async def breaks_later(incoming):
@@ -356,7 +356,7 @@ async def test_a_handler_of_a_notice_that_breaks_hurts_nobody(address, caplog):
     assert "oops" in caplog.text
 
 
-async def test_tell_on_a_connection_that_just_broke_says_nothing_and_ends_it(address):
+async def test_tell_on_a_broken_connection_closes_it_without_an_error(address):
     async with joined(address, no_requests) as (near, far):
         far._stream.close()
         with trio.fail_after(10):

@@ -33,7 +33,7 @@ def address(request, tmp_path):
 
 @asynccontextmanager
 async def serving(address, handler, identity=SERVER, on_open=None):
-    """A server; gives its address and the nursery."""
+    """Run a server; yield its address and the nursery."""
     async with trio.open_nursery() as nursery:
         listener = await PORTS.network.listen(address)
         nursery.start_soon(serve, PORTS, listener, identity, handler, nursery, on_open)
@@ -44,7 +44,7 @@ async def serving(address, handler, identity=SERVER, on_open=None):
 
 @asynccontextmanager
 async def joined(address, handler, client_handler=no_requests, **more):
-    """A server and a client of it; gives the client's peer and the nursery."""
+    """Run a server and a client; yield the client's peer and the nursery."""
     async with serving(address, handler, **more) as (there, nursery):
         yield await connect(PORTS, there, CLIENT.hello(), client_handler, nursery), nursery
 
@@ -97,7 +97,7 @@ async def test_many_at_once_answered_in_any_order(address):
 
 
 async def test_more_than_the_credits_at_once(address):
-    """Nobody sees BUSY: the caller's side waits."""
+    """No call gets BUSY, because the caller's side queues the excess."""
     most = 0
 
     async def slow(incoming):
@@ -118,7 +118,7 @@ async def test_more_than_the_credits_at_once(address):
 async def test_an_overloaded_server_answers_busy(address):
     kept = []
     async with joined(address, kept.append, identity=SERVER._replace(credits=2)) as (peer, _):
-        peer._connection._credits = 100  # a caller that does not keep to what it was given
+        peer._connection._credits = 100  # a caller that exceeds its credits
         async with trio.open_nursery() as nursery:
             nursery.start_soon(peer.call, BEAT)
             nursery.start_soon(peer.call, BEAT)
@@ -192,7 +192,7 @@ async def test_posts(address):
         assert outcomes[2][0].code is Code.DISCONNECTED
 
 
-async def test_an_error_in_a_callback_of_post_hurts_nobody(address, caplog):
+async def test_an_exception_in_a_callback_of_post_is_contained(address, caplog):
     def breaks(outcome, payload):
         raise RuntimeError("oops")
 
@@ -233,7 +233,7 @@ async def test_deadlines(address):
             kept[4].reply(Done())
 
 
-async def test_a_short_deadline_behind_a_long_one(address):
+async def test_a_short_deadline_after_a_long_one(address):
     async with joined(address, lambda incoming: None) as (peer, _):
         peer.post(BEAT, timeout_ms=60_000, done=lambda outcome, payload: None)
         await trio.testing.wait_all_tasks_blocked()
@@ -241,7 +241,7 @@ async def test_a_short_deadline_behind_a_long_one(address):
             await failed(Code.TIMED_OUT, peer.call(BEAT, timeout_ms=10))
 
 
-async def test_a_cancelled_call_leaves_the_connection_alone(address):
+async def test_a_cancelled_call_does_not_affect_the_connection(address):
     kept = []
     async with joined(address, kept.append) as (peer, _):
         with trio.CancelScope() as scope:
@@ -257,7 +257,7 @@ async def test_a_cancelled_call_leaves_the_connection_alone(address):
             kept.pop().reply(Done())
 
 
-async def test_a_handler_that_breaks_is_logged_and_answered(address, caplog):
+async def test_an_exception_in_a_handler_is_logged_and_answered(address, caplog):
     def breaks(incoming):
         raise RuntimeError("oops")
 
@@ -312,7 +312,7 @@ async def test_a_broken_connection_fails_its_calls_and_no_others(address):
         assert "the cable is cut" in await failed(Code.DISCONNECTED, one.call(BEAT))
 
 
-async def test_the_other_side_goes_away(address):
+async def test_the_peer_disconnects(address):
     def goes(incoming):
         incoming.peer.close("enough")
 
@@ -321,7 +321,7 @@ async def test_the_other_side_goes_away(address):
         await peer.wait_closed()
 
 
-async def test_what_was_answered_before_closing_arrives(address):
+async def test_replies_sent_before_closing_arrive(address):
     def last(incoming):
         incoming.reply(Done())
         incoming.peer.close("enough")
@@ -367,7 +367,7 @@ async def greeted_with(hello, address, nursery, **more):
     return caught.value
 
 
-async def test_mismatches_are_refused_in_words_on_both_sides(address, caplog):
+async def test_mismatches_are_refused_with_a_reason_on_both_sides(address, caplog):
     async with serving(address, answers) as (there, nursery):
         for _ in range(3):
             error = await greeted_with(CLIENT._replace(cluster="lake").hello(), there, nursery)
@@ -384,7 +384,7 @@ async def test_mismatches_are_refused_in_words_on_both_sides(address, caplog):
     assert caplog.text.count("the client belongs to cluster 'lake'") == 1, "said by one side, once"
 
 
-async def test_who_is_refused_after_the_handshake_is_logged_once(address, caplog):
+async def test_a_refusal_after_the_handshake_is_logged_once(address, caplog):
     def refuse(peer):
         raise TideError(Code.ACCESS_DENIED, "not you")
 
@@ -399,21 +399,21 @@ async def test_who_is_refused_after_the_handshake_is_logged_once(address, caplog
     assert caplog.text.count("not you") == 1
 
 
-async def test_a_client_that_knows_no_cluster_takes_the_servers_word(address):
+async def test_a_client_without_a_cluster_id_adopts_that_of_the_server(address):
     async with serving(address, answers) as (there, nursery):
         hello = CLIENT._replace(cluster="").hello()
         peer = await connect(PORTS, there, hello, no_requests, nursery)
         assert peer.remote.cluster == "sea"
 
 
-async def test_nobody_there(tmp_path):
+async def test_connecting_without_a_listener_fails(tmp_path):
     async with trio.open_nursery() as nursery:
         error = await greeted_with(CLIENT.hello(), f"unix:{tmp_path}/none", nursery)
     assert error.code is Code.DISCONNECTED
 
 
-async def test_a_server_that_says_nothing(address, autojump_clock, monkeypatch):
-    """The greeting is limited in time, on both sides."""
+async def test_the_handshake_with_a_silent_server_times_out(address, autojump_clock, monkeypatch):
+    """The handshake has a timeout on both sides."""
     async with trio.open_nursery() as nursery:
         listener = await PORTS.network.listen(address)
 
@@ -427,7 +427,7 @@ async def test_a_server_that_says_nothing(address, autojump_clock, monkeypatch):
     listener.close()
 
 
-async def test_a_client_that_says_nothing(address, autojump_clock):
+async def test_the_handshake_with_a_silent_client_times_out(address, autojump_clock):
     async with serving(address, answers) as (there, _):
         stream = await PORTS.network.connect(there)
         header = await last_words(stream)
@@ -487,7 +487,7 @@ async def test_a_truncated_frame_is_logged(address, caplog):
 
 
 class Broken:
-    """A stream that takes nothing any more, but still has something to read."""
+    """A stream that fails writes, but still has data to read."""
 
     remote = "x"
     principal = None
@@ -514,7 +514,7 @@ class Broken:
         self._closed.set()
 
 
-async def test_what_came_before_the_connection_broke_is_served():
+async def test_requests_received_before_a_disconnect_are_served():
     class One:
         async def accept_forever(self, handle):
             await handle(Broken(GOOD))
@@ -527,7 +527,7 @@ async def test_what_came_before_the_connection_broke_is_served():
     assert incoming.peer._reason == "Broken pipe"
 
 
-async def test_a_peer_that_does_not_read_is_cut_off(address, caplog, monkeypatch):
+async def test_a_peer_that_does_not_read_is_disconnected(address, caplog, monkeypatch):
     monkeypatch.setattr(peer_module, "SEND_BACKLOG_MAX_BYTES", 8 << 20)
 
     def much(incoming):

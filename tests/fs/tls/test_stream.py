@@ -1,4 +1,4 @@
-"""TLS on a network that takes and brings bytes in pieces, and with others than expected."""
+"""TLS over a network with short reads and writes, and with unexpected peers."""
 
 import contextlib
 import random
@@ -17,7 +17,7 @@ LAPTOP = Principal("test", CLIENT, 9)
 
 
 class Narrow:
-    """A stream that takes and brings some bytes at a time, and at times none."""
+    """A stream with short reads and writes, which sometimes accepts no data."""
 
     def __init__(self, inner, chance):
         self._inner = inner
@@ -37,7 +37,7 @@ class Narrow:
 
 
 class NarrowNetwork(RealNetwork):
-    """``chance``: None for a network as it is."""
+    """Wraps connections in ``Narrow`` unless ``chance`` is None."""
 
     def __init__(self, chance=None):
         self._chance = chance
@@ -84,7 +84,7 @@ async def receive(stream, count):
 
 
 async def send(stream, data, chance):
-    """As a connection does: what was not taken is given again, in the same order."""
+    """Send as a connection does: retry the unsent data, in the same order."""
     left = memoryview(data)
     while left:
         cut = chance.randint(1, len(left))
@@ -115,7 +115,7 @@ async def test_all_bytes_arrive_in_order(tmp_path, authority, seed):
         nursery.cancel_scope.cancel()
 
 
-async def test_who_proves_nothing_is_a_stranger(tmp_path, authority):
+async def test_a_peer_without_a_certificate_is_unauthenticated(tmp_path, authority):
     met = []
 
     async def meet(stream):
@@ -132,7 +132,7 @@ async def test_who_proves_nothing_is_a_stranger(tmp_path, authority):
         nursery.cancel_scope.cancel()
 
 
-async def test_writing_to_who_has_left_is_no_surprise(tmp_path, authority):
+async def test_writing_to_a_closed_peer_raises_disconnected(tmp_path, authority):
     async def leave(stream):
         stream.close()
 
@@ -150,7 +150,7 @@ async def test_writing_to_who_has_left_is_no_surprise(tmp_path, authority):
 
 
 async def refused(client, address):
-    """Why a connection does not come about, or ends at once."""
+    """The reason why a connection fails, or closes immediately."""
     try:
         stream = await client.connect(address)
         with contextlib.closing(stream):
@@ -160,7 +160,7 @@ async def refused(client, address):
     return "nothing"
 
 
-async def test_others_are_told_in_words(tmp_path, authority):
+async def test_unexpected_peers_are_refused_with_a_reason(tmp_path, authority):
     async def never(stream):
         raise AssertionError("nobody gets here")
 
