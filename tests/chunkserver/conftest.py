@@ -1,4 +1,4 @@
-"""Chunkservers in this process, over real Unix sockets, and someone who speaks with them."""
+"""Chunkservers in this process, over real Unix sockets, with a fake metaserver and clients."""
 
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
@@ -57,7 +57,7 @@ class Server:
         self.disks: tuple[str, ...] = ()
         self.network = RealNetwork()
         self.identity = ""
-        """Of a cluster that only machines with access may use."""
+        """Set only in a secured cluster."""
         self.scope: trio.CancelScope | None = None
         self.stopping = trio.Event()
         self.ended = trio.Event()
@@ -107,7 +107,7 @@ class Server:
 
 
 class Metaserver:
-    """Takes what chunkservers tell, and can call them."""
+    """A fake metaserver that records the chunkservers' reports and can call them."""
 
     def __init__(self, house: "House") -> None:
         self.house = house
@@ -122,9 +122,9 @@ class Metaserver:
         self.term = 1
         self.leads = True
         self.claimed: int | None = None
-        """The term that it tells who asks, when that is another one."""
+        """If set, the term that GetMember reports instead of ``term``."""
         self.keys: Keys | None = None
-        """Of the capabilities."""
+        """The keys that sign capabilities."""
         self.asked = 0
         self.asker: Peer | None = None
         self.on_register: Callable[[Peer], None] = lambda peer: None
@@ -230,5 +230,5 @@ def open_house(tmp_path: Path) -> Callable[[int], object]:
 
 @pytest.fixture
 def tools() -> SimpleNamespace:
-    """For tests that put servers together themselves."""
+    """The helper classes, for tests that assemble servers themselves."""
     return SimpleNamespace(House=House, Server=Server, Metaserver=Metaserver, CLUSTER=CLUSTER)

@@ -29,7 +29,7 @@ def in_virtual_time(main, *arguments):
 
 
 class Device(CrashDisk):
-    """Also the claim of its directory. ``error``: every call fails with this code."""
+    """A simulated disk that is also its directory's lock. If set, ``error`` fails every call."""
 
     def __init__(self, machine, path):
         super().__init__(SimulatedRandomness(path), latency_s=0.001)
@@ -61,7 +61,7 @@ class Device(CrashDisk):
 
 
 class Machine:
-    """The directories port, and one chunkserver's disks after the other on it."""
+    """The directories port, on which successive runs of one chunkserver open their disks."""
 
     def __init__(self, seed=0):
         self.devices = {}
@@ -88,7 +88,7 @@ class Machine:
         return self.disk(path)
 
     def after_steps(self, count, fault):
-        """Call ``fault`` at this many more waits for a device."""
+        """Call ``fault`` after ``count`` further device waits."""
         self._steps_left, self._fault = count, fault
 
     def step(self):
@@ -103,7 +103,7 @@ class Machine:
 
     @asynccontextmanager
     async def running(self):
-        """Ends with a power cut."""
+        """Run the disks for the duration of the block, then cut the power."""
         settings = Settings(7, self.capacity_bytes, 5 * MIB)
         setup = DiskSetup(
             *(Identity("test", CHUNKSERVER, 7), settings, FIRST, self.configured),

@@ -1,4 +1,4 @@
-"""A store on the disk that forgets, for tests: recovered, used, and ended in every way."""
+"""A test fixture: a store on a crashing disk, which can be stopped, killed or crashed."""
 
 import random
 from contextlib import asynccontextmanager
@@ -16,7 +16,7 @@ BLOCK = 64 * KIB
 
 
 class Bench:
-    """A disk, and one store after the other on it."""
+    """A disk on which successive stores run."""
 
     def __init__(self, seed: int = 0, **options) -> None:
         self.disk = CrashDisk(SimulatedRandomness(f"disk {seed}"), **options)
@@ -31,7 +31,7 @@ class Bench:
 
     @asynccontextmanager
     async def store(self, end: str = "stop"):
-        """A recovered store, that ends by ``end``: stop, kill or crash."""
+        """Run a recovered store. ``end`` selects how it terminates: stop, kill or crash."""
         async with trio.open_nursery() as nursery:
             store = Store(
                 self.disk, SimulatedClock(), self.settings, self.damage.append, self.run_blocking
@@ -49,7 +49,7 @@ class Bench:
 
 
 def write(store: Store, handle: int, offset: int, data: bytes, version: int = 1) -> int:
-    """Write, where everything is in the page cache."""
+    """Write data whose blocks are all in the page cache."""
     found = store.write_nowait(handle, version, offset, memoryview(data))
     assert found is not None
     return found

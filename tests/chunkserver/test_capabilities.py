@@ -1,4 +1,4 @@
-"""A client gets at those chunks for which a metaserver has given it a capability."""
+"""A client can access only the chunks for which a metaserver has issued it a capability."""
 
 from types import SimpleNamespace
 
@@ -24,14 +24,14 @@ LAPTOP = Principal("test", CLIENT, 5)
 
 
 class Guarded:
-    """A chunkserver that only machines with access may use."""
+    """A chunkserver of a secured cluster."""
 
     def __init__(self, house, server):
         self.house = house
         self.server = server
 
     async def ask(self, principal, request):
-        """What becomes of a request: ``done``, or the code of the error."""
+        """Send a request; return ``done`` or the error code."""
         self.server.network.principal = principal
         role = principal.role or CLIENT
         hello = Identity("test", role, 0 if role == CLIENT else principal.number).hello()
@@ -49,7 +49,7 @@ class Guarded:
         return "done"
 
     def requests(self, key=None, handle=CHUNK, right=Right.READ_WRITE):
-        """What a client may ask about the chunk, with capabilities for ``handle`` by this key."""
+        """All client requests for the chunk, with capabilities for ``handle`` signed by ``key``."""
         places = [self.server.place]
         shown = capability(key, handle, right) if key else b""
         clone = capability(key, handle + CLONE - CHUNK, right) if key else b""
@@ -77,7 +77,7 @@ async def guarded(open_house):
 
 
 @pytest.mark.parametrize("column", COLUMNS)
-async def test_the_table_is_right(guarded, column):
+async def test_the_documented_access_table_matches_the_server(guarded, column):
     principal, shown = speakers("test")[column], rows()
     for with_one, without in zip(guarded.requests(KEY), guarded.requests(), strict=True):
         cell = shown[type(without).__name__][column]
@@ -134,8 +134,8 @@ async def test_a_write_only_capability_allows_no_read(guarded):
     assert found == ["done", "done", *[Code.NO_CAPABILITY] * 6]
 
 
-def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
-    """Meanwhile the machine may have lost its access."""
+def test_requests_are_refused_after_a_session_lease_without_the_leader():
+    """The machine's access may have been revoked in the meantime."""
     request = chunk.ReadChunk(CHUNK, 1, 0, 5, capability(KEY, CHUNK, Right.READ))
     incoming = SimpleNamespace(peer=SimpleNamespace(principal=LAPTOP), request=request)
 
@@ -156,8 +156,8 @@ def test_without_the_leader_nobody_gets_in_for_longer_than_a_lease():
     trio.run(wait, clock=MockClock(autojump_threshold=0))
 
 
-async def test_nobody_gets_in_before_the_leader_was_heard():
-    """It is told to ask again, and not that it has no access."""
+async def test_requests_are_refused_before_the_first_contact_with_the_leader():
+    """The client gets a retryable error instead of a denial of access."""
     incoming = SimpleNamespace(
         peer=SimpleNamespace(principal=LAPTOP), request=chunk.SyncChunk(1, 1)
     )

@@ -1,4 +1,4 @@
-"""Damaged replicas: all damaged blocks are found and told, and copies are made of what is good."""
+"""Damaged replicas: all damaged blocks are reported, and copies use only intact blocks."""
 
 import pytest
 from tidefs.chunkserver.storage.chunk_format import HEADER_OFFSET
@@ -19,7 +19,7 @@ CONTENT = b"".join(bytes([number + 1]) * BLOCK_BYTES for number in range(BLOCKS)
 
 
 def flip(server, offset, handle=CHUNK):
-    """One bit of a chunk file, at an offset in the chunk."""
+    """Flip one bit of a chunk file, at an offset in the chunk."""
     path = server.directory / f"chunks/{handle % 256:02x}/{handle:016x}"
     with path.open("r+b") as file:
         file.seek(BLOCK_BYTES + offset)
@@ -29,7 +29,7 @@ def flip(server, offset, handle=CHUNK):
 
 
 async def fill(house, handle=CHUNK):
-    """The same chunk on all servers, with everything in its file."""
+    """Store the same chunk on all servers, and flush it to the chunk files."""
     for server in house.servers:
         client = await house.client(server)
         request = WriteChunk(handle, 1, 0, True, 0, [])
@@ -42,7 +42,7 @@ async def fill(house, handle=CHUNK):
     )
 
 
-async def test_all_damaged_blocks_of_a_chunk_are_told_together(open_house):
+async def test_all_damaged_blocks_of_a_chunk_are_reported_together(open_house):
     async with open_house(1) as house:
         (server,) = house.servers
         await fill(house)
@@ -58,7 +58,7 @@ async def test_all_damaged_blocks_of_a_chunk_are_told_together(open_house):
         assert {offset // BLOCK_BYTES for offset in offsets} == {3, 4, 39}
 
 
-async def test_a_read_of_everything_names_each_damaged_block(open_house):
+async def test_read_all_reports_each_damaged_block(open_house):
     async with open_house(1) as house:
         (server,) = house.servers
         await fill(house)
@@ -77,8 +77,8 @@ async def test_a_read_of_everything_names_each_damaged_block(open_house):
         assert (await leader.call(ReadAll(CHUNK + 1))).chunks == 0
 
 
-async def test_a_copy_is_put_together_from_damaged_replicas(open_house):
-    """Each has other damage, also the one that is replaced."""
+async def test_a_copy_is_assembled_from_damaged_replicas(open_house):
+    """Each replica, including the one being replaced, has different damaged blocks."""
     async with open_house(2) as house:
         await fill(house)
         one, other = house.servers
@@ -95,7 +95,7 @@ async def test_a_copy_is_put_together_from_damaged_replicas(open_house):
         assert bytes(data) == CONTENT
 
 
-async def test_bytes_that_no_replica_has_are_not_made_up(open_house):
+async def test_a_copy_fails_if_a_block_is_damaged_on_every_replica(open_house):
     async with open_house(2) as house:
         await fill(house)
         for server in house.servers:

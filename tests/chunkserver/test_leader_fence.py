@@ -1,4 +1,4 @@
-"""Only the leader that a chunkserver registered with gives orders, no earlier one ever again."""
+"""A chunkserver accepts commands only from the leader that it registered with."""
 
 import pytest
 import trio
@@ -12,7 +12,7 @@ CHUNK = 7
 TERM = 5
 
 
-async def test_orders_on_any_other_connection_are_refused_with_the_term(open_house):
+async def test_commands_on_other_connections_are_refused_with_the_term(open_house):
     async with open_house(1) as house:
         (server,) = house.servers
         client = await house.client(server)
@@ -32,7 +32,7 @@ async def test_orders_on_any_other_connection_are_refused_with_the_term(open_hou
         await leader.call(DeleteChunks([(CHUNK, 2)]))
 
 
-async def test_an_order_right_behind_the_registration_waits_until_the_term_is_kept(open_house):
+async def test_a_command_right_after_registration_waits_until_the_term_is_stored(open_house):
     async with open_house(0) as house:
         outcomes = []
         news = trio.Event()
@@ -52,7 +52,7 @@ async def test_an_order_right_behind_the_registration_waits_until_the_term_is_ke
         assert (house.servers[0].directory / "term").read_text() == f"{TERM}\n"
 
 
-async def test_after_a_restart_no_leader_of_an_earlier_term_is_believed(open_house, caplog):
+async def test_a_leader_of_an_earlier_term_is_rejected_after_a_restart(open_house, caplog):
     async with open_house(0) as house:
         metaserver = house.metaserver
         metaserver.term = TERM
@@ -70,8 +70,8 @@ async def test_after_a_restart_no_leader_of_an_earlier_term_is_believed(open_hou
         await metaserver.until(lambda: metaserver.peers)
 
 
-async def test_who_registers_it_under_an_earlier_term_gives_no_orders(open_house):
-    """What it said when it was asked does not count."""
+async def test_commands_after_a_registration_in_an_earlier_term_are_refused(open_house):
+    """The term in the registration reply counts, not the term that GetMember reported."""
     async with open_house(0) as house:
         metaserver = house.metaserver
         metaserver.term = TERM
@@ -97,7 +97,7 @@ async def test_who_registers_it_under_an_earlier_term_gives_no_orders(open_house
         assert done == Done()
 
 
-async def test_the_leader_before_gives_no_orders_any_more(open_house, tools):
+async def test_commands_of_the_previous_leader_are_refused(open_house, tools):
     async with open_house(0) as house:
         before, heir = house.metaserver, tools.Metaserver(house)
         heir.server, heir.leads = 2, False
@@ -119,7 +119,7 @@ async def test_the_leader_before_gives_no_orders_any_more(open_house, tools):
         assert await heir.peers[server.server].call(DeleteChunks([(CHUNK, 1)])) == Done()
 
 
-async def test_a_full_disk_keeps_nobody_from_registering(open_house, monkeypatch, caplog):
+async def test_a_full_disk_does_not_prevent_registration(open_house, monkeypatch, caplog):
     async def replace(disk, path, content):
         if path == server_files.TERM:
             raise TideError(Code.NO_SPACE, "term.new")

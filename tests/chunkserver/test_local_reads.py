@@ -1,4 +1,4 @@
-"""A client on the same machine reads the files of chunks by itself, and never what is outdated."""
+"""A client on the same machine reads chunk files directly, and never reads stale data."""
 
 import os
 import random
@@ -26,7 +26,7 @@ HANDLE = 7
 
 
 class Metaservers:
-    """As far as a client of the chunkservers needs them."""
+    """The part of the metaserver client that a chunk client needs."""
 
     session = 5
 
@@ -35,7 +35,7 @@ class Metaservers:
 
 
 class Reader:
-    """A client, and what the chunk must have."""
+    """A client, and the expected contents of the chunk."""
 
     def __init__(self, house, disk="/"):
         self.meta = Metaservers()
@@ -69,7 +69,7 @@ async def reader(open_house):
 
 
 async def read_until_local(reader):
-    """Some reads, until one needs no server."""
+    """Read repeatedly until a read needs no request."""
     with trio.fail_after(60):
         while True:
             before = reader.asked("ReadChunk")
@@ -78,7 +78,7 @@ async def read_until_local(reader):
                 return
 
 
-async def test_a_chunk_that_is_read_again_and_again_needs_no_server(reader):
+async def test_a_repeatedly_read_chunk_needs_no_request(reader):
     await read_until_local(reader)
     before = reader.asked("ReadChunk")
     for offset in range(0, LENGTH, 10_000):
@@ -87,7 +87,7 @@ async def test_a_chunk_that_is_read_again_and_again_needs_no_server(reader):
 
 
 @pytest.mark.parametrize("seed", range(deep(5)))
-async def test_what_was_written_is_read_whoever_reads_it(reader, seed):
+async def test_local_and_remote_reads_return_the_written_data(reader, seed):
     chance = random.Random(seed)
     for _ in range(150):
         offset = chance.randrange(LENGTH)
@@ -99,7 +99,7 @@ async def test_what_was_written_is_read_whoever_reads_it(reader, seed):
     await read_until_local(reader)
 
 
-async def test_another_version_of_the_file_is_asked_for_anew(reader):
+async def test_a_new_file_version_is_read_from_the_server(reader):
     await read_until_local(reader)
     before = reader.asked("ReadChunk")
     reader.version += 1
@@ -107,8 +107,8 @@ async def test_another_version_of_the_file_is_asked_for_anew(reader):
     assert reader.asked("ReadChunk") == before + 1
 
 
-async def test_damage_is_found_and_left_to_the_servers(reader, tmp_path):
-    """Another replica has the bytes."""
+async def test_damage_is_detected_and_the_read_falls_back_to_the_servers(reader, tmp_path):
+    """Another replica has the intact data."""
     await read_until_local(reader)
     (path,) = tmp_path.glob(f"chunk-{HANDLE % 2}/chunks/*/{HANDLE:016x}")
     with path.open("r+b") as file:
@@ -158,8 +158,8 @@ async def test_the_file_of_a_deleted_chunk_is_closed(
     assert chunks.read(HANDLE, 1, 0, 10) is None
 
 
-async def test_who_cannot_open_the_file_asks_the_server(open_house, tmp_path):
-    """As a client in a container, which has the name of the machine and another disk."""
+async def test_a_client_that_cannot_open_the_file_reads_from_the_server(open_house, tmp_path):
+    """For example, a client in a container with the same host name but another file system."""
     async with open_house(1) as house:
         reader = Reader(house, disk=tmp_path / "elsewhere")
         await reader.write(0, random.Random(1).randbytes(LENGTH), sync=True)

@@ -1,4 +1,4 @@
-"""How the metaserver learns what is here, whichever leads."""
+"""Registration and chunk reports to the current leader."""
 
 import pytest
 import trio
@@ -12,7 +12,7 @@ from tidefs.fs.rpc.handshake import Identity
 from tidefs.fs.rpc.peer import Peer, serve
 
 
-async def test_after_a_broken_connection_it_registers_again_and_reports_everything(open_house):
+async def test_the_server_registers_and_reports_again_after_a_broken_connection(open_house):
     async with open_house(1) as house:
         (server,) = house.servers
         client = await house.client(server)
@@ -25,7 +25,7 @@ async def test_after_a_broken_connection_it_registers_again_and_reports_everythi
         assert list(house.metaserver.reports[server.server]) == [7]
 
 
-async def test_it_finds_the_one_that_leads(open_house):
+async def test_the_server_finds_the_leader(open_house):
     async with open_house(0) as house:
         asked = trio.Event()
 
@@ -44,7 +44,7 @@ async def test_it_finds_the_one_that_leads(open_house):
         listener.close()
 
 
-async def test_damage_is_reported_once_it_is_met(open_house):
+async def test_damage_found_by_scrubbing_is_reported(open_house):
     async with open_house(1) as house:
         (server,) = house.servers
         client = await house.client(server)
@@ -62,8 +62,8 @@ async def test_damage_is_reported_once_it_is_met(open_house):
         assert (report.handle, report.version, report.offset) == (7, 1, 0)
 
 
-async def test_a_server_with_many_chunks_serves_before_it_knows_them_all(open_house, monkeypatch):
-    """It registers, tells what it has read, and looks at once at what it is asked for."""
+async def test_the_server_serves_requests_before_its_inventory_is_complete(open_house, monkeypatch):
+    """The server registers, reports the chunks scanned so far, and loads others on demand."""
     async with open_house(1) as house:
         (server,) = house.servers
         client = await house.client(server)

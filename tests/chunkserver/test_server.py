@@ -1,4 +1,4 @@
-"""A chunkserver as a process: how it starts, refuses, ends, and what a kill leaves."""
+"""A chunkserver process: start-up, start-up errors, shutdown, and recovery after a kill."""
 
 import json
 import os
@@ -88,7 +88,7 @@ async def exchange(chunkserver, request, payload=()):
             nursery.cancel_scope.cancel()
 
 
-async def test_it_tells_where_it_listens_and_ends_cleanly(chunkserver):
+async def test_the_server_reports_its_addresses_and_exits_cleanly(chunkserver):
     ready = await chunkserver.start()
     assert ready["pid"] == chunkserver.process.pid
     assert [address.partition(":")[0] for address in ready["addresses"]] == ["unix", "tcp"]
@@ -97,7 +97,7 @@ async def test_it_tells_where_it_listens_and_ends_cleanly(chunkserver):
     assert "everything is on stable storage" in told
 
 
-async def test_a_kill_leaves_everything_that_was_written(chunkserver):
+async def test_written_data_survives_a_kill(chunkserver):
     await chunkserver.start()
     data = os.urandom(300_000)
     await exchange(chunkserver, WriteChunk(7, 1, 5, True, 0, []), [data])
@@ -110,7 +110,7 @@ async def test_a_kill_leaves_everything_that_was_written(chunkserver):
     assert "chunks that were in use when the server ended: 1" in told
 
 
-async def test_two_on_one_directory(chunkserver, tmp_path):
+async def test_a_second_server_on_the_same_directory_is_refused(chunkserver, tmp_path):
     await chunkserver.start()
     second = Process(tmp_path)
     code, told = await trio.to_thread.run_sync(second.refuses)
@@ -118,7 +118,7 @@ async def test_two_on_one_directory(chunkserver, tmp_path):
     assert "is in use by another chunkserver" in told
 
 
-async def test_a_port_that_is_taken(chunkserver, tmp_path):
+async def test_a_port_in_use_is_reported(chunkserver, tmp_path):
     ready = await chunkserver.start()
     (tmp_path / "second").mkdir()
     second = Process(tmp_path / "second")
@@ -141,7 +141,7 @@ async def test_a_port_that_is_taken(chunkserver, tmp_path):
         ("log_level", "loud", "log_level must be one of"),
     ],
 )
-def test_a_configuration_with_a_mistake(chunkserver, key, value, words):
+def test_an_invalid_configuration_is_refused(chunkserver, key, value, words):
     chunkserver.values[key] = value
     code, told = chunkserver.refuses()
     assert code == Exit.CONFIG
@@ -150,7 +150,7 @@ def test_a_configuration_with_a_mistake(chunkserver, key, value, words):
     assert not (chunkserver.directory / "data").exists()
 
 
-def test_a_directory_that_holds_something_else(chunkserver):
+def test_a_directory_with_foreign_files_is_refused(chunkserver):
     data = chunkserver.directory / "data"
     data.mkdir()
     (data / "thesis.tex").touch()

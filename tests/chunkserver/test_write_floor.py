@@ -1,4 +1,4 @@
-"""Which writes a chunkserver takes while snapshots are made."""
+"""The write floor: which writes a chunkserver accepts around snapshots."""
 
 import pytest
 import trio
@@ -25,13 +25,13 @@ def refused(floor, version):
     return caught.value.code
 
 
-async def test_what_was_granted_before_a_snapshot_is_refused_also_after_a_restart():
+async def test_grants_from_before_a_snapshot_are_refused_even_after_a_restart():
     disk = FakeDisk()
     floor = await load_write_floor(disk)
     floor.check(7, 1)
     await floor.set(5)
     floor.confirm_leader()
-    await floor.set(3)  # of a leader that did not know of the last one
+    await floor.set(3)  # from a leader that missed the latest floor
     assert refused(floor, 5) is Code.STALE_VERSION
     floor.check(7, 6)
 
@@ -42,7 +42,7 @@ async def test_what_was_granted_before_a_snapshot_is_refused_also_after_a_restar
     again.check(7, 6)
 
 
-def test_without_the_leader_nothing_is_written_for_longer_than_a_lease():
+def test_writes_are_refused_after_a_session_lease_without_the_leader():
     async def wait():
         floor = await load_write_floor(FakeDisk())
         await floor.set(0)  # no snapshot yet: the next one may be the first
@@ -55,7 +55,7 @@ def test_without_the_leader_nothing_is_written_for_longer_than_a_lease():
     trio.run(wait, clock=MockClock(autojump_threshold=0))
 
 
-async def test_a_damaged_floor_ends_the_start():
+async def test_a_damaged_floor_file_prevents_start_up():
     disk = FakeDisk()
     disk.open(FLOOR, create=True).write(0, [b"five"])
     with pytest.raises(TideError, match="holds b'five', not a number"):

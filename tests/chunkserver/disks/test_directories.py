@@ -1,4 +1,4 @@
-"""A chunkserver with several real directories, asked over its sockets."""
+"""A chunkserver with several real directories, tested through its sockets."""
 
 import os
 import shutil
@@ -79,7 +79,7 @@ async def test_unsuitable_directories_are_refused_before_anything_changes(open_h
 
 
 @pytest.mark.parametrize("how", ["emptied", "replaced"])
-async def test_the_leader_hears_which_replicas_are_lost_and_which_return(open_house, tmp_path, how):
+async def test_lost_and_returning_replicas_are_reported_to_the_leader(open_house, tmp_path, how):
     async with open_house(0) as house:
         second, meta = made(tmp_path / "second"), house.metaserver
         server = await house.add(disks=(str(second),))

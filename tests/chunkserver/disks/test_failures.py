@@ -1,4 +1,4 @@
-"""Simulated disks that fail, hang, are absent and return; and where new replicas go."""
+"""Simulated disks that fail, hang, disappear and return, and the placement of new replicas."""
 
 import pytest
 import trio
@@ -17,7 +17,7 @@ from tidefs.tests.chunkserver.store_bench import refused, refused_later
 
 
 async def fill(machine):
-    """Two disks with chunks; the handles by disk."""
+    """Create chunks on two disks; return the handles by disk."""
     await machine.apply(ADD, SECOND)
     for handle in range(1, 21):
         await machine.put(handle, b"%d" % handle)
@@ -58,7 +58,7 @@ def test_one_failed_fsync_fails_the_disk_and_one_unreadable_file_does_not():
     in_virtual_time(main)
 
 
-def test_a_hung_disk_fails_and_releases_those_who_wait():
+def test_a_hung_disk_fails_and_releases_its_waiters():
     async def main():
         async with Machine().running() as machine:
             held = await fill(machine)
@@ -148,7 +148,7 @@ def test_a_chunk_of_a_failed_disk_is_not_created_again_at_its_version():
     in_virtual_time(main)
 
 
-def test_the_server_ends_with_its_last_disk():
+def test_the_server_exits_when_its_last_disk_fails():
     async def main():
         async with Machine().running() as machine:
             await fill(machine)
@@ -181,7 +181,7 @@ def test_configured_disks_are_added_once_and_stay_removed():
     in_virtual_time(main)
 
 
-def test_new_chunks_go_by_free_space_and_a_file_system_counts_once():
+def test_placement_follows_free_space_and_counts_a_file_system_once():
     async def main():
         machine = Machine()
         for path, size in ((FIRST, 4000), (SECOND, 1000), (THIRD, 4000)):
@@ -197,7 +197,7 @@ def test_new_chunks_go_by_free_space_and_a_file_system_counts_once():
     in_virtual_time(main)
 
 
-def test_a_server_with_one_disk_ends_when_its_directory_is_emptied():
+def test_a_server_with_one_disk_exits_when_its_directory_is_emptied():
     async def main():
         async with Machine().running() as machine:
             await machine.put(1, b"x")

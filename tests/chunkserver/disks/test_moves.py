@@ -17,7 +17,7 @@ SIZE = 150 * KIB
 
 
 class Writer:
-    """Overwrites chunk 1 in small synced steps, and knows what the chunk may hold."""
+    """Overwrites chunk 1 in small synced steps, and tracks its permitted contents."""
 
     def __init__(self, machine, seed):
         self.machine, self.random = machine, random.Random(seed)
@@ -110,7 +110,7 @@ def test_a_power_cut_at_each_step_of_add_and_remove_leaves_a_repeatable_command(
     assert next(step for step in itertools.count(1) if in_virtual_time(attempt, step)) > 20
 
 
-def test_a_move_keeps_versions_cuts_deletions_and_what_a_crash_may_have_lost():
+def test_a_move_preserves_versions_truncations_deletions_and_the_suspect_flag():
     async def main():
         machine = Machine()
         async with machine.running():
@@ -179,7 +179,7 @@ def test_a_drain_without_space_or_of_the_last_disk_is_refused():
     in_virtual_time(main)
 
 
-def test_a_full_disk_has_not_failed_and_is_relieved():
+def test_a_full_disk_is_not_failed_and_chunks_move_off_it():
     async def main():
         machine = Machine()
         machine.disk(FIRST).capacity_bytes = 12 * MIB

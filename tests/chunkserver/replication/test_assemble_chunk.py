@@ -74,7 +74,7 @@ async def test_a_chunk_from_a_peer_is_durable_and_has_holes(open_house):
         assert found.ranges == [(0, MIB + 64 * KIB), (3 * MIB, 3 * MIB + 64 * KIB)]
 
 
-async def test_a_refused_request_makes_no_chunk(open_house):
+async def test_a_refused_request_creates_no_chunk(open_house):
     async with open_house(1) as house:
         client, servers = await with_source(house), house.servers
         many = [ChunkPart(at, 1, 0, 0) for at in range(ASSEMBLED_PARTS_MAX + 1)]

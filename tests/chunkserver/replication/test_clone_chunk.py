@@ -37,7 +37,7 @@ async def refused(call) -> Code:
     return caught.value.code
 
 
-async def test_a_clone_from_this_disk_is_durable_and_takes_writes(open_house):
+async def test_a_local_clone_is_durable_and_writable(open_house):
     async with open_house(1) as house:
         server = house.servers[0]
         client = await house.client(server)
@@ -74,7 +74,7 @@ async def test_only_the_leader_clones_below_the_write_floor(open_house):
 
 
 async def test_the_first_write_after_a_clone(open_house):
-    """It comes at the version at which the chunk was made, on every replica."""
+    """The write uses the version at which the clone was created, on every replica."""
     async with open_house(2) as house:
         first, second = house.servers
         clients = [await house.client(server) for server in house.servers]
@@ -87,7 +87,7 @@ async def test_the_first_write_after_a_clone(open_house):
             assert await read(client, 8, 100_000, V + 5) == b"xy" + b"x" * 69_998
 
 
-async def test_a_clone_from_a_neighbour(open_house):
+async def test_a_clone_from_another_server(open_house):
     async with open_house(2) as house:
         first = house.servers[0]
         client, other = [await house.client(server) for server in house.servers]
@@ -97,7 +97,7 @@ async def test_a_clone_from_a_neighbour(open_house):
         assert await read(other, 8, MIB, V + 5) == b"a" * (MIB // 2 + 1)
 
 
-async def test_an_old_replica_of_the_source_is_not_asked(open_house):
+async def test_a_stale_replica_of_the_source_is_not_used(open_house):
     async with open_house(2) as house:
         first, second = house.servers
         client, other = [await house.client(server) for server in house.servers]
@@ -128,8 +128,8 @@ async def test_clones_of_equal_bytes_have_equal_digests(open_house):
         assert one != await digest(11, clients[1], second)
 
 
-async def test_a_replica_that_is_not_named_is_not_asked(open_house):
-    """It may have lost bytes in a crash."""
+async def test_an_unlisted_replica_is_not_used(open_house):
+    """An unlisted replica may have lost data in a crash."""
     async with open_house(2) as house:
         clients = [await house.client(server) for server in house.servers]
         for client, stored in zip(clients, (b"lost", b"kept"), strict=True):
@@ -158,7 +158,7 @@ async def test_a_damaged_block_is_not_cloned(open_house):
         assert await read(client, 8, 200_000, V + 5) == b"x" * 200_000
 
 
-async def test_what_cannot_be_cloned(open_house):
+async def test_invalid_clone_requests_are_refused(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         await client.call(put(0), payload=[b"x"])
@@ -190,7 +190,7 @@ async def test_a_clone_replaces_what_an_earlier_attempt_left():
         assert await content(store, 8) == b""
 
 
-async def test_one_at_a_time():
+async def test_a_concurrent_clone_of_the_same_chunk_is_busy():
     bench = Bench(latency_s=0.01)
     await bench.format()
     async with bench.store() as store, trio.open_nursery() as nursery:
@@ -201,7 +201,7 @@ async def test_one_at_a_time():
         assert await refused_later(clone_chunk(store, None, SERVER, clone(1))) is Code.BUSY
 
 
-async def test_a_full_disk():
+async def test_a_clone_on_a_full_disk_fails_and_leaves_nothing():
     bench = Bench()
     await bench.format()
     async with bench.store() as store:

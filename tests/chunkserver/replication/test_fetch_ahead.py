@@ -1,4 +1,4 @@
-"""A chunk is copied while somebody writes it, and completed when nobody may."""
+"""A chunk is copied during writes, and the copy is completed once writes are blocked."""
 
 import random
 
@@ -34,7 +34,7 @@ async def content(house, server):
 
 @pytest.fixture
 def asked(monkeypatch):
-    """What other chunkservers are asked."""
+    """Records the requests sent to other chunkservers."""
     found = []
     exchange = PeerPool.exchange
 
@@ -59,7 +59,7 @@ async def filled(house):
     )
 
 
-async def test_only_what_has_changed_is_fetched_again(open_house, asked):
+async def test_only_changed_blocks_are_fetched_again(open_house, asked):
     async with open_house(2) as house:
         first, source, target, client = await filled(house)
         await target.call(FetchAhead(CHUNK, [first.place], FAST))
@@ -77,7 +77,7 @@ async def test_only_what_has_changed_is_fetched_again(open_house, asked):
         assert await content(house, house.servers[1]) == await content(house, first)
 
 
-async def test_a_chunk_that_was_truncated_meanwhile_is_as_short(open_house):
+async def test_a_truncation_after_the_prefetch_applies_to_the_copy(open_house):
     async with open_house(2) as house:
         first, source, target, _ = await filled(house)
         await target.call(FetchAhead(CHUNK, [first.place], FAST))
@@ -87,7 +87,7 @@ async def test_a_chunk_that_was_truncated_meanwhile_is_as_short(open_house):
         assert await content(house, house.servers[1]) == await content(house, first)
 
 
-async def test_without_the_source_of_before_the_copy_is_made_anew(open_house):
+async def test_the_copy_restarts_if_the_prefetch_source_is_down(open_house):
     async with open_house(3) as house:
         first, _, target, _ = await filled(house)
         other = house.servers[2]

@@ -1,16 +1,16 @@
-"""The route of a chunk changes only when no write to it is on its way."""
+"""The route of a chunk changes only while no write to it is in flight."""
 
 from tidefs.chunkserver.replication.routes import Routes
 
 
-def test_each_takes_its_own_route_when_nothing_is_on_its_way():
+def test_a_write_chooses_its_route_when_none_is_in_flight():
     routes = Routes()
     for direct in (True, False, True):
         assert routes.begin(7, direct=direct) is direct
         routes.end(7)
 
 
-def test_others_follow_the_first_until_all_are_done():
+def test_concurrent_writes_use_the_route_of_the_first():
     routes = Routes()
     for first in (True, False):
         assert routes.begin(7, direct=first) is first

@@ -1,4 +1,4 @@
-"""Writes along the chain, over real sockets: order, repetitions, failures that walk back."""
+"""Chain replication over real sockets: ordering, retries, and the propagation of failures."""
 
 import pytest
 import trio
@@ -39,7 +39,7 @@ async def refused(call) -> TideError:
     return caught.value
 
 
-async def test_a_chain_of_three_has_the_bytes_everywhere_in_the_order_of_the_primary(open_house):
+async def test_all_replicas_apply_writes_in_the_order_of_the_primary(open_house):
     async with open_house(3) as house:
         client = await house.client(house.servers[0])
         serials = []
@@ -58,7 +58,7 @@ async def test_a_chain_of_three_has_the_bytes_everywhere_in_the_order_of_the_pri
         assert len(contents.pop()) == 1 * MIB + 512 * KIB
 
 
-async def test_a_replica_that_is_killed_is_named_and_the_others_go_on_after_a_grant(open_house):
+async def test_a_killed_replica_is_reported_and_writes_resume_after_a_grant(open_house):
     async with open_house(3) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[b"one"])
@@ -76,7 +76,7 @@ async def test_a_replica_that_is_killed_is_named_and_the_others_go_on_after_a_gr
             assert await read(house, server, 0, 6, version=V + 1) == b"oneTWO"
 
 
-async def test_the_last_of_the_chain_is_named_by_the_first(open_house):
+async def test_the_primary_reports_a_failure_of_the_last_replica(open_house):
     async with open_house(3) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[b"one"])
@@ -86,7 +86,7 @@ async def test_the_last_of_the_chain_is_named_by_the_first(open_house):
         assert error.detail.endswith(": 0000000000000102")
 
 
-async def test_a_repetition_gets_the_first_answer_and_is_not_done_again(open_house):
+async def test_a_retry_gets_the_cached_reply_and_is_not_applied_again(open_house):
     async with open_house(2) as house:
         client = await house.client(house.servers[0])
         again = Mutation(5, 0, 1)
@@ -98,7 +98,7 @@ async def test_a_repetition_gets_the_first_answer_and_is_not_done_again(open_hou
             assert await read(house, server, 0, 3) == b"new"
 
 
-async def test_what_does_not_follow_in_order_is_refused(open_house):
+async def test_out_of_order_writes_are_refused(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         assert (await refused(client.call(write(house, serial=2)))).code is Code.OUT_OF_ORDER
@@ -109,7 +109,7 @@ async def test_what_does_not_follow_in_order_is_refused(open_house):
         await client.call(write(house, serial=2), payload=[b"y"])
 
 
-async def test_writes_want_the_exact_version_and_reads_at_least_one(open_house):
+async def test_writes_need_the_exact_version_and_reads_a_minimum_version(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house, version=V + 5), payload=[b"x"])
@@ -122,7 +122,7 @@ async def test_writes_want_the_exact_version_and_reads_at_least_one(open_house):
         assert old.code is Code.STALE_VERSION
 
 
-async def test_requests_that_make_no_sense_are_refused(open_house):
+async def test_invalid_requests_are_refused(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         for request, code in (
@@ -143,7 +143,7 @@ async def test_requests_that_make_no_sense_are_refused(open_house):
         assert (await refused(peer.call(SetVersion(7, V, V, -1)))).code is Code.NO_CHUNK
 
 
-async def test_a_restarted_replica_has_everything_and_waits_for_a_grant(open_house):
+async def test_a_restarted_replica_keeps_its_data_and_waits_for_a_grant(open_house):
     async with open_house(2) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[b"unsynced"])
@@ -159,7 +159,7 @@ async def test_a_restarted_replica_has_everything_and_waits_for_a_grant(open_hou
         assert "waits for a new grant" in error.detail
 
 
-async def test_a_write_that_brings_its_sync_is_synced_everywhere(open_house, monkeypatch):
+async def test_a_write_with_the_sync_flag_is_synced_on_all_replicas(open_house, monkeypatch):
     stores, init = [], Store.__init__
 
     def noting(store, *arguments):
@@ -181,7 +181,7 @@ async def test_a_write_that_brings_its_sync_is_synced_everywhere(open_house, mon
 
 
 async def test_small_synced_writes_do_not_overtake_others(open_house):
-    """They go to all replicas directly, and the others along the chain."""
+    """Small synced writes go to all replicas directly; other writes follow the chain."""
     async with open_house(3) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[bytes(300 * KIB)])
@@ -198,7 +198,7 @@ async def test_small_synced_writes_do_not_overtake_others(open_house):
         assert len({await read(house, server, 0, 400 * KIB) for server in house.servers}) == 1
 
 
-async def test_a_small_synced_write_reaches_those_behind_a_server_that_is_gone(open_house):
+async def test_a_small_synced_write_reaches_replicas_after_a_failed_one(open_house):
     async with open_house(3) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[b"one"])
@@ -210,8 +210,8 @@ async def test_a_small_synced_write_reaches_those_behind_a_server_that_is_gone(o
 
 
 @pytest.mark.parametrize("cold", [False, True])
-async def test_one_write_has_stretches_here_and_there(open_house, monkeypatch, cold):
-    """Cold: each block that is written in part must be read from the disk first."""
+async def test_one_write_can_cover_several_ranges(open_house, monkeypatch, cold):
+    """With ``cold``, each partially written block must first be read from the disk."""
     if cold:
         monkeypatch.setattr(RealFile, "read_nowait", lambda *_: None)
     async with open_house(2) as house:
@@ -231,7 +231,7 @@ async def test_one_write_has_stretches_here_and_there(open_house, monkeypatch, c
             assert await read(house, server, 0, len(expected)) == expected
 
 
-async def test_stretches_that_make_no_sense_are_refused(open_house):
+async def test_invalid_write_ranges_are_refused(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house), payload=[b"0123456789"])
@@ -241,7 +241,7 @@ async def test_stretches_that_make_no_sense_are_refused(open_house):
         assert await read(house, house.servers[0], 0, 99) == b"0123456789"
 
 
-async def test_a_cut_takes_bytes_away_for_good(open_house):
+async def test_truncation_discards_data_permanently(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         peer = house.metaserver.peers[house.servers[0].server]
@@ -258,7 +258,7 @@ async def test_a_cut_takes_bytes_away_for_good(open_house):
         assert (await refused(peer.call(SetVersion(7, V, V, -1)))).code is Code.STALE_VERSION
 
 
-async def test_a_copy_is_whole_durable_and_takes_writes(open_house):
+async def test_a_copied_replica_is_complete_and_durable(open_house):
     async with open_house(2) as house:
         first, second = house.servers
         client = await house.client(first)
@@ -280,7 +280,7 @@ async def test_a_copy_is_whole_durable_and_takes_writes(open_house):
         assert await read(house, second, 0, 10) == data[:10]
 
 
-async def test_deleted_chunks_are_gone_up_to_the_version_named(open_house):
+async def test_deletion_applies_only_up_to_the_given_version(open_house):
     async with open_house(1) as house:
         client = await house.client(house.servers[0])
         peer = house.metaserver.peers[house.servers[0].server]
@@ -321,7 +321,7 @@ async def test_a_flipped_bit_is_never_served_and_is_reported(open_house):
         assert await read(house, server, 64 * KIB, 10) == b"y" * 10
 
 
-async def test_a_full_server_takes_nothing_of_the_write_and_goes_on(open_house):
+async def test_a_full_server_rejects_the_whole_write_and_stays_usable(open_house):
     async with open_house(1) as house:
         server = house.servers[0]
         await server.stop()
@@ -346,12 +346,12 @@ async def test_a_token_that_is_too_old_is_refused_before_anything_is_written(ope
         error = await refused(client.call(write(house, fence=8), payload=[b"LATE"]))
         assert error.code is Code.FENCED
         assert error.detail.endswith(": 9")
-        await client.call(write(house, 3), payload=[b"er"])  # who holds no lock may write
+        await client.call(write(house, 3), payload=[b"er"])  # a write without a lock is allowed
         for server in house.servers:
             assert await read(house, server, 0, 5) == b"newer"
 
 
-async def test_every_replica_has_seen_the_token(open_house):
+async def test_every_replica_enforces_the_fencing_token(open_house):
     async with open_house(2) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house, fence=9), payload=[b"new"])
@@ -360,7 +360,7 @@ async def test_every_replica_has_seen_the_token(open_house):
         assert error.code is Code.FENCED
 
 
-async def test_a_new_grant_forgets_tokens_but_not_why_an_old_one_is_refused(open_house):
+async def test_a_new_grant_resets_tokens_but_old_versions_stay_fenced(open_house):
     async with open_house(2) as house:
         client = await house.client(house.servers[0])
         await client.call(write(house, fence=9), payload=[b"one"])

@@ -1,4 +1,4 @@
-"""The order of writes, and repetitions."""
+"""The ordering of writes, and retries."""
 
 import pytest
 from tidefs.chunkserver.replication import write_order
@@ -24,7 +24,7 @@ def test_serials_begin_at_one_with_each_version_and_have_no_gaps():
     assert orders.take(7, 11, 0) == 1
 
 
-def test_a_repeated_grant_does_not_count_anew():
+def test_a_repeated_grant_does_not_reset_the_serial():
     orders = WriteOrder()
     orders.begin_unless_known(7, 10)
     orders.take(7, 10, 0)
@@ -34,7 +34,7 @@ def test_a_repeated_grant_does_not_count_anew():
     assert orders.take(7, 11, 0) == 1
 
 
-def test_who_does_not_know_what_came_before_takes_nothing():
+def test_writes_are_refused_without_a_known_write_order():
     orders = WriteOrder()
     assert refused(orders.take, 7, 10, 0) is Code.OUT_OF_ORDER
     orders.begin(7, 10)
@@ -43,7 +43,7 @@ def test_who_does_not_know_what_came_before_takes_nothing():
     orders.end(7)
 
 
-def test_what_is_forgotten_is_as_after_a_restart(monkeypatch):
+def test_an_evicted_chunk_refuses_writes_as_after_a_restart(monkeypatch):
     monkeypatch.setattr(write_order, "CHUNKS_MAX", 2)
     orders = WriteOrder()
     for handle in (1, 2):
@@ -54,7 +54,7 @@ def test_what_is_forgotten_is_as_after_a_restart(monkeypatch):
     assert orders.take(1, 10, 2) == 2
 
 
-def test_answers_are_remembered_up_to_a_bound():
+def test_the_reply_cache_is_bounded():
     answers: ReplyCache[str] = ReplyCache(count_max=2)
     for number in range(3):
         answers.put((number, 0), str(number))
@@ -68,23 +68,23 @@ def test_a_token_is_refused_once_a_higher_one_was_seen():
     orders.check_fence(7, 10, 5)
     orders.take(7, 10, 0, 5)
     orders.take(7, 10, 0, 9)
-    orders.take(7, 10, 0, 6)  # what is counted was checked before
+    orders.take(7, 10, 0, 6)  # ``take`` relies on an earlier check of the token
     with pytest.raises(TideError, match="with: 9") as caught:
         orders.check_fence(7, 10, 8)
     assert caught.value.code is Code.FENCED
     orders.check_fence(7, 10, 9)
-    orders.check_fence(7, 10, 0)  # who holds no lock
+    orders.check_fence(7, 10, 0)  # a write without a lock
     orders.check_fence(8, 10, 1)  # another chunk
 
 
-def test_a_token_counts_for_one_version_and_tells_why_at_older_ones():
+def test_a_token_applies_to_one_version_and_still_fences_older_ones():
     orders = WriteOrder()
     orders.begin(7, 10)
     orders.take(7, 10, 0, 9)
     orders.begin(7, 11)
-    orders.check_fence(7, 11, 8)  # its grant is newer than what was seen
+    orders.check_fence(7, 11, 8)  # the grant is newer than the recorded token
     orders.take(7, 11, 0, 8)
     assert refused(orders.check_fence, 7, 11, 7) is Code.FENCED
     assert refused(orders.check_fence, 7, 10, 8) is Code.FENCED
     orders.check_fence(7, 10, 9)
-    orders.check_fence(7, 12, 1)  # that version is not known here
+    orders.check_fence(7, 12, 1)  # an unknown version

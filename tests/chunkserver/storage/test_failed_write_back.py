@@ -1,4 +1,5 @@
-"""The kernel could not write some pages: it tells who has the file open, once, and forgets them."""
+"""Failed write-back: the kernel reports the error once, to open descriptors, and drops the
+pages."""
 
 import trio
 from tidefs.chunkserver.storage import chunk_table
@@ -20,9 +21,9 @@ from tidefs.tests.sim.ports import SimulatedRandomness
 
 
 class ForgetfulDisk(CrashDisk):
-    """What could not be written back is clean, reads as before, and is gone with the power.
+    """Pages whose write-back failed are clean and readable, but are lost at a power failure.
 
-    Who opens the file afterwards hears nothing: so it is once its inode has left the memory.
+    A later open sees no error, as on Linux once the inode has been evicted from memory.
     """
 
     def __init__(self, *arguments, **options) -> None:
@@ -69,8 +70,8 @@ async def test_a_file_with_bytes_that_are_not_synced_stays_open(monkeypatch):
             await store.sync(handle)
 
 
-async def test_a_header_that_cannot_be_synced_is_told_as_damage():
-    """Until the chunk is replaced the journal must keep its records, and grows."""
+async def test_a_header_that_cannot_be_synced_is_reported_as_damage():
+    """Until the chunk is replaced, the journal must retain its records, and therefore grows."""
     bench = Bench()
     disk = forgetful(bench)
     await bench.format()
@@ -101,7 +102,7 @@ async def test_writers_wait_when_too_many_files_must_stay_open(monkeypatch):
         assert len(store.table.files) <= 8
 
 
-async def test_what_a_killed_server_left_is_written_again_before_it_is_believed():
+async def test_unsynced_data_of_a_killed_server_is_rewritten_before_a_sync():
     bench = Bench()
     disk = forgetful(bench)
     await bench.format()
@@ -116,8 +117,8 @@ async def test_what_a_killed_server_left_is_written_again_before_it_is_believed(
     assert not bench.damage
 
 
-async def test_records_of_a_journal_that_could_not_be_synced():
-    """The next start reads them in the page cache, and says of them that they are safe."""
+async def test_journal_records_are_durable_after_a_failed_sync_and_a_restart():
+    """The next start reads the records from the page cache and treats them as durable."""
     disk = ForgetfulDisk(SimulatedRandomness("disk"))
     disk.make_directory(JOURNAL)
     await disk.sync_directory("")
@@ -139,8 +140,8 @@ async def test_records_of_a_journal_that_could_not_be_synced():
     assert len((await journal_on(disk).read()).records) == 400
 
 
-async def test_a_header_that_the_disk_cannot_read_sets_the_file_aside(monkeypatch):
-    """The other chunks are served, and the metaserver has this one copied from elsewhere."""
+async def test_an_unreadable_header_moves_the_file_to_the_damaged_directory(monkeypatch):
+    """The other chunks are served, and the metaserver re-replicates this one."""
     bench = Bench()
     await bench.format()
     async with bench.store() as store:

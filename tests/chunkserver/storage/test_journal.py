@@ -1,4 +1,4 @@
-"""The journal on the disk that forgets: what was synced is read back, and nothing else."""
+"""The journal on a crashing disk: recovery returns every synced record and no invalid one."""
 
 from functools import partial
 
@@ -31,8 +31,8 @@ def numbers(history) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_what_a_crash_tore_never_comes_back_behind_new_records(seed):
-    """All records are of one length: an old one would fit exactly behind a new one."""
+def test_torn_records_never_reappear_after_new_records(seed):
+    """All records have the same length, so a stale record would align exactly after a new one."""
 
     async def main():
         disk = await new_disk(seed)
@@ -61,7 +61,7 @@ def test_what_a_crash_tore_never_comes_back_behind_new_records(seed):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_a_record_that_fits_only_in_part_is_not_in_a_segment_that_grows(seed):
+def test_a_record_that_only_partly_fits_is_not_left_in_a_growing_segment(seed):
     async def main():
         disk = await new_disk(seed)
         disk.capacity_bytes = 6 * MIB
@@ -82,7 +82,7 @@ def test_a_record_that_fits_only_in_part_is_not_in_a_segment_that_grows(seed):
     determinism.run(main, seed)
 
 
-def test_all_that_wait_share_one_sync():
+def test_all_waiters_share_one_sync():
     async def main():
         disk = await new_disk(0)
         journal = journal_on(disk)
@@ -127,7 +127,7 @@ def test_the_writes_of_a_round_share_a_sync_at_its_end_if_the_disk_is_fast(is_fa
 
 
 def test_a_round_does_not_overtake_a_sync_that_has_begun():
-    """Which may fail, and only once: then nobody knows what is on the disk."""
+    """The running sync may fail, and a failure is reported only once."""
 
     async def main():
         disk = await new_disk(0)
@@ -148,7 +148,7 @@ def test_a_round_does_not_overtake_a_sync_that_has_begun():
     determinism.run(main, 0)
 
 
-def test_a_sync_that_fails_at_the_end_of_a_round_fails_all_and_ends_the_journal(monkeypatch):
+def test_a_failed_sync_at_the_end_of_a_round_fails_all_waiters_and_the_journal(monkeypatch):
     def fail(_file):
         raise TideError(Code.DEVICE_ERROR, "the disk says no")
 

@@ -1,4 +1,4 @@
-"""The formats on disk: what was packed is read back, and nothing else passes for it."""
+"""The on-disk formats: packed values round-trip, and all other data is rejected."""
 
 from array import array
 
@@ -54,7 +54,7 @@ def test_spans_cover_a_range_exactly(offset, length):
     assert at == offset + length
 
 
-def test_the_checksum_of_a_block_counts_the_zeros_behind_its_bytes():
+def test_the_checksum_of_a_block_includes_its_zero_padding():
     assert block_sum(b"abc") == block_sum(b"abc".ljust(BLOCK_BYTES, b"\0"))
     assert block_sum(b"abc") == checksum(b"abc".ljust(BLOCK_BYTES, b"\0"))
     assert block_sum(b"abc") != block_sum(b"abd")
@@ -136,7 +136,7 @@ def journal(*segments: tuple[int, bytes | bytearray]):
     return read_journal([Segment(first, memoryview(data)) for first, data in segments], OWNER)
 
 
-def test_a_journal_of_several_segments_is_one_run():
+def test_several_segments_are_read_as_one_sequence():
     history = journal((1, segment(1, 3)), (4, segment(4, 2)), (6, segment(6, 1)))
     assert [record.sequence for record in history.records] == [1, 2, 3, 4, 5, 6]
     assert (history.next_sequence, history.last, history.unused) == (7, 6, [])
@@ -145,7 +145,7 @@ def test_a_journal_of_several_segments_is_one_run():
 
 
 @pytest.mark.parametrize("cut", range(1, SIZE))
-def test_a_torn_record_at_the_end_is_cut_off(cut):
+def test_a_torn_record_at_the_end_is_truncated(cut):
     data = bytearray(segment(1, 3))
     end = SEGMENT_START + 3 * SIZE
     data[end - cut : end] = bytes(cut)
@@ -155,7 +155,7 @@ def test_a_torn_record_at_the_end_is_cut_off(cut):
     assert history.torn
 
 
-def test_everything_behind_a_torn_record_goes_with_it():
+def test_records_after_a_torn_record_are_discarded():
     data = bytearray(segment(1, 3))
     data[SEGMENT_START + SIZE + 30] ^= 1
     history = journal((1, data), (4, segment(4, 2)))
@@ -164,7 +164,7 @@ def test_everything_behind_a_torn_record_goes_with_it():
     assert history.torn
 
 
-def test_damage_to_what_had_been_synced_is_refused_and_named():
+def test_damage_to_a_synced_record_is_refused_and_located():
     data = bytearray(segment(1, 3))
     data[SEGMENT_START + SIZE + 30] ^= 1
     with pytest.raises(TideError, match="journal/0000000000000001: record 2 is damaged") as caught:
@@ -174,7 +174,7 @@ def test_damage_to_what_had_been_synced_is_refused_and_named():
         journal((1, segment(1, 3)), (6, segment(6, 2, synced=5)))
 
 
-def test_a_segment_that_a_crash_left_without_a_beginning_is_useless():
+def test_a_segment_with_a_torn_header_is_unused():
     torn = bytearray(segment(4, 0))
     torn[0] = 0
     history = journal((1, segment(1, 3)), (4, torn))
@@ -183,7 +183,7 @@ def test_a_segment_that_a_crash_left_without_a_beginning_is_useless():
         journal((4, torn))
 
 
-def test_dead_segments_may_come_back_or_be_missing():
+def test_dead_segments_may_be_present_or_missing():
     last = segment(6, 2, dead=5, synced=6)
     history = journal((4, segment(4, 2)), (6, last))
     assert [record.sequence for record in history.records] == [5, 6, 7]
@@ -193,7 +193,7 @@ def test_dead_segments_may_come_back_or_be_missing():
         journal((1, segment(1, 2)), (6, last))
 
 
-def test_records_of_another_server_that_stand_in_the_data_are_not_believed():
+def test_records_of_another_server_embedded_in_data_are_ignored():
     foreign = b"".join(map(bytes, pack_record(Kind.TRIM, 0, 900, 899, OWNER + 1, [bytes(8)])))
     inner = b"".join(map(bytes, pack_record(Kind.WRITE, 7, 1, 0, OWNER, [foreign])))
     assert [r.sequence for r in records_anywhere(memoryview(inner), 0, OWNER)] == [1]
@@ -204,7 +204,7 @@ def test_records_of_another_server_that_stand_in_the_data_are_not_believed():
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_no_segment(data):
+def test_garbage_is_not_parsed_as_a_segment(data):
     assert unpack_segment_head(data) is None
     assert unpack_header(data) is None
     assert list(records_anywhere(memoryview(data), 0, OWNER)) == []

@@ -1,4 +1,4 @@
-"""Small writes to synced blocks: they wait in the overlay, and reach the chunk file together."""
+"""Small writes to synced blocks are buffered in the overlay, and reach the chunk file together."""
 
 import pytest
 import trio
@@ -11,7 +11,7 @@ from tidefs.tests.sim.crash_disk import CrashFile
 
 
 def write_synced(store, offset, data):
-    """As a request does it."""
+    """Write and sync as a request handler does."""
     outcomes = []
 
     def request():
@@ -28,7 +28,7 @@ async def begin(store, data):
     await store.sync(1)
 
 
-def test_a_page_that_is_synced_again_and_again_is_written_to_the_file_once(monkeypatch):
+def test_a_repeatedly_synced_page_is_written_to_the_file_once(monkeypatch):
     async def main():
         bench = Bench()
         await bench.format()
@@ -55,8 +55,8 @@ def test_a_page_that_is_synced_again_and_again_is_written_to_the_file_once(monke
 
 
 @pytest.mark.parametrize("seed", range(deep(30)))
-def test_what_was_synced_survives_whatever_covers_it_later(seed):
-    """Also if the later write is not synced, and a checkpoint comes in between."""
+def test_synced_data_survives_a_crash_during_a_later_overwrite(seed):
+    """This holds even if the later write is not synced and a checkpoint intervenes."""
 
     async def main():
         bench = Bench(seed)

@@ -1,4 +1,4 @@
-"""The store's promises, one at a time, on the disk that forgets."""
+"""The store's guarantees, one at a time, on a disk that loses unsynced data in a crash."""
 
 import random
 from collections import Counter
@@ -25,7 +25,7 @@ from tidefs.tests.chunkserver.store_bench import (
 # --- clean or not --------------------------------------------------------------------------------
 
 
-async def test_a_crash_with_unsynced_writes_is_told_until_a_version_is_granted():
+async def test_unsynced_writes_at_a_crash_are_reported_until_a_version_is_granted():
     bench = Bench()
     await bench.format()
     async with bench.store("crash") as store:
@@ -64,8 +64,8 @@ async def test_the_first_write_to_a_clean_chunk_waits_for_the_journal_and_later_
         assert await content(store, 5, 0, 2) == b"zx"
 
 
-async def test_a_chunk_whose_first_write_was_acknowledged_is_there_after_a_power_failure():
-    """Perhaps without its bytes, but a file refers to it by now: it must not be gone."""
+async def test_a_chunk_exists_after_a_power_failure_once_a_write_was_acknowledged():
+    """The data may be lost, but the chunk must exist, because a file already refers to it."""
     bench = Bench()
     await bench.format()
     async with bench.store("crash") as store:
@@ -77,8 +77,8 @@ async def test_a_chunk_whose_first_write_was_acknowledged_is_there_after_a_power
         assert [report.handle for report in store.reports()] == [5]
 
 
-async def test_a_sync_knows_whether_bytes_may_have_gone_since_they_were_written():
-    """Also after the next grant, and after the restarts that follow it."""
+async def test_a_sync_fails_if_data_may_have_been_lost_since_the_write():
+    """The possible loss is remembered across the next grant and later restarts."""
     bench = Bench()
     await bench.format()
     async with bench.store("crash") as store:
@@ -96,7 +96,7 @@ async def test_a_sync_knows_whether_bytes_may_have_gone_since_they_were_written(
             await store.sync(5, 2)
 
 
-async def test_a_copy_lacks_what_its_source_may_have_lost():
+async def test_a_copy_inherits_the_possible_loss_of_its_source():
     bench = Bench()
     await bench.format()
     async with bench.store("kill") as store:
@@ -159,9 +159,8 @@ async def test_a_write_that_finds_the_disk_full_changes_nothing():
         assert await content(store, 5, written - 101, 2) == before[-101:-100] + b"!"
 
 
-async def test_a_disk_that_somebody_else_fills_up_meanwhile(monkeypatch):
-    """Its free space says nothing then: the write itself finds no room, and must not be half
-    there."""
+async def test_a_write_is_atomic_when_another_process_fills_the_disk(monkeypatch):
+    """The reported free space is wrong, so the write itself fails; it must not apply partially."""
     bench = Bench(capacity_bytes=24 * MIB)
     await bench.format()
     monkeypatch.setattr(bench.disk, "space", lambda: DiskSpace(1 << 40, 100 * MIB))
@@ -191,7 +190,7 @@ async def test_a_disk_that_somebody_else_fills_up_meanwhile(monkeypatch):
 
 
 def fill_segment(store, *, left_bytes):
-    """Append records without effect, until so much of the journal's first segment is left."""
+    """Append no-op records until ``left_bytes`` remain in the journal's first segment."""
     journal = store.journal
     while journal.size_bytes + left_bytes + TRIM_BYTES <= SETTINGS.segment_bytes:
         journal.append(Kind.TRIM, 0, [number_body(1)])
@@ -212,8 +211,8 @@ async def test_chunks_are_deleted_when_there_is_no_space_for_a_whole_segment(end
         assert store.reports() == []
 
 
-async def test_synced_writes_go_on_in_place_and_leave_the_reserve_alone():
-    """A metaserver on the same disk needs it to delete files."""
+async def test_synced_overwrites_continue_without_using_the_reserve():
+    """A metaserver on the same disk needs the reserve to delete files."""
     bench = Bench(capacity_bytes=24 * MIB)
     await bench.format()
     async with bench.store("crash") as store:
@@ -228,7 +227,7 @@ async def test_synced_writes_go_on_in_place_and_leave_the_reserve_alone():
         assert await content(store, 5) == bytes([39]) * 8 * BLOCK
 
 
-async def test_a_deletion_that_finds_no_space_half_way_gives_space_for_the_rest():
+async def test_a_deletion_that_runs_out_of_space_frees_enough_for_a_retry():
     bench = Bench(capacity_bytes=24 * MIB)
     await bench.format()
     chunks = [(handle, 1) for handle in range(5, 25)]
@@ -243,7 +242,7 @@ async def test_a_deletion_that_finds_no_space_half_way_gives_space_for_the_rest(
         assert not any(bench.disk.exists(chunk_path(handle)) for handle, _ in chunks)
 
 
-async def test_free_space_is_remembered_only_while_there_is_plenty(monkeypatch):
+async def test_free_space_is_cached_only_while_there_is_plenty(monkeypatch):
     bench = Bench(capacity_bytes=600 * MIB)
     await bench.format()
     asked = []
@@ -256,14 +255,14 @@ async def test_free_space_is_remembered_only_while_there_is_plenty(monkeypatch):
             write(store, 5, 0, b"x")
         assert len(asked) <= 1
         bench.disk.capacity_bytes -= 200 * MIB
-        for _ in range(80):  # as far as it knows, less is free after each
+        for _ in range(80):  # each write lowers the store's estimate of free space
             write(store, 5, 0, b"x" * MIB)
         asked.clear()
         write(store, 5, 0, b"x")
         assert asked
 
 
-async def test_a_capacity_is_kept_and_given_back():
+async def test_the_capacity_is_enforced_and_deletion_frees_space():
     bench = Bench()
     bench.settings = SETTINGS._replace(capacity_bytes=2 * MIB)
     await bench.format()
@@ -278,7 +277,7 @@ async def test_a_capacity_is_kept_and_given_back():
         assert store.space().free_bytes > 2 * MIB - 10_000
 
 
-async def test_a_file_whose_sync_failed_is_not_believed_again():
+async def test_a_file_whose_sync_failed_stays_failed():
     bench = Bench()
     await bench.format()
     async with bench.store("kill") as store:
@@ -292,7 +291,7 @@ async def test_a_file_whose_sync_failed_is_not_believed_again():
         assert await refused_later(store.set_version(5, 1, 2, -1)) is Code.DEVICE_ERROR
 
 
-async def test_a_journal_whose_sync_failed_ends_the_store():
+async def test_a_failed_journal_sync_stops_the_store():
     bench = Bench()
     await bench.format()
 
@@ -343,7 +342,7 @@ async def test_a_file_that_was_shortened_is_damaged_and_not_full_of_zeros():
         assert await refused_later(store.read(5, 2 * BLOCK, 1)) is Code.BAD_CHECKSUM
 
 
-async def test_a_damaged_header_sets_the_file_aside():
+async def test_a_damaged_header_moves_the_file_to_the_damaged_directory():
     bench = Bench()
     await bench.format()
     async with bench.store() as store:
@@ -357,8 +356,8 @@ async def test_a_damaged_header_sets_the_file_aside():
 
 
 @pytest.mark.parametrize("seed", range(10))
-async def test_a_file_that_was_only_begun_when_the_machine_crashed_is_no_damage(seed):
-    """Its name and bytes may be on stable storage before its CREATE is."""
+async def test_a_file_created_just_before_a_crash_is_not_damage(seed):
+    """The file's name and data can reach stable storage before its CREATE record."""
     bench = Bench(seed)
     await bench.format()
     async with bench.store("crash") as store:
@@ -414,7 +413,7 @@ async def test_the_journal_stays_short_and_loses_nothing(monkeypatch):
         assert len(bench.disk.names(JOURNAL)) < 8
 
 
-async def test_more_chunks_than_are_kept_in_use(monkeypatch):
+async def test_more_chunks_than_the_active_chunk_limit(monkeypatch):
     monkeypatch.setattr(chunk_table, "ACTIVE_CHUNKS_MAX", 4)
     monkeypatch.setattr(chunk_table, "FILES_MAX", 3)
     bench = Bench(cold_percent=20)
@@ -440,7 +439,7 @@ async def test_more_chunks_than_are_kept_in_use(monkeypatch):
         assert len(store.table.active_chunks()) <= 5
 
 
-async def test_a_deleted_chunk_can_come_again_and_starts_empty():
+async def test_a_deleted_chunk_can_be_recreated_and_starts_empty():
     bench = Bench()
     await bench.format()
     for end in ("kill", "crash", "stop"):
@@ -459,7 +458,7 @@ async def test_a_deleted_chunk_can_come_again_and_starts_empty():
             await store.delete([(5, 1)])
 
 
-async def test_writes_are_flushed_after_a_while_without_being_asked(autojump_clock):
+async def test_writes_are_flushed_periodically_without_a_sync(autojump_clock):
     bench = Bench()
     await bench.format()
     async with bench.store("crash") as store:
@@ -471,7 +470,7 @@ async def test_writes_are_flushed_after_a_while_without_being_asked(autojump_clo
         assert store.reports()[0].clean
 
 
-async def test_a_chunk_that_is_deleted_before_its_turn_to_be_flushed_is_no_trouble(caplog):
+async def test_deleting_a_chunk_that_is_queued_for_a_flush_is_harmless(caplog):
     bench = Bench(latency_s=0.01)
     await bench.format()
     async with bench.store() as store, trio.open_nursery() as nursery:
@@ -485,8 +484,8 @@ async def test_a_chunk_that_is_deleted_before_its_turn_to_be_flushed_is_no_troub
     assert not caplog.records
 
 
-async def test_others_are_served_while_many_chunks_are_deleted(monkeypatch):
-    """Whose headers are not read: of chunks that nobody uses the index has it all."""
+async def test_other_tasks_run_while_many_chunks_are_deleted(monkeypatch):
+    """Their headers are not read: the index has all information about inactive chunks."""
     bench = Bench()
     await bench.format()
     async with bench.store() as store:
@@ -518,9 +517,8 @@ async def test_others_are_served_while_many_chunks_are_deleted(monkeypatch):
     assert not [path for path in bench.disk.paths() if path.startswith("chunks/")]
 
 
-async def test_who_deletes_does_not_wait_for_a_slow_disk(monkeypatch):
-    """The journal knows that the chunks are gone. Nothing takes their place before their files have
-    gone, too."""
+async def test_deletion_does_not_wait_for_a_slow_disk(monkeypatch):
+    """The journal records the deletion. A handle cannot be reused until its file is removed."""
     monkeypatch.setattr(store_module, "REMOVAL_WAIT_S", 0.01)
     bench = Bench()
     go_on = trio.Event()

@@ -1,4 +1,4 @@
-"""Crashes and kills in the middle of what the store does in several steps."""
+"""Crashes and kills during the store's multi-step operations."""
 
 import pytest
 import trio
@@ -11,8 +11,8 @@ SEEDS = range(30)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_write_into_a_block_while_its_file_is_being_synced(seed):
-    """The sync may catch it half; before SYNC nobody may vouch for the block, nor after for
-    something that was only in the page cache."""
+    """The sync may persist part of the write. The block must not count as durable before the SYNC
+    record, and SYNC must not cover data that was only in the page cache."""
 
     async def main():
         bench = Bench(seed, latency_s=0.01)
@@ -26,7 +26,7 @@ def test_a_write_into_a_block_while_its_file_is_being_synced(seed):
                 await store.sync(5)
                 synced.set()
 
-            bench.disk.latency_s = 0.05  # of the chunk file; the journal is on stable storage first
+            bench.disk.latency_s = 0.05  # for the chunk file; the journal is synced first
             nursery.start_soon(sync)
             await trio.sleep(0.005)
             bench.disk.latency_s = 0.002
@@ -62,7 +62,7 @@ def test_a_header_that_is_torn_in_place_is_found_in_the_journal(seed):
             await store.sync(5)
             await (
                 store.checkpointer.checkpoint_all()
-            )  # what was before is forgotten, the journal's CREATE too
+            )  # trims all earlier journal records, including CREATE
             for block in range(300):
                 write(store, 5, block * BLOCK, b"new")
             await store.sync(5)
@@ -78,7 +78,7 @@ def test_a_header_that_is_torn_in_place_is_found_in_the_journal(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_cut_is_done_wholly_or_not_at_all_and_never_again(seed):
+def test_truncation_is_atomic_and_is_never_repeated(seed):
     async def main():
         bench = Bench(seed, latency_s=0.01)
         await bench.format()
@@ -116,7 +116,7 @@ def test_a_cut_is_done_wholly_or_not_at_all_and_never_again(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_process_that_dies_in_the_middle_of_a_write(seed):
-    """What was acknowledged is there, whatever file the last write went to."""
+    """Acknowledged data survives, whichever file the last write went to."""
 
     async def main():
         bench = Bench(seed)
@@ -152,7 +152,7 @@ def test_a_process_that_dies_in_the_middle_of_a_write(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_copy_takes_the_place_of_the_old_replica_wholly_or_not_at_all(seed):
+def test_a_copy_replaces_the_old_replica_atomically(seed):
     async def main():
         bench = Bench(seed, latency_s=0.01)
         await bench.format()

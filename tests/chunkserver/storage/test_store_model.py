@@ -1,8 +1,8 @@
-"""The store against a model: random work, kills and crashes, and what must be there afterwards.
+"""A model test of the store: random operations, kills and crashes.
 
-The model knows, for each chunk, the bytes as written (``now``), and as of the last sync (``safe``).
-After a kill the chunk holds ``now``. After a crash each byte is that of ``safe`` or of a later
-write. A chunk that was never synced may be gone after a crash.
+For each chunk, the model tracks the contents as written (``now``) and as of the last sync
+(``safe``). After a kill the chunk holds ``now``. After a crash each byte is that of ``safe`` or of
+a later write. A chunk that was never synced may be lost in a crash.
 """
 
 import random
@@ -19,11 +19,11 @@ from tidefs.tests.sim.ports import SimulatedClock, SimulatedRandomness
 
 SPACE_BYTES = 5 * CHECKSUM_BLOCK_BYTES
 SETTINGS = Settings(server=77, segment_bytes=5 * MIB)
-"""Segments as short as can be, so that runs have several."""
+"""The minimum segment size, so that a run uses several segments."""
 
 
 class Model:
-    """One chunk: what was written, and since the last sync which other values each byte had."""
+    """One chunk: its contents, and the writes since the last sync."""
 
     def __init__(self, version: int) -> None:
         self.version = version
@@ -43,7 +43,7 @@ class Model:
         self.synced_once = True
 
     def cut(self, offset: int) -> None:
-        """What is behind it is gone for good; what is before it is as safe as it was."""
+        """Truncate durably at ``offset``. The durability of earlier bytes is unchanged."""
         self.now[offset:] = self.safe[offset:] = bytes(SPACE_BYTES - offset)
         self.later = [(start, data[: max(offset - start, 0)]) for start, data in self.later]
         self.synced_once = True
@@ -83,7 +83,8 @@ class Run:
         self.busy: set[int] = set()
 
     async def life(self, steps: int, end: str) -> None:
-        """Recover, check, work, and end by ``end``."""
+        """Recover, check, run random operations, and then stop, kill or crash as ``end``
+        selects."""
         async with trio.open_nursery() as nursery:
             self.store = Store(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
             await nursery.start(self.store.run)
@@ -106,7 +107,7 @@ class Run:
     crashed = False
 
     async def false_start(self, end: str) -> None:
-        """A recovery that does not come to its end."""
+        """Interrupt a recovery."""
         store = Store(self.disk, SimulatedClock(), SETTINGS, self.damage.append)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(store.run)
@@ -227,10 +228,10 @@ async def campaign(seed: int, *, cold_percent: int = 0) -> None:
 
 
 @pytest.mark.parametrize("seed", range(deep(6)))
-def test_nothing_synced_is_lost_and_nothing_at_all_by_a_kill(seed):
+def test_a_crash_loses_no_synced_data_and_a_kill_loses_nothing(seed):
     determinism.run(lambda: campaign(seed), seed)
 
 
 @pytest.mark.parametrize("seed", range(deep(3)))
-def test_the_same_when_reads_must_wait_for_the_disk(seed):
+def test_the_model_holds_with_a_cold_page_cache(seed):
     determinism.run(lambda: campaign(1000 + seed, cold_percent=30), seed)

@@ -1,4 +1,4 @@
-"""Bytes are dropped with a new version: what was begun and failed is done by the next one."""
+"""Truncation accompanies a new version; the next version completes a failed truncation."""
 
 import pytest
 from tidefs.chunkserver.storage.chunk_format import chunk_path
@@ -34,7 +34,7 @@ def fail_to_truncate(bench, store, monkeypatch):
 
 @pytest.mark.parametrize("fail", [fail_to_write_a_header, fail_to_truncate])
 @pytest.mark.parametrize("end", ["stop", "kill", "crash"])
-async def test_a_cut_that_fails_on_a_full_disk_is_done_with_the_next_version(
+async def test_a_truncation_that_fails_on_a_full_disk_completes_with_the_next_version(
     monkeypatch, fail, end
 ):
     bench = Bench()
