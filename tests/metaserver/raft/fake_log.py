@@ -1,6 +1,6 @@
 """One member's disk in memory: hard state, log, newest checkpoint. It survives crashes.
 
-Nothing is buffered here: what was not written yet is still in the member's hands (see harness).
+The disk buffers nothing: unwritten data stays with the member (see harness.py).
 """
 
 from collections.abc import Sequence
@@ -34,7 +34,7 @@ class FakeLog:
 
     @property
     def last_index(self) -> int:
-        """Of the newest record, on disk or in the checkpoint."""
+        """The index of the newest record, in the log or in the checkpoint."""
         return self.first_index + len(self.records) - 1
 
     def at(self, index: int) -> Record | None:
@@ -44,7 +44,7 @@ class FakeLog:
         return self.records[index - self.first_index]
 
     def term_at(self, index: int) -> int | None:
-        """Of a record, or of the one just before the log."""
+        """The term of a record, or of the record just before the log."""
         if index == self.first_index - 1:
             return self.term_before
         record = self.at(index)
@@ -58,7 +58,7 @@ class FakeLog:
         return terms
 
     def configurations(self) -> list[tuple[int, Configuration]]:
-        """Those in the log, with their indexes."""
+        """The configurations in the log, with their indexes."""
         return [
             (record.index, decode(Configuration, record.body))
             for record in self.records

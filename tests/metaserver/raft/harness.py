@@ -1,9 +1,9 @@
-"""A group of members in one thread: virtual time, a disk each, a network, crashes at any moment.
+"""A Raft group in one thread, with virtual time, simulated disks and network, and crashes.
 
-``Server`` surrounds one core as the driver does: it performs the duties of ``raft/contract.py``
-one by one, so that a test may crash it between any two. ``World`` holds the servers and the time.
-Nothing happens by itself: a test steps servers and packets by hand, or lets ``World.run`` do it in
-the order of time. A ``Monitor`` watches every step.
+``Server`` wraps one core as the driver does: it performs the duties of ``raft/contract.py`` one by
+one, so that a test can crash it between any two. ``World`` holds the servers and the time. A test
+steps servers and packets explicitly, or calls ``World.run`` to process them in time order. A
+``Monitor`` checks every step.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -33,7 +33,7 @@ from .network import Network, Packet
 MS = 1_000_000
 
 TIMING = Timing(heartbeat_ns=50 * MS, election_min_ns=250 * MS, drift_parts=20, drift_ns=1 * MS)
-"""Clocks here differ more than real ones, so that forgetting about it shows."""
+"""The clock drift is exaggerated, so that code which ignores drift fails."""
 
 
 TURNS_MAX = 1_000_000
@@ -58,7 +58,7 @@ class Read(NamedTuple):
 
 
 def places(servers: Iterable[int]) -> list[ServerAddress]:
-    """Places for these servers."""
+    """The addresses of these servers."""
     return [ServerAddress(server, f"host{server}", []) for server in sorted(servers)]
 
 
@@ -68,7 +68,7 @@ def founding(voters: Sequence[int], learners: Sequence[int] = ()) -> Configurati
 
 
 JOINING = Configuration([], [], [], [], [])
-"""Of who was not told yet to which group it belongs."""
+"""The configuration of a server that has not joined a group yet."""
 
 
 class Server:
@@ -80,22 +80,22 @@ class Server:
         self.disk = FakeLog(configuration)
         self.core: Core | None = None
         self.clock_parts = 0
-        """Its clock runs faster by so many millionths."""
+        """The drift of the server's clock, in parts per million."""
         self.clock_ahead_ns = 0
         self.below: Callable[[int], int] = lambda bound: 0
         self.held = False
         """True: duties are performed one by one, by the test."""
         self.asleep = False
-        """The process is stopped: it does not tick, and what comes is lost."""
+        """The process is paused: it does not tick, and incoming messages are lost."""
         self.tears = True
-        """Whether an abandoned Ready's hard state is on the disk all the same."""
+        """Whether the hard state of an abandoned Ready still reaches the disk."""
         self.duty = Duty.NONE
         self.ticked_ns = 0
         self.applied: list[Record] = []
         self.configuration = configuration
         self.waiting_reads: list[Read] = []
         self.reads: list[Read] = []
-        """Those answered, in order."""
+        """The answered reads, in order."""
         self._ready: Ready | None = None
         self._begun = configuration, 0
         self._rest: Iterator[Duty] | None = None
@@ -158,14 +158,13 @@ class Server:
         self.work()
 
     def crash(self, torn: int = 0) -> None:
-        """End the process, which loses what is not on the disk. ``torn``: how many of the records
-        that it was writing had reached the disk.
+        """Kill the process, which loses everything that is not on the disk.
 
-        ``torn``: so many of the records that were being written had reached the disk.
+        ``torn`` is the number of records of the current write that reached the disk.
         """
         if self._ready is not None and self.duty is Duty.HARD_STATE:
             written = self._ready.records[:torn]
-            # Without room for the hard state there was none for them.
+            # If the hard state could not be written, neither could the records.
             if written and written[-1].term <= self.disk.hard_state.term:
                 self.disk.write(written)
                 self.world.monitor.persisted(self, written)
@@ -185,8 +184,7 @@ class Server:
         self.work()
 
     def step(self, envelope: Envelope) -> TideError | None:
-        """Deliver a message. The answer is the error if it was refused, which must change
-        nothing."""
+        """Deliver a message. Return the error if it is refused; a refusal must change nothing."""
         core = self.running
         before = _visible(core)
         try:
@@ -203,7 +201,7 @@ class Server:
         return refusal
 
     def propose(self, *bodies: bytes) -> Sequence[Record]:
-        """TideError as the core's."""
+        """Propose entries. Raises the core's TideError."""
         records = self.running.propose(bodies, self.now_ns)
         self.world.monitor.proposed(self, records)
         self._seen()
@@ -211,9 +209,10 @@ class Server:
         return records
 
     def read(self, token: int) -> None:
-        """Ask for a strong read as the driver does: by the lease, else by ReadIndex.
+        """Request a strong read as the driver does: under the leader lease, or else by ReadIndex.
 
-        The lease promises that nobody else leads, but what is committed may not be applied yet.
+        The lease guarantees that there is no other leader, but committed entries may not be applied
+        yet.
         """
         core = self.running
         self.world.monitor.read_asked(self, token)
@@ -225,28 +224,28 @@ class Server:
         self.work()
 
     def read_index(self, token: int) -> None:
-        """Ask for a strong read without the lease."""
+        """Request a strong read without the leader lease."""
         self.world.monitor.read_asked(self, token)
         self.running.read(token, self.now_ns)
         self._seen()
         self.work()
 
     def transfer(self, server: int) -> None:
-        """TideError as the core's."""
+        """Transfer the leadership. Raises the core's TideError."""
         self.running.transfer(server, self.now_ns)
         self._seen()
         self.work()
 
     def change(self, voters: Sequence[int], learners: Sequence[int] = ()) -> None:
-        """TideError as the core's."""
+        """Change the membership. Raises the core's TideError."""
         where = places([*voters, *learners])
         self.running.change_members(voters, learners, where, self.now_ns)
         self._seen()
         self.work()
 
     def compact(self, index: int, keep: int = 0) -> None:
-        """Make a checkpoint at ``index`` at most, and remove the log before it except for ``keep``
-        records."""
+        """Create a checkpoint at ``index`` at most, and truncate the log before it except for
+        ``keep`` records."""
         index = min(index, self.applied_index)
         if index <= self.disk.checkpoint.index:
             return
@@ -262,11 +261,10 @@ class Server:
         self.work()
 
     def install(self, checkpoint: Checkpoint) -> bool:
-        """Install a snapshot. False: the server has all of it already. A log with its last record
-        is kept, because later records may have been acknowledged (Raft section 7).
+        """Install a snapshot. Return False if the server already has all of it.
 
-        A log that holds its last record is kept: what is behind that record may have been promised
-        (Raft section 7).
+        A log that contains the snapshot's last record is retained, because later records may have
+        been acknowledged (Raft section 7).
         """
         assert self._ready is None
         core = self.running
@@ -296,7 +294,7 @@ class Server:
             if self._ready is None:
                 return False
             self._seen()
-            # A majority of one commits with the Ready itself, by what is so now.
+            # A single voter commits with the Ready itself, so record the current configuration.
             self._begun = self.running.configuration, self.running.term
             self.world.monitor.ready_taken(self, self._ready)
             self._rest = self._duties(self._ready)
@@ -310,7 +308,7 @@ class Server:
 
     @property
     def at_rest(self) -> bool:
-        """Whether no Ready is out."""
+        """Whether no Ready is outstanding."""
         return self._ready is None
 
     @property
@@ -363,7 +361,7 @@ class Server:
                 self.world.network.send(piece, self.world.now_ns)
 
     def _fill(self, envelope: Envelope, at_hand: Sequence[Record]) -> Envelope | None:
-        """With its records; None when the log does not have them any more."""
+        """Attach the records to an Append; None if the log has been truncated past them."""
         message = envelope.message
         assert not envelope.records, "the core keeps no bodies"
         if not isinstance(message, Append) or not message.count:
@@ -407,7 +405,7 @@ class Server:
 
 
 def pieces(envelope: Envelope, records_max: int) -> Iterator[Envelope]:
-    """An Append with many records goes off as several, one behind the other."""
+    """Split an Append with many records into several consecutive ones."""
     message, records = envelope.message, envelope.records
     if not isinstance(message, Append) or len(records) <= records_max:
         yield envelope
@@ -434,7 +432,7 @@ def _visible(core: Core) -> tuple[object, ...]:
 
 
 MAKE: Callable[[Begin], Core] = Member
-"""What makes members, unless a world is told otherwise."""
+"""The default factory for members."""
 
 
 class World:
@@ -454,7 +452,7 @@ class World:
         self.timing = timing
         self.now_ns = 0
         self.piece_records = 1_000
-        """So many records go into one Append; see ``pieces``."""
+        """The maximum number of records in one Append; see ``pieces``."""
         self.monitor = monitor or Monitor()
         self.network = Network(latency_ns)
         self.servers: dict[int, Server] = {}
@@ -463,10 +461,9 @@ class World:
             self.add(server, founding(voters, learners))
 
     def add(self, server: int, configuration: Configuration = JOINING) -> Server:
-        """Add a server, which is not started. It is to join a group unless it gets a
-        configuration."""
+        """Add a server without starting it. Without a configuration, it waits to join a group."""
         made = self.servers[server] = Server(self, server, configuration)
-        # The lowest id is the least patient, and nobody draws twice alike: tests can rely on it.
+        # Tests rely on distinct election timeouts, of which the lowest id has the shortest.
         made.below = lambda bound: (bound * server // 10) % bound
         return made
 
@@ -477,7 +474,7 @@ class World:
                 server.start()
         return self
 
-    # --- who is what -------------------------------------------------------------------------
+    # --- roles ---------------------------------------------------------------------------------
 
     def __getitem__(self, server: int) -> Server:
         return self.servers[server]

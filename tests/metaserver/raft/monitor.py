@@ -1,18 +1,18 @@
 """Invariants that are checked at every step: those of Figure 3 of the Raft paper, and others.
 
-The five properties of the figure are kept by memory over all servers and all time, one entry per
-term or index, so that each check costs as much as what has just happened:
+The five properties of the figure are checked against a history of all servers, with one entry per
+term or index, so each check is incremental:
 
-- Election Safety: who was ever seen leading in a term.
-- Leader Append-Only: what a leader has logged since it leads, against what it writes.
+- Election Safety: the leader of each term.
+- Leader Append-Only: a leader's writes, against its log since its election.
 - Log Matching: each (index, term) has one content and one predecessor's term; by induction, logs
   that agree on one record agree on all before it.
-- Leader Completeness: what was committed in earlier terms, against the log of each new leader.
-- State Machine Safety: what was ever applied at an index.
+- Leader Completeness: the records committed in earlier terms, against the log of each new leader.
+- State Machine Safety: the record applied at each index.
 
-Beside them: what is committed is on the disks of a majority (of both, when joint); a promise goes
-out only when what it promises is on the disk; one vote a term; at most one lease; a strong read is
-never older than what was committed when it was asked.
+Further invariants: a committed record is on the disks of a majority (of both configurations, when
+joint); a vote or acknowledgement is sent only once it is durable; a member votes once per term; at
+most one leader lease is valid; a strong read sees everything committed before it was requested.
 """
 
 from collections import Counter
@@ -49,7 +49,7 @@ class Content(NamedTuple):
 
 
 class Committed(NamedTuple):
-    """A committed record, and the term in which it became so."""
+    """A committed record, and the term in which it was committed."""
 
     content: Content
     term: int
@@ -70,7 +70,7 @@ def content(record: Record) -> Content:
 
 
 def guarantee(held: bool, words: str) -> None:
-    """Fail, in words, when an invariant does not hold."""
+    """Raise BrokenLeaseError with the message if an invariant does not hold."""
     if not held:
         raise BrokenLeaseError(words)
 
@@ -95,9 +95,9 @@ class Monitor:
         self.unproved: set[int] = set()
         """Leaders whose log was not compared yet with what is committed."""
         self.led: dict[int, tuple[int, list[Content], int]] = {}
-        """Of each leader: its term, its log when it first wrote in it, that log's first index."""
+        """For each leader: its term, its log since its first write, and that log's first index."""
         self.happened: Counter[str] = Counter()
-        """How often what came about: a test that never sees an election proves nothing."""
+        """Event counts, for coverage: a test that never sees an election proves nothing."""
 
     # --- a core was called -------------------------------------------------------------------
 
@@ -143,14 +143,15 @@ class Monitor:
             )
 
     def commits(self, server: "Server", commit_index: int, by: Configuration, term: int) -> None:
-        """It takes all up to there for committed, as the leader of a term, in a configuration."""
+        """Check that the leader of ``term`` may commit up to ``commit_index`` in configuration
+        ``by``."""
         if commit_index <= self.committed_index:
             return
         guarantee(self.leaders.get(term) == server.server, f"{server.server} commits, not leading")
         self.happened["committed"] += commit_index - self.committed_index
         for index in range(self.committed_index + 1, commit_index + 1):
             record = server.log_view(index, server.unwritten)
-            # The core may have logged it, in a Ready that is not out yet.
+            # The core may have logged the record in a Ready that has not been taken yet.
             last_term = record.term if record else term
             self._on_majorities(by, index, last_term)
             self.committed[index] = Committed(self.contents[index, last_term], term)
@@ -193,7 +194,7 @@ class Monitor:
             )
 
     def hard_state(self, server: "Server", wanted: HardState) -> None:
-        """It is about to be stored."""
+        """Check a hard state that is about to be stored."""
         stored = server.disk.hard_state
         guarantee(wanted.term >= stored.term, f"{server.server} forgets a term: {stored} {wanted}")
         guarantee(
@@ -202,7 +203,7 @@ class Monitor:
         )
 
     def writing(self, server: "Server", records: Sequence[Record]) -> None:
-        """They are about to be stored: what they replace must be nobody's loss."""
+        """Check that the records about to be stored replace no committed record."""
         disk = server.disk
         for index in range(records[0].index, disk.last_index + 1):
             self.happened["replaced"] += 1
@@ -270,7 +271,8 @@ class Monitor:
             self.acknowledged[record.index] = mine
 
     def abandoned(self, server: "Server", ready: Ready) -> None:
-        """Nothing of it is on the disk: it has to hear again of what was committed of it."""
+        """A Ready was not stored; the server must learn again which of its records are
+        committed."""
         self.happened["abandoned"] += 1
         before = self.was[server.server]
         self.was[server.server] = before._replace(commit_index=server.running.commit_index)
@@ -279,7 +281,7 @@ class Monitor:
     # --- messages ----------------------------------------------------------------------------
 
     def sent(self, server: "Server", envelope: Envelope) -> None:
-        """It goes out: what it promises is on this disk."""
+        """Check that the state which an outgoing message asserts is on the sender's disk."""
         self.happened[type(envelope.message).__name__] += 1
         guarantee(envelope.sender == server.server, f"{server.server} signs as {envelope.sender}")
         guarantee(envelope.receiver != server.server, f"{server.server} writes to itself")
@@ -350,7 +352,7 @@ class Monitor:
             mine[record.index] = content(record)
 
     def crashed(self, server: "Server") -> None:
-        """What it had promised to nobody is forgotten."""
+        """Discard the volatile state of a crashed server."""
         self.happened["crashed"] += 1
         self.was.pop(server.server, None)
         self.led.pop(server.server, None)
@@ -389,7 +391,7 @@ class Monitor:
     # --- in the end --------------------------------------------------------------------------
 
     def nothing_is_lost(self) -> None:
-        """What was acknowledged is in the state of every server that runs and is up to date."""
+        """Check that every running, up-to-date server has applied all acknowledged records."""
         for server in self.world.up():
             for index, found in self.acknowledged.items():
                 if index <= server.applied_index:

@@ -1,7 +1,7 @@
-"""The core, broken on purpose: its sources with one place changed, imported beside the real one.
+"""Mutants of the core: its sources with one change, imported alongside the real core.
 
-A mutant is a package of its own. It shares the contract with the real one, so that other code can
-use both.
+Each mutant is a separate package. It shares the contract module with the real core, so that other
+code can use both.
 """
 
 import importlib.util
@@ -27,7 +27,7 @@ class Mutation(NamedTuple):
 
 
 def mutant(name: str, *mutations: Mutation) -> Callable[[Begin], Core]:
-    """A function that makes broken members."""
+    """Return a factory for mutated members."""
     package = f"tidefs.metaserver.raft_{name.replace('-', '_')}"
     sources = {path.stem: path.read_text() for path in SOURCES.glob("*.py")}
     for module, old, new in mutations:
@@ -51,7 +51,7 @@ def mutant(name: str, *mutations: Mutation) -> Callable[[Begin], Core]:
 
 
 def small_batches(replication: Any) -> None:
-    """Limit Appends to few records, so that few records are enough for all cases."""
+    """Limit Appends to a few records, so that short logs cover all cases."""
     replication.LOG_BATCH_MAX_ENTRIES = 2
     replication.APPENDS_IN_FLIGHT_MAX = 3
 

@@ -1,10 +1,10 @@
-"""Faults and requests as single acts, which Hypothesis or ``walk`` combines.
+"""Faults and requests as single actions, which Hypothesis or ``walk`` combines.
 
-A group must survive these faults: messages are lost, duplicated, late and out of order (Raft
-assumes no more of a network); links fail in one direction; processes crash between any two duties,
-and lose what is not on their disk, down to single records; they pause; disks fill up; clocks run at
-different rates, within the configured drift; members are added and removed, get the leadership, and
-fall behind the log. A disk never returns wrong data, and is never lost.
+A group must survive these faults: messages are lost, duplicated, delayed and reordered (Raft's
+network model); links fail in one direction; processes crash between any two duties and lose
+unwritten state, down to single records; processes pause; disks fill up; clocks run at different
+rates, within the configured drift; members are added and removed, become leader, and fall behind
+the log. A disk never returns wrong data, and is never lost.
 """
 
 import random
@@ -19,7 +19,7 @@ from .fake_log import Checkpoint
 from .harness import MS, TIMING, Server, World
 
 WILD = TIMING._replace(drift_parts=4)
-"""Clocks that differ by a quarter, so that who forgets about it gives leases that are too long."""
+"""Clocks differ by a quarter, so that code which ignores drift grants overlong leases."""
 
 VOTERS = (1, 2, 3)
 SPARES = (4, 5, 6)
@@ -29,7 +29,7 @@ EXPECTED = {Code.NOT_LEADER, Code.UNAVAILABLE, Code.BUSY, Code.INVALID}
 
 
 class Nemesis:
-    """The acts on one world. They accept any numbers as arguments."""
+    """The actions on one world. They accept any numbers as arguments."""
 
     def __init__(
         self, make: Callable[[Begin], Core] = Member, draws: Callable[[int], int] | None = None
@@ -61,7 +61,7 @@ class Nemesis:
         return servers[number % len(servers)] if servers else None
 
     def _leading(self, number: int) -> Server | None:
-        """A server that believes that it leads, or any other if there is none."""
+        """A server in the leader role, or any other server if there is none."""
         leading = [server for server in self.world.up() if server.leads and not server.asleep]
         return leading[number % len(leading)] if leading else self._up(number)
 
@@ -131,7 +131,7 @@ class Nemesis:
         self.world.partition(*sides)
 
     def isolate_leader(self, _: int = 0, __: int = 0) -> None:
-        """The leader is cut off, and still believes that it leads."""
+        """The leader is partitioned, and has not stepped down yet."""
         leader = self.world.leader()
         if leader:
             self.world.isolate(leader.server)
@@ -202,7 +202,7 @@ class Nemesis:
         server.disk.full, server.tears = True, bool(tears % 2)
 
     def free(self, _: int = 0, __: int = 0) -> None:
-        """All disks have room again."""
+        """All disks have free space again."""
         for server in self.world.servers.values():
             server.disk.full = False
 
@@ -224,7 +224,7 @@ class Nemesis:
             server.read(self.count)
 
     def read_from_leader(self, number: int, _: int = 0) -> None:
-        """A strong read by a server that believes that it leads."""
+        """A strong read by a server in the leader role."""
         server = self._leading(number)
         if server:
             self.count += 1
@@ -244,7 +244,7 @@ class Nemesis:
             allowed(server.transfer, self._server(to).server)
 
     def transfer_late(self, to: int, ms: int) -> None:
-        """A TimeoutNow arrives after the leader has given the transfer up."""
+        """A TimeoutNow arrives after the leader has abandoned the transfer."""
         leader, target = self.world.leader(), self._server(to)
         if leader is None:
             return
@@ -258,8 +258,8 @@ class Nemesis:
         self.world.network.cut.discard(link)
 
     def coup(self, number: int, _: int = 0) -> None:
-        """A server that does not hear the leader stands for election just when all others have
-        restarted."""
+        """A server without contact to the leader starts an election just after all others
+        restart."""
         self.part_from_leader(number)
         leader, other = self.world.leader(), self._server(number)
         if leader is None or leader is other or not other.up:
@@ -288,12 +288,10 @@ class Nemesis:
         leader.read(self.count)
 
     def change(self, number: int, mask: int) -> None:
-        """A change of members, which the rules refuse most of the time. New voters have been
-        members and have got some of the log before: a server that knows of no group gives no vote,
-        so a group that needs such votes may wait for ever.
+        """A membership change, which the rules usually refuse.
 
-        Who is to vote has been a member and has got some of the log before: one that knows of no
-        group gives no vote, so a group that rests on such ones may wait for ever.
+        New voters are already members and have received part of the log. A server without a
+        configuration does not vote, so a group that needs its vote could wait for ever.
         """
         server = self._leading(number)
         if not server:
@@ -308,7 +306,7 @@ class Nemesis:
         allowed(server.change, voters, [one for one in learners if one not in voters])
 
     def compact(self, number: int, keep: int) -> None:
-        """A checkpoint is made, and the log before it is removed, except for some records."""
+        """A checkpoint is created, and the log before it is truncated, except for some records."""
         server = self._up(number)
         if server and server.at_rest:
             server.compact(server.applied_index, keep % 3)
@@ -434,20 +432,20 @@ ADMINISTRATIVE_REQUESTS = {
     "offer": 3,
     "install": 4,
 }
-"""Every act, and how often it happens in a walk."""
+"""Every action, and its frequency in a walk."""
 
 USUAL = {"run", "deliver_all", "heal", "restart_all", "release", "free", "propose", "read"}
-"""What happens all the time in a group that is well."""
+"""The routine actions of a healthy group."""
 
 
 def walk(seed: int, steps: int, make: Callable[[Begin], Core] = Member) -> Nemesis:
-    """Random acts, the same for the same seed; then it must recover."""
+    """Run random actions, determined by the seed; the group must then recover."""
     dice = random.Random(seed)
-    # Now and then two are equally patient, or one as little as it may be.
+    # Occasionally two election timeouts are equal, or one is the minimum.
     nemesis = Nemesis(make, lambda bound: dice.randrange(bound) * dice.randrange(3) // 2)
     nemesis.world.piece_records = dice.choice((1, 100))
     nemesis.begin(dice.randrange(1_000_000))
-    # Not everything happens every time: quiet runs get further.
+    # Each walk omits some actions, because runs with fewer faults make more progress.
     calm = dice.choice((1, 1, 4, 16))
     acts = {
         act: weight * (calm if act in USUAL else 1)

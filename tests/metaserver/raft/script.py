@@ -1,37 +1,37 @@
-"""The language of the scripts in tests/scripts/raft: commands in, a trace out.
+"""The interpreter for the scripts in tests/scripts/raft, which turns commands into a trace.
 
-A line that begins with ``>`` is a command; the lines behind it, indented by two blanks, are what it
-brought about; other lines are comments. Times are like ``300ms``. Members are numbers, or the names
+A line that begins with ``>`` is a command. The following lines, indented by two spaces, are its
+trace; other lines are comments. Times are written like ``300ms``. Members are numbers, or the names
 that ``members`` gives them. Before ``start``:
 
     members 5                   servers 1 to 5 found a group; or: members L a b c
     spare 6 7                   servers that belong to no group yet
-    log a 1 1 2                 its log has records of these terms
-    term a 3 [b]                its term, and its vote
+    log a 1 1 2                 a's log has records of these terms
+    term a 3 [b]                a's term and vote
 
-and then:
+Then:
 
-    start [a ...]               all, or these
-    tick a                      time goes on until it loses patience, and it alone is told
-    wait 300ms                  time goes by and members tick; nothing is delivered
-    pause 300ms                 nobody ticks
-    run 300ms                   time goes by, members tick, and each message arrives after 1 ms
-    deliver a->b [2]            what is on its way between them, or the first so many
-    settle                      deliver until nothing is on its way; no time goes by
-    flying                      what is on its way
-    say a->b has 3               an answer that a might give
-    drop a->b [2]   double a->b   late a->b     lost; a copy of each; put behind the others
-    cut a->b   isolate a   part a b | c d   heal     links
-    propose a x y   transfer a b   change a b c [+ d]     asked of a
-    read a 7   read-index a 7    a strong read, by the lease or not
-    hold a   duty a   release a  perform its duties one by one
-    crash a [1]   restart a      un-persisted things are lost, but so many torn records
-    full a   room a              its disk
+    start [a ...]               start all members, or the given ones
+    tick a                      advance time to a's next timeout; only a ticks
+    wait 300ms                  advance time with ticks, but deliver nothing
+    pause 300ms                 advance time without ticks
+    run 300ms                   advance time with ticks; each message arrives after 1 ms
+    deliver a->b [2]            deliver the messages in flight, or the first 2
+    settle                      deliver until no message is in flight; no time passes
+    flying                      list the messages in flight
+    say a->b has 3              inject a reply from a
+    drop a->b [2]   double a->b   late a->b     drop, duplicate or delay messages
+    cut a->b   isolate a   part a b | c d   heal     cut or restore links
+    propose a x y   transfer a b   change a b c [+ d]     requests to a
+    read a 7   read-index a 7    a strong read, with or without the leader lease
+    hold a   duty a   release a  perform a's duties one by one
+    crash a [1]   restart a      lose unwritten state, except for 1 torn record
+    full a   room a              fill or free a's disk
     compact a 5 [2]              checkpoint at 5, keep 2 records before it
     snapshot a->b                b gets a's newest checkpoint
-    lease a   progress a   state [a]    what they know
+    lease a   progress a   state [a]    show the state of members
 
-``quietly`` before a command leaves out messages and disks, and shows roles and what is applied.
+``quietly`` before a command omits messages and disk writes, and shows roles and applied records.
 """
 
 import re
@@ -53,7 +53,7 @@ APPLIES = " applies "
 
 
 class TracingMonitor(Monitor):
-    """Says what happens, besides watching it."""
+    """A monitor that also records a trace."""
 
     def __init__(self, say: Callable[[str], None], name: words.Name) -> None:
         super().__init__()
@@ -120,11 +120,11 @@ class Script:
         self.world = World((), monitor=self.monitor)
 
     def name(self, server: int) -> str:
-        """As the script calls it."""
+        """The name of a server in the script."""
         return next((name for name, number in self.names.items() if number == server), str(server))
 
     def do(self, command: str) -> list[str]:
-        """What a command brings about."""
+        """Execute a command, and return its trace."""
         self.lines.clear()
         verb, *arguments = command.split()
         self.monitor.quiet = verb == "quietly"
@@ -174,7 +174,7 @@ class Script:
         server = self._server(name)
         self._due(server)
         if server.running.role is Role.FOLLOWER:
-            self._due(server)  # it found itself late, and gave the leader another moment
+            self._due(server)  # the tick was late, so the member extended its timeout once
 
     def _due(self, server: Server) -> None:
         due_ns = self.world.due_ns(server)
@@ -236,7 +236,7 @@ class Script:
     def do_heal(self) -> None:
         self.world.heal()
 
-    # --- what is asked of a member
+    # --- requests to a member
 
     def do_propose(self, name: str, *bodies: str) -> None:
         self._server(name).propose(*(body.encode() for body in bodies))
@@ -292,7 +292,7 @@ class Script:
         if not self.world[receiver].install(self.world[sender].disk.checkpoint):
             self.lines.append("it has all of that")
 
-    # --- what is known
+    # --- inspection
 
     def do_lease(self, name: str) -> None:
         server = self._server(name)
@@ -340,7 +340,7 @@ class Script:
 
 
 def _joined(lines: Sequence[str]) -> Iterator[str]:
-    """What one member applies in a row becomes one line."""
+    """Merge consecutive records that one member applies into one line."""
     for who, group in groupby(lines, lambda line: line.partition(APPLIES)[:2]):
         said = list(group)
         if not who[1]:
@@ -357,7 +357,7 @@ def _ns(duration: str) -> int:
 
 
 def rewritten(text: str) -> str:
-    """The script with the trace that it brings about now."""
+    """The script with its current trace."""
     return "\n".join(_lines(text)) + "\n"
 
 
@@ -372,5 +372,5 @@ def _lines(text: str) -> Iterator[str]:
 
 
 def scripts() -> list[Path]:
-    """All there are."""
+    """All scripts."""
     return sorted((Path(__file__).parents[2] / "scripts" / "raft").glob("*.txt"))

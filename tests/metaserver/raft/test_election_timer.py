@@ -14,7 +14,7 @@ def led():
     return world
 
 
-def test_a_follower_that_was_paused_first_hears_what_lies_there():
+def test_a_paused_follower_processes_queued_messages_before_an_election():
     world = led()
     world.now_ns += 10 * TIMING.election_min_ns
     world[2].tick()
@@ -26,8 +26,8 @@ def test_a_follower_that_was_paused_first_hears_what_lies_there():
     assert world[2].core.role is Role.PRE_CANDIDATE
 
 
-def test_it_is_forgiven_once():
-    """A process that is always late must stand for election some day."""
+def test_a_late_tick_postpones_the_election_only_once():
+    """A process whose ticks are always late must eventually start an election."""
     world = led()
     for _ in range(2):
         world.now_ns += 10 * TIMING.election_min_ns
@@ -35,7 +35,7 @@ def test_it_is_forgiven_once():
     assert world[2].core.role is Role.PRE_CANDIDATE
 
 
-def test_a_leader_that_was_paused_asks_once_more():
+def test_a_paused_leader_sends_another_round_of_heartbeats():
     world = led()
     world.now_ns += 10 * TIMING.election_min_ns
     world[1].tick()
@@ -47,7 +47,7 @@ def test_a_leader_that_was_paused_asks_once_more():
     assert world[1].lease_holds
 
 
-def test_it_steps_down_when_nobody_answers_then():
+def test_a_paused_leader_steps_down_if_that_round_is_unanswered():
     world = led()
     world.isolate(1)
     for _ in range(2):
@@ -56,7 +56,7 @@ def test_it_steps_down_when_nobody_answers_then():
     assert not world[1].leads
 
 
-def test_a_leader_that_is_cut_off_steps_down_within_the_shortest_time_out():
+def test_a_partitioned_leader_steps_down_within_the_minimum_timeout():
     world = led()
     heard_ns = min(known.heard_ns for known in world[1].core.progress().values())
     world.isolate(1)
@@ -64,8 +64,8 @@ def test_a_leader_that_is_cut_off_steps_down_within_the_shortest_time_out():
     assert not world[1].leads
 
 
-def test_all_that_were_paused_together_need_no_election():
-    """A machine that slept with all of its members."""
+def test_members_paused_together_need_no_election():
+    """For example, a suspended machine that hosts all members."""
     world = led()
     world.now_ns += 3_600_000 * MS
     world.run(1_000 * MS)
@@ -73,8 +73,8 @@ def test_all_that_were_paused_together_need_no_election():
     assert [world[server].core.elections for server in (1, 2, 3)] == [1, 0, 0]
 
 
-def test_votes_that_come_before_the_own_one_is_noted_wait_for_it():
-    """The candidate's disk has its vote, but the driver has not come back to say so."""
+def test_votes_count_only_after_the_own_vote_is_stored():
+    """The candidate's vote is on its disk, but the driver has not confirmed that yet."""
     world = World().start()
     world.now_ns = world.due_ns(world[1])
     world[1].tick()
@@ -92,8 +92,8 @@ def test_votes_that_come_before_the_own_one_is_noted_wait_for_it():
     assert world[1].leads
 
 
-def test_a_leader_of_an_earlier_term_is_not_heard():
-    """It learns the term instead (section 5.1)."""
+def test_a_leader_of_an_earlier_term_is_ignored():
+    """The stale leader learns the new term instead (section 5.1)."""
     world = led()
     world.elect(2)
     world.run(20 * MS)
@@ -105,8 +105,8 @@ def test_a_leader_of_an_earlier_term_is_not_heard():
     assert [packet.envelope.message for packet in world.network.flying(3, 1)] == [answer]
 
 
-def test_what_is_decided_while_the_disk_works_waits_for_the_next_time():
-    """Only the hard state of the Ready that was done is on the disk, not the present one."""
+def test_state_changed_during_a_write_waits_for_the_next_ready():
+    """Only the hard state of the completed Ready is on the disk, not the current one."""
     world = led()
     world[3].held = True
     world[1].propose(b"x")
@@ -119,7 +119,7 @@ def test_what_is_decided_while_the_disk_works_waits_for_the_next_time():
     assert world[3].disk.hard_state == (1, 1)
     assert world[3].core.role is Role.CANDIDATE
     world[3].held = False
-    world[3].work()  # the harness sees that no vote is asked for before it is stored
+    world[3].work()  # the harness checks that the vote is stored before it is requested
     assert world[3].disk.hard_state == (2, 3)
     world.settle()
     assert world[3].leads

@@ -1,5 +1,4 @@
-"""A Ready for which the disk has no room: what is forgotten, what is not sent, and who leads
-then."""
+"""A Ready that does not fit on the disk: discarded state, withheld messages, and leadership."""
 
 import pytest
 from tidefs.fs.messages.raft import Append, AppendReply, TimeoutNow, VoteReply
@@ -20,7 +19,7 @@ def said(world, sender, receiver):
     return [packet.envelope.message for packet in world.network.flying(sender, receiver)]
 
 
-def test_a_leader_hands_over_and_forgets():
+def test_a_leader_transfers_leadership_and_discards_the_records():
     world = led()
     world[1].disk.full = True
     world[1].propose(b"x")
@@ -31,11 +30,11 @@ def test_a_leader_hands_over_and_forgets():
     leader = world.leader()
     assert leader is not None
     assert leader.server == 2
-    # It was sent before the disk was asked, so it is not lost.
+    # The record was sent before the write was attempted, so it is not lost.
     assert [record.body for record in leader.disk.records].count(b"x") == 1
 
 
-def test_it_does_not_stand_for_two_of_the_longest_time_outs():
+def test_a_full_member_starts_no_election_for_two_maximum_timeouts():
     world = led()
     world[1].disk.full = True
     began_ns = world.now_ns
@@ -46,12 +45,12 @@ def test_it_does_not_stand_for_two_of_the_longest_time_outs():
     elections = world[1].core.elections
     world.run(4 * TIMING.election_min_ns - 10 * MS)
     assert world[1].core.elections == elections
-    # Not even when it is asked to.
+    # The member does not start an election even on request.
     world[1].step(Envelope(2, 1, TimeoutNow(world[1].core.term)))
     assert world[1].core.elections == elections
 
 
-def test_but_it_votes():
+def test_a_full_member_still_votes():
     world = led()
     world[1].disk.full = True
     world[1].propose(b"x")
@@ -60,7 +59,7 @@ def test_but_it_votes():
     assert world[2].leads
 
 
-def test_a_follower_forgets_and_says_nothing():
+def test_a_follower_discards_the_records_and_sends_no_acknowledgement():
     world = led()
     world[3].disk.full = True
     world[1].propose(b"x")
@@ -73,8 +72,8 @@ def test_a_follower_forgets_and_says_nothing():
     assert world[3].core.commit_index == 3
 
 
-def test_what_came_meanwhile_is_not_promised_either():
-    """The records of the Ready that is out have no room, so those behind them have no place."""
+def test_records_received_meanwhile_are_not_acknowledged_either():
+    """The records of the outstanding Ready do not fit, so later records cannot be stored either."""
     world = led()
     world[3].disk.full = True
     world[3].held = True
@@ -93,7 +92,7 @@ def test_what_came_meanwhile_is_not_promised_either():
     assert world[3].core.next_index == 3
 
 
-def test_what_was_committed_must_be_heard_again():
+def test_the_commit_index_must_be_learned_again():
     world = led()
     world.isolate(3)
     world[1].propose(b"x")
@@ -110,8 +109,8 @@ def test_what_was_committed_must_be_heard_again():
 
 
 @pytest.mark.parametrize("tears", [True, False])
-def test_a_term_that_found_no_space_is_stored_before_it_is_spoken_of(tears):
-    """With records that find none; whether the term itself got to the disk or not."""
+def test_an_abandoned_term_is_stored_before_it_appears_in_a_message(tears):
+    """The records do not fit; the term itself may or may not have reached the disk."""
     world = led()
     world[3].disk.full, world[3].tears = True, tears
     world[3].step(Envelope(2, 3, Append(5, 2, 1, 2, 1, []), (Record(5, 3, b"x"),)))
@@ -137,7 +136,7 @@ def test_no_vote_is_given_by_a_ready_that_was_abandoned():
     world[3].disk.full, world[3].tears = True, False
     world[3].held = True
     world[3].step(Envelope(1, 3, Append(1, 2, 1, 2, 1, []), (Record(1, 3, b"x"),)))
-    # Its vote is in the same Ready as a record that finds no room.
+    # The vote is in the same Ready as a record that does not fit.
     world[2].core.step(Envelope(1, 2, TimeoutNow(1)), world[2].now_ns)
     world[2].work()
     world.deliver_all(2, 3)

@@ -1,7 +1,7 @@
-"""The test of the tests: members that break one rule each are caught, by a few random walks.
+"""Mutation tests: a few random walks detect each member that breaks one rule.
 
-Each mutation is a change of the core's source; one that does not fit any more says so. Safety is
-mostly found broken by the monitor, sometimes by an assertion in the core itself.
+Each mutation is a change to the core's source, and fails with a message if it no longer applies.
+Most safety violations are found by the monitor, and some by an assertion in the core.
 """
 
 import pytest
@@ -10,10 +10,12 @@ from . import harness
 from .mutants import Mutation, mutant
 from .nemesis import walk
 from .test_paper_5_logs import (
-    test_nothing_is_committed_that_the_follower_may_have_from_somebody_else,
+    test_a_follower_commits_only_records_that_match_the_leader,
 )
-from .test_paper_6_members import test_who_was_removed_stands_until_that_is_committed
-from .test_paper_7_8 import test_a_request_to_stand_that_comes_late_breaks_no_lease
+from .test_paper_6_members import (
+    test_a_removed_member_can_be_elected_until_its_removal_is_committed,
+)
+from .test_paper_7_8 import test_a_late_timeout_now_violates_no_lease
 
 SEEDS = 150
 STEPS = 400
@@ -136,7 +138,7 @@ QUICK = {
     "reads-before-a-commit-of-its-own": 71,
     "votes-for-older-logs": 27,
 }
-"""Where a seed that finds it soon is known. Only for speed: any other ones will do."""
+"""Seeds that are known to find a mutation quickly. They affect only the speed."""
 
 BY_HAND = {
     "goes-silent-outside-the-group": (
@@ -148,7 +150,7 @@ BY_HAND = {
         )""",
             "return self.is_voter",
         ),
-        test_who_was_removed_stands_until_that_is_committed,
+        test_a_removed_member_can_be_elected_until_its_removal_is_committed,
     ),
     "lease-after-handing-over": (
         Mutation(
@@ -156,7 +158,7 @@ BY_HAND = {
             "if transfer.successor or transfer.sent_timeout_now:",
             "if transfer.successor:",
         ),
-        test_a_request_to_stand_that_comes_late_breaks_no_lease,
+        test_a_late_timeout_now_violates_no_lease,
     ),
     "believes-every-commit-index": (
         Mutation(
@@ -164,10 +166,10 @@ BY_HAND = {
             "log.commit(min(message.commit_index, last_new))",
             "log.commit(min(message.commit_index, log.last_index))",
         ),
-        test_nothing_is_committed_that_the_follower_may_have_from_somebody_else,
+        test_a_follower_commits_only_records_that_match_the_leader,
     ),
 }
-"""Those that need more luck than a few walks have, and the test that is made for them."""
+"""Mutations that a few walks are unlikely to find, each with a dedicated test."""
 
 
 @pytest.mark.parametrize("name", MUTATIONS)
@@ -183,7 +185,7 @@ def test_mutation_is_caught(name):
 
 
 @pytest.mark.parametrize("name", BY_HAND)
-def test_mutation_is_caught_by(name, monkeypatch):
+def test_mutation_is_caught_by_its_dedicated_test(name, monkeypatch):
     mutation, test = BY_HAND[name]
     test()
     monkeypatch.setattr(harness, "MAKE", mutant(name, mutation))

@@ -9,7 +9,7 @@ from .harness import MS, TIMING, World
 
 
 def said(world, sender, receiver, kind):
-    """The messages of a kind on their way between two."""
+    """The messages of one type in flight between two members."""
     return [
         packet.envelope.message
         for packet in world.network.flying(sender, receiver)
@@ -18,12 +18,12 @@ def said(world, sender, receiver, kind):
 
 
 def timeout_over(world):
-    """Time goes by, and nobody was told: all would give their vote now."""
+    """Advance time without ticks, until every member would grant a vote."""
     world.now_ns += 2 * TIMING.election_min_ns
 
 
 def impatient(world, server):
-    """Time goes on until this one asks whether it would be elected; nobody else is told."""
+    """Advance time until this member starts a pre-vote; no other member ticks."""
     timeout_over(world)
     for _ in range(3):
         if world[server].running.role is Role.PRE_CANDIDATE:
@@ -34,7 +34,7 @@ def impatient(world, server):
 
 
 def candidate(world, server):
-    """All would elect this one; it asks them for their votes now, and nobody has got that yet."""
+    """Let this member win the pre-vote; its vote requests are then in flight."""
     impatient(world, server)
     world.deliver_all(sender=server)
     for other in world.servers:
@@ -55,7 +55,7 @@ def with_logs(*terms, voters=(1, 2, 3), monitor=None):
 
 
 def vote(world, voter, term, last_index, last_term, sender=1):
-    """Whether it gives its vote to a candidate with such a log."""
+    """Whether the member votes for a candidate with such a log."""
     request = RequestVote(term, last_index, last_term, False, False)
     world[voter].step(Envelope(sender, voter, request))
     return [reply.granted for reply in said(world, voter, sender, VoteReply)]
@@ -64,8 +64,8 @@ def vote(world, voter, term, last_index, last_term, sender=1):
 # --- 5.1
 
 
-def test_a_server_takes_over_a_higher_term():
-    """5.1: who hears of a higher term than its own goes over to it, and stores it."""
+def test_a_server_adopts_a_higher_term():
+    """5.1: a server that sees a higher term adopts and stores it."""
     world = World().start()
     timeout_over(world)
     vote(world, 2, 7, 0, 0)
@@ -74,8 +74,8 @@ def test_a_server_takes_over_a_higher_term():
 
 
 @pytest.mark.parametrize("role", [Role.CANDIDATE, Role.LEADER])
-def test_who_finds_its_term_out_of_date_becomes_a_follower(role):
-    """5.1: a candidate or a leader that hears of a higher term is a follower at once."""
+def test_a_server_with_a_stale_term_becomes_a_follower(role):
+    """5.1: a candidate or leader that sees a higher term becomes a follower immediately."""
     world = World().start()
     server = candidate(world, 1)
     if role is Role.LEADER:
@@ -86,8 +86,8 @@ def test_who_finds_its_term_out_of_date_becomes_a_follower(role):
     assert server.running.term == 9
 
 
-def test_a_request_of_an_old_term_changes_nothing_and_is_answered_with_the_new_one():
-    """5.1: requests with a stale term are rejected; the answer says what the term is."""
+def test_a_request_with_a_stale_term_is_rejected_with_the_current_term():
+    """5.1: requests with a stale term are rejected, and the reply carries the current term."""
     world = with_logs([1], [1], [1])
     world.elect(1)
     assert world[2].running.term == 2
@@ -108,7 +108,7 @@ def test_at_most_one_leader_in_a_term():
         impatient(world, server)
     world.settle()
     leaders = [server for server in world.up() if server.leads]
-    assert len(leaders) <= 1  # and the monitor remembers all there ever were
+    assert len(leaders) <= 1  # the monitor also checks all earlier leaders
     assert world.run(3_000 * MS, lambda: world.leader() is not None)
 
 
@@ -116,14 +116,14 @@ def test_at_most_one_leader_in_a_term():
 
 
 def test_servers_start_as_followers():
-    """5.2: and nobody leads."""
+    """5.2: initially there is no leader."""
     world = World().start()
     assert {server.running.role for server in world.up()} == {Role.FOLLOWER}
     assert {server.running.leader for server in world.up()} == {0}
 
 
-def test_followers_stay_followers_as_long_as_they_hear_a_leader():
-    """5.2: heartbeats of a leader keep everybody else from standing."""
+def test_followers_stay_followers_while_they_receive_heartbeats():
+    """5.2: a leader's heartbeats prevent elections."""
     world = World().start()
     world.elect(1)
     before = [server.running.elections for server in world.up()]
@@ -133,8 +133,8 @@ def test_followers_stay_followers_as_long_as_they_hear_a_leader():
     assert world[1].running.term == 1
 
 
-def test_a_leader_sends_heartbeats_though_there_is_nothing_to_say():
-    """5.2: to all, at once, and again before anybody could lose patience."""
+def test_an_idle_leader_sends_heartbeats():
+    """5.2: to all followers, immediately, and again before any election timeout expires."""
     world = World().start()
     world.elect(1)
     world.wait(TIMING.heartbeat_ns)
@@ -143,7 +143,7 @@ def test_a_leader_sends_heartbeats_though_there_is_nothing_to_say():
     assert 2 * TIMING.heartbeat_ns < TIMING.election_min_ns
 
 
-def test_a_follower_that_hears_nothing_stands_for_election():
+def test_a_follower_without_heartbeats_starts_an_election():
     """5.2: a new term, a vote for itself on its disk, and requests to all others."""
     world = World().start()
     server = candidate(world, 1)
@@ -156,7 +156,7 @@ def test_a_follower_that_hears_nothing_stands_for_election():
 
 @pytest.mark.parametrize(("members", "enough"), [(3, 1), (5, 2)])
 def test_a_majority_of_votes_wins(members, enough):
-    """5.2: of the whole group, its own included; one less does not."""
+    """5.2: a majority of the whole group, including the candidate; one vote fewer does not win."""
     world = World(range(1, members + 1)).start()
     server = candidate(world, 1)
     for voter in range(2, enough + 2):
@@ -166,7 +166,7 @@ def test_a_majority_of_votes_wins(members, enough):
 
 
 def test_one_voter_counts_once():
-    """5.2: the network may double its reply."""
+    """5.2: the network may duplicate a reply."""
     world = World((1, 2, 3, 4, 5)).start()
     server = candidate(world, 1)
     for _ in range(3):
@@ -174,8 +174,8 @@ def test_one_voter_counts_once():
     assert not server.leads
 
 
-def test_votes_of_strangers_and_of_other_terms_do_not_count():
-    """5.2: only those of the members, and for this election."""
+def test_votes_of_non_members_and_of_other_terms_do_not_count():
+    """5.2: only votes of members, and for this election, count."""
     world = World(learners=(4,)).start()
     server = candidate(world, 1)
     server.step(Envelope(2, 1, VoteReply(0, False, True)))
@@ -217,8 +217,8 @@ def test_a_vote_that_was_not_stored_was_not_given():
     assert world[2].disk.hard_state == HardState(0, 0)
 
 
-def test_a_candidate_gives_way_to_a_leader_of_its_term():
-    """5.2: an Append of its own term, or of a later one, shows that another one has won."""
+def test_a_candidate_yields_to_a_leader_of_its_term():
+    """5.2: an Append of the same or a later term shows that another candidate has won."""
     world = World().start()
     server = candidate(world, 1)
     server.step(Envelope(2, 1, Append(1, 0, 0, 0, 0, [])))
@@ -227,15 +227,15 @@ def test_a_candidate_gives_way_to_a_leader_of_its_term():
 
 
 def test_a_candidate_ignores_a_leader_of_an_earlier_term():
-    """5.2: it goes on being a candidate."""
+    """5.2: the member remains a candidate."""
     server = candidate(with_logs([1], [1], [1]), 1)
     server.step(Envelope(2, 1, Append(1, 1, 1, 1, 0, [])))
     assert server.running.role is Role.CANDIDATE
     assert server.running.commit_index == 0
 
 
-def test_a_split_vote_is_over_after_another_time_out():
-    """5.2: nobody has a majority; each candidate waits, and stands again in a new term."""
+def test_a_split_vote_is_resolved_after_another_timeout():
+    """5.2: without a majority, each candidate times out and starts an election in a new term."""
     world = World((1, 2, 3, 4, 5)).start()
     server = candidate(world, 1)
     server.step(Envelope(2, 1, VoteReply(1, False, False)))
@@ -244,8 +244,8 @@ def test_a_split_vote_is_over_after_another_time_out():
     assert server.running.term > 1
 
 
-def test_time_outs_are_random_within_a_fixed_range_and_drawn_anew_for_each_election():
-    """5.2: from the shortest to twice as long."""
+def test_timeouts_are_random_within_a_range_and_redrawn_for_each_election():
+    """5.2: the range is from the minimum timeout to twice the minimum."""
     world = World()
     drawn = []
     for server in world.servers.values():
@@ -274,14 +274,14 @@ def test_time_outs_are_random_within_a_fixed_range_and_drawn_anew_for_each_elect
         (3, 2, False),
     ],
 )
-def test_a_voter_refuses_who_knows_less(last_index, last_term, granted):
+def test_a_voter_refuses_a_candidate_with_a_less_up_to_date_log(last_index, last_term, granted):
     """5.4.1: the later last term is more up-to-date; in the same term the longer log is."""
     world = with_logs([1, 3, 3], [1, 3, 3], [1, 3, 3])
     timeout_over(world)
     assert vote(world, 2, 9, last_index, last_term) == [granted]
 
 
-def test_who_misses_a_committed_record_is_not_elected():
+def test_a_member_without_a_committed_record_is_not_elected():
     """5.4.1: a majority has the record, and one of them is in every majority of votes."""
     world = with_logs([1, 2], [1, 2], [1])
     impatient(world, 3)
@@ -291,8 +291,8 @@ def test_who_misses_a_committed_record_is_not_elected():
     assert world.leader().server != 3
 
 
-def test_a_record_that_is_not_on_the_disk_yet_makes_nobody_less_strict():
-    """5.4.1: what a voter has accepted counts when it compares logs, be it on its disk or not."""
+def test_unwritten_records_count_in_the_log_comparison():
+    """5.4.1: a voter compares logs using all accepted records, including unwritten ones."""
     world = World().start()
     world.elect(1)
     world[2].held = True
@@ -306,11 +306,11 @@ def test_a_record_that_is_not_on_the_disk_yet_makes_nobody_less_strict():
     assert [one.granted for one in said(world, 2, 3, VoteReply)] == [False]
 
 
-# --- what every test here rests on
+# --- assumptions of the other tests
 
 
-def test_who_does_not_lead_names_the_leader():
-    """Section 8: a client that asks a follower is told who leads."""
+def test_a_follower_names_the_leader():
+    """Section 8: a follower redirects a client to the leader."""
     world = World().start()
     with pytest.raises(TideError) as caught:
         world[2].propose(b"x")
@@ -321,8 +321,8 @@ def test_who_does_not_lead_names_the_leader():
     assert caught.value.code is Code.NOT_LEADER
 
 
-def test_before_the_first_term_a_refusal_is_a_refusal():
-    """9.6: who has just started refuses a pre-vote; its term is 0 then, and nothing is wrong."""
+def test_a_pre_vote_refusal_in_term_zero_is_valid():
+    """9.6: a member that has just started refuses a pre-vote with term 0, which is valid."""
     world = World().start()
     world[2].crash()
     impatient(world, 1)

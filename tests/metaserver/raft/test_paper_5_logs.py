@@ -11,7 +11,7 @@ from .test_paper_5_elections import impatient, said, with_logs
 
 
 def led(voters=(1, 2, 3)):
-    """A group that 1 leads, all up to date; messages do not go by themselves."""
+    """An up-to-date group with leader 1; messages must be delivered explicitly."""
     world = World(voters).start()
     world.elect(1)
     world.run(2 * TIMING.heartbeat_ns)
@@ -21,7 +21,7 @@ def led(voters=(1, 2, 3)):
 
 
 def bodies(server):
-    """What it has applied, but for the records of the group itself."""
+    """The records that a member has applied, excluding Raft's own."""
     return [record.body for record in server.applied if record.kind is Kind.ENTRY]
 
 
@@ -30,7 +30,7 @@ def terms(server):
 
 
 def append(world, to, term, previous, records, commit=0, sender=1):
-    """An Append that says so, as if it had come from ``sender``."""
+    """Inject an Append as if ``sender`` had sent it."""
     message = Append(term, *previous, commit, len(records), [])
     found = [Record(one, index, b"%d" % one) for index, one in enumerate(records, previous[0] + 1)]
     return world[to].step(Envelope(sender, to, message, tuple(found)))
@@ -43,7 +43,7 @@ def replies(world, sender, receiver):
 # --- 5.3
 
 
-def test_a_proposal_goes_to_all_at_once_and_is_applied_when_a_majority_has_it():
+def test_a_proposal_is_sent_in_parallel_and_applied_once_on_a_majority():
     """5.3: the leader logs it, sends it in parallel, and applies it when it is safe."""
     world = led()
     world[1].propose(b"x")
@@ -57,8 +57,8 @@ def test_a_proposal_goes_to_all_at_once_and_is_applied_when_a_majority_has_it():
 
 
 @pytest.mark.parametrize(("members", "needed"), [(3, 1), (5, 2)])
-def test_a_majority_and_no_less_commits(members, needed):
-    """5.3: followers on whose disks it must be, beside the leader's."""
+def test_a_commit_needs_exactly_a_majority(members, needed):
+    """5.3: the number of followers that must store the record, in addition to the leader."""
     world = led(tuple(range(1, members + 1)))
     world[1].propose(b"x")
     for follower in range(2, 2 + needed):
@@ -68,8 +68,8 @@ def test_a_majority_and_no_less_commits(members, needed):
     assert bodies(world[1]) == [b"x"]
 
 
-def test_a_slow_follower_holds_up_nobody():
-    """5.3: one that is down, or slow, is sent its records again and again, in the background."""
+def test_a_slow_follower_does_not_delay_commits():
+    """5.3: the leader retries a slow or crashed follower in the background."""
     world = led()
     world[3].crash()
     for number in range(5):
@@ -82,7 +82,7 @@ def test_a_slow_follower_holds_up_nobody():
 
 
 def test_an_append_is_repeated_until_it_arrives():
-    """5.3: for ever, even after the client was answered."""
+    """5.3: retries continue indefinitely, even after the reply to the client."""
     world = led()
     world[1].propose(b"x")
     for _ in range(20):
@@ -94,16 +94,16 @@ def test_an_append_is_repeated_until_it_arrives():
     assert bodies(world[3]) == [b"x"]
 
 
-def test_what_stands_before_a_committed_record_is_committed_too():
-    """5.3: also records of earlier leaders."""
+def test_committing_a_record_commits_all_earlier_ones():
+    """5.3: this includes records of earlier leaders."""
     world = with_logs([1, 2], [1, 2], [1, 2])
     world.elect(1)
     world.settle()
     assert bodies(world[1]) == [b"1", b"2"]
 
 
-def test_followers_learn_what_is_committed_with_the_next_message():
-    """5.3: each Append and heartbeat says it, and they apply in the order of the log."""
+def test_followers_learn_the_commit_index_from_the_next_message():
+    """5.3: each Append and heartbeat carries the commit index; followers apply in log order."""
     world = led()
     world[1].propose(b"x", b"y")
     world.deliver_all(1, 2)
@@ -114,15 +114,15 @@ def test_followers_learn_what_is_committed_with_the_next_message():
     assert world[2].applied == world[1].applied
 
 
-def test_nothing_is_committed_that_the_follower_may_have_from_somebody_else():
-    """5.3 with Figure 2, point 5 of AppendEntries: only up to what was checked."""
+def test_a_follower_commits_only_records_that_match_the_leader():
+    """5.3 with Figure 2, point 5 of AppendEntries: commit only up to the last matched record."""
     world = with_logs([1, 1], [1, 1], [1, 1, 2], monitor=Silent())
     append(world, 3, 3, (1, 1), [1], commit=3)
     assert world[3].running.commit_index == 2
 
 
-def test_a_heartbeat_speaks_of_nothing_that_its_receiver_may_not_have():
-    """5.3: the leader has not checked the logs of 3 yet, which ends with another one's record."""
+def test_a_heartbeat_commits_nothing_beyond_the_match_index():
+    """5.3: the leader has not checked the log of 3, which ends with another leader's record."""
     world = with_logs([1, 3], [1, 3], [1, 1])
     world.isolate(3)
     world.elect(1)
@@ -134,8 +134,8 @@ def test_a_heartbeat_speaks_of_nothing_that_its_receiver_may_not_have():
     assert [beat.commit_index for beat in said(world, 1, 2, Heartbeat)] == [4]
 
 
-def test_a_follower_refuses_what_has_a_hole_before_it():
-    """5.3, the consistency check: it does not have the record before these."""
+def test_a_follower_refuses_an_append_after_a_gap():
+    """5.3, the consistency check: the follower lacks the preceding record."""
     world = with_logs([1], [1], [1])
     append(world, 2, 2, (3, 1), [2])
     (reply,) = replies(world, 2, 1)
@@ -144,8 +144,8 @@ def test_a_follower_refuses_what_has_a_hole_before_it():
     assert terms(world[2]) == [1]
 
 
-def test_a_follower_refuses_what_follows_another_record_than_its_own():
-    """5.3, the consistency check: the index is there, of another term."""
+def test_a_follower_refuses_an_append_with_a_mismatched_previous_term():
+    """5.3, the consistency check: the preceding index exists, but with another term."""
     world = with_logs([1, 1], [1, 1], [1, 2])
     append(world, 3, 3, (2, 1), [3])
     (reply,) = replies(world, 3, 1)
@@ -153,8 +153,8 @@ def test_a_follower_refuses_what_follows_another_record_than_its_own():
     assert terms(world[3]) == [1, 2]
 
 
-def test_records_that_contradict_the_leaders_are_replaced_with_all_behind_them():
-    """5.3: conflicting records go, up to the end."""
+def test_conflicting_records_and_their_successors_are_replaced():
+    """5.3: a conflicting record and all its successors are deleted."""
     world = with_logs([1, 1], [1, 1], [1, 2, 2, 2])
     append(world, 3, 3, (1, 1), [1])
     assert terms(world[3]) == [1, 1]
@@ -163,8 +163,9 @@ def test_records_that_contradict_the_leaders_are_replaced_with_all_behind_them()
     assert reply.index == 2
 
 
-def test_records_that_agree_stay_though_the_append_ends_before_them():
-    """Figure 2, point 3 of AppendEntries: only a conflict removes anything; this may be late."""
+def test_matching_records_beyond_the_end_of_an_append_are_retained():
+    """Figure 2, point 3 of AppendEntries: only a conflict removes records; an Append may be
+    late."""
     world = with_logs([1, 2, 2], [1, 2, 2], [1, 2, 2])
     append(world, 2, 2, (0, 0), [1, 2])
     append(world, 2, 2, (1, 1), [])
@@ -174,7 +175,7 @@ def test_records_that_agree_stay_though_the_append_ends_before_them():
 
 
 def test_a_leader_replaces_nothing_of_its_own():
-    """5.3, Leader Append-Only: it makes the others' logs like its own, and only adds to that."""
+    """5.3, Leader Append-Only: a leader overwrites followers' logs, and only appends to its own."""
     world = with_logs([1, 1, 1], [1, 2, 2, 2], [1])
     before = list(world[2].disk.records)
     world.elect(2)
@@ -184,8 +185,8 @@ def test_a_leader_replaces_nothing_of_its_own():
 
 
 @pytest.mark.parametrize("length", [20, 2000])
-def test_conflicts_are_passed_over_a_term_at_a_time(length):
-    """5.3, end: as many rounds as terms differ, however many records do."""
+def test_conflicts_are_skipped_a_term_at_a_time(length):
+    """5.3, end: one round per conflicting term, regardless of the number of records."""
     world = with_logs([1] + [5] * length, [1] + [5] * length, [1] + [2] * length + [3] * length)
     world[3].held = True
     world.elect(1)
@@ -198,7 +199,7 @@ def test_conflicts_are_passed_over_a_term_at_a_time(length):
 
 
 def test_a_follower_that_has_the_log_from_its_disk_is_not_sent_it_again():
-    """5.3: the leader begins at its own end, and goes back only as far as it must."""
+    """5.3: the leader starts at the end of its log, and backs up only as far as necessary."""
     world = with_logs([1] * 50, [1] * 50, [1] * 50)
     world.elect(1)
     sent = sum(
@@ -229,7 +230,7 @@ def test_no_record_of_an_earlier_term_is_committed_by_counting():
 
 
 def test_a_record_of_its_own_term_commits_all_before_it():
-    """5.4.2, Figure 8 (e): by Log Matching, whoever has that one has all."""
+    """5.4.2, Figure 8 (e): by Log Matching, a log with that record has all earlier ones."""
     world = with_logs([1, 2], [1, 2], [1, 2], [1, 3], [1, 3], voters=(1, 2, 3, 4, 5))
     for voter in (4, 5):
         world[voter].crash()
@@ -245,7 +246,7 @@ def test_a_record_of_its_own_term_commits_all_before_it():
 
 
 def _until_leading(world):
-    """1 becomes the leader; what it says as such is on its way."""
+    """Make 1 the leader; its first messages as leader are in flight."""
     impatient(world, 1)
     for _ in range(2):
         world.deliver_all(sender=1)
@@ -267,8 +268,8 @@ def test_the_same_append_twice_changes_nothing():
     assert [(one.accepted, one.index) for one in replies(world, 2, 1)] == [(True, 3), (True, 3)]
 
 
-def test_a_crash_after_the_work_and_before_the_answer_is_met_by_a_repetition():
-    """5.5: the leader does not know, sends it again, and is told."""
+def test_a_crash_before_the_reply_is_handled_by_a_retry():
+    """5.5: the leader resends the Append, and receives the acknowledgement."""
     world = led()
     world[2].held = True
     world.isolate(3)
@@ -286,7 +287,7 @@ def test_a_crash_after_the_work_and_before_the_answer_is_met_by_a_repetition():
 @pytest.mark.parametrize("duties", range(6))
 @pytest.mark.parametrize("torn", [0, 1])
 def test_a_follower_may_crash_between_any_two_duties(duties, torn):
-    """5.5: what it had promised it keeps, the rest comes again."""
+    """5.5: acknowledged records survive, and the others are resent."""
     world = led()
     world[2].held = True
     world[1].propose(b"x", b"y")
@@ -302,7 +303,7 @@ def test_a_follower_may_crash_between_any_two_duties(duties, torn):
 @pytest.mark.parametrize("duties", range(6))
 @pytest.mark.parametrize("torn", [0, 1])
 def test_a_leader_may_crash_between_any_two_duties(duties, torn):
-    """5.5: what nobody was told of is there or not; the group goes on in either case."""
+    """5.5: an unacknowledged record may or may not survive; the group continues either way."""
     world = led()
     world[1].held = True
     world[1].propose(b"x", b"y")
@@ -322,7 +323,7 @@ def test_a_leader_may_crash_between_any_two_duties(duties, torn):
 # --- thesis 10.2.1
 
 
-def test_a_leader_sends_before_its_own_disk_has_it_and_does_not_count_itself():
+def test_a_leader_sends_before_its_own_write_and_does_not_count_itself():
     """Thesis 10.2.1: the followers' disks may be the majority that commits it."""
     world = led((1, 2, 3, 4, 5))
     world[1].held = True
@@ -344,15 +345,15 @@ def test_a_leader_sends_before_its_own_disk_has_it_and_does_not_count_itself():
 # --- 5.6
 
 
-def test_time_is_for_liveness_not_for_safety():
-    """5.6: messages slower than every time-out elect nobody for long, and harm nothing."""
+def test_timing_affects_liveness_but_not_safety():
+    """5.6: messages slower than every timeout prevent a stable leader, but not safety."""
     world = World(latency_ns=lambda: 700 * MS).start()
     world.run(20_000 * MS)
     world.network.latency_ns = lambda: 1 * MS
     assert world.run(5_000 * MS, lambda: world.leader() is not None)
 
 
-# --- bad input (Raft assumes honest members; these come from the future, or from a broken one)
+# --- bad input (Raft assumes honest members; these come from a newer or a faulty one)
 
 
 @pytest.mark.parametrize(
@@ -367,8 +368,8 @@ def test_time_is_for_liveness_not_for_safety():
         (Append(2, -1, 0, 0, 0, []), (), ""),
     ],
 )
-def test_what_cannot_be_is_refused_in_words(message, records, word):
-    """A term out of range, holes, terms that fall, records of another number than it says."""
+def test_invalid_messages_are_refused_with_a_reason(message, records, word):
+    """A term out of range, gaps, decreasing terms, and a wrong record count."""
     world = with_logs([1], [1], [1])
     refusal = world[2].step(Envelope(1, 2, message, records))
     assert isinstance(refusal, TideError)
@@ -376,8 +377,8 @@ def test_what_cannot_be_is_refused_in_words(message, records, word):
     assert terms(world[2]) == [1]
 
 
-def test_a_message_for_somebody_else_is_refused():
-    """A directory of another member, or a wrong address."""
+def test_a_message_for_another_member_is_refused():
+    """The cause may be another member's data directory, or a wrong address."""
     world = World().start()
     assert world[2].step(Envelope(1, 3, Heartbeat(1, 0, 1)))
     assert world[2].step(Envelope(2, 2, Heartbeat(1, 0, 1)))

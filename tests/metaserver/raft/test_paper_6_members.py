@@ -12,7 +12,7 @@ from .test_paper_5_logs import bodies, led
 
 
 def grown(*spares, voters=(1, 2, 3)):
-    """A group that 1 leads, and servers that wait to be asked in."""
+    """A group with leader 1, and spare servers that can join."""
     world = World(voters)
     for spare in spares:
         world.add(spare)
@@ -24,7 +24,7 @@ def grown(*spares, voters=(1, 2, 3)):
 
 
 def catch_up(world, *learners):
-    """They become learners, and get the log."""
+    """Add the servers as learners, and replicate the log to them."""
     world[1].change(world[1].running.configuration.voters, learners)
     world.run(3 * TIMING.heartbeat_ns)
     world.settle()
@@ -40,7 +40,7 @@ def logged(server):
 
 
 def exchange(world, leader, follower):
-    """What the leader has said to it arrives, and its answers."""
+    """Deliver the leader's messages to a member, and the replies."""
     world.deliver_all(leader, follower)
     world.deliver_all(follower, leader)
 
@@ -74,8 +74,8 @@ def test_a_configuration_is_in_force_as_soon_as_it_is_in_the_log():
     assert world[3].running.configuration.voters_before == []
 
 
-def test_who_loses_a_configuration_again_goes_back_to_the_one_before():
-    """6: a server uses the latest one in its log; when that is replaced, it is another."""
+def test_a_truncated_configuration_reverts_to_the_previous_one():
+    """6: a server uses the latest configuration in its log, even after a truncation."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
     world.isolate(1)
@@ -126,7 +126,7 @@ def test_while_joint_an_election_needs_a_majority_of_each(granting, elected):
 
 
 def test_any_server_of_either_configuration_may_lead_while_it_is_joint():
-    """6: also one that is in the old one alone."""
+    """6: this includes a server that is only in the old configuration."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
     world[1].change((3, 4, 5))
@@ -143,8 +143,8 @@ def test_any_server_of_either_configuration_may_lead_while_it_is_joint():
     assert leader.running.configuration.voters_before == []
 
 
-def test_a_new_leader_ends_the_change_that_it_finds():
-    """6: with C_old,new committed, it is C_new that comes next, whoever leads."""
+def test_a_new_leader_completes_a_pending_change():
+    """6: once C_old,new is committed, any leader continues with C_new."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
     world[1].change((1, 2, 3, 4, 5))
@@ -156,7 +156,7 @@ def test_a_new_leader_ends_the_change_that_it_finds():
     assert logged(world.leader())[-1] == ([1, 2, 3, 4, 5], [])
 
 
-def test_neither_can_decide_alone():
+def test_neither_configuration_can_decide_alone():
     """6, Figure 10: at no time are there two majorities that do not share a server."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
@@ -175,8 +175,8 @@ def test_neither_can_decide_alone():
 # --- 6, three more issues
 
 
-def test_new_servers_come_without_a_vote_first():
-    """6 and thesis 4.2.1: they get the log, and nobody waits for them."""
+def test_new_servers_join_as_learners():
+    """6 and thesis 4.2.1: learners receive the log, and commits do not wait for them."""
     world = grown(4, 5)
     world[1].propose(b"x")
     world.settle()
@@ -189,8 +189,8 @@ def test_new_servers_come_without_a_vote_first():
     assert world[4].running.role is Role.LEARNER
 
 
-def test_a_learner_never_stands_and_its_reply_counts_for_nothing():
-    """Thesis 4.2.1: neither for a leader nor for a record."""
+def test_a_learner_starts_no_election_and_is_not_counted():
+    """Thesis 4.2.1: a learner counts neither in elections nor for commits."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
     for voter in (2, 3):
@@ -205,8 +205,8 @@ def test_a_learner_never_stands_and_its_reply_counts_for_nothing():
     assert world.leader() is None
 
 
-def test_a_server_without_a_group_never_stands_and_never_votes():
-    """Joining: it does not know yet to whom it belongs."""
+def test_a_server_without_a_group_neither_starts_an_election_nor_votes():
+    """A joining server has no configuration yet."""
     world = World()
     world.add(4, JOINING)
     world.start()
@@ -217,8 +217,8 @@ def test_a_server_without_a_group_never_stands_and_never_votes():
     assert world[4].running.elections == 0
 
 
-def test_a_leader_that_leaves_leads_until_that_is_committed():
-    """6: it manages a group that does not have it, and does not count itself for a majority."""
+def test_a_removed_leader_leads_until_its_removal_is_committed():
+    """6: the leader manages a group that excludes it, and does not count itself in majorities."""
     world = grown(4)
     catch_up(world, 4)
     world[1].change((2, 3, 4))
@@ -238,9 +238,9 @@ def test_a_leader_that_leaves_leads_until_that_is_committed():
     assert world[1].running.role is Role.LEARNER
 
 
-def test_who_was_removed_stands_until_that_is_committed():
-    """Thesis 4.2.2: 4 alone is the new group, and does not have the record that says so; only who
-    has it, and is not in the group any more, can bring it there."""
+def test_a_removed_member_can_be_elected_until_its_removal_is_committed():
+    """Thesis 4.2.2: the new group is 4 alone, which lacks the configuration record. Only a removed
+    member has the record and can replicate it."""
     world = grown(4)
     catch_up(world, 4)
     world[1].change((4,))
@@ -255,8 +255,8 @@ def test_who_was_removed_stands_until_that_is_committed():
     assert logged(world[4])[-1] == ([4], [])
 
 
-def test_a_removed_server_does_not_disturb():
-    """6 and thesis 4.2.3: who hears from a leader ignores who asks for a vote, and its term."""
+def test_a_removed_server_does_not_disrupt_the_group():
+    """6 and thesis 4.2.3: a member with an active leader ignores vote requests and their terms."""
     world = grown(4)
     catch_up(world, 4)
     world.isolate(3)
@@ -272,8 +272,8 @@ def test_a_removed_server_does_not_disturb():
     assert world[1].running.term == term
 
 
-def test_who_heard_from_a_leader_within_the_shortest_time_out_gives_no_vote():
-    """6, end: it does not even take note of the term. The leader's own wish is another matter."""
+def test_no_vote_is_granted_within_the_minimum_timeout_after_a_heartbeat():
+    """6, end: the member does not even adopt the term. Leadership transfers are exempt."""
     world = led()
     term = world[2].running.term
     world[2].step(Envelope(3, 2, RequestVote(term + 1, 99, term, False, False)))
@@ -283,8 +283,8 @@ def test_who_heard_from_a_leader_within_the_shortest_time_out_gives_no_vote():
     assert [reply.granted for reply in said(world, 2, 3, VoteReply)][-1]
 
 
-def test_messages_of_a_removed_member_are_refused_in_words():
-    """It was told, or not; its directory must be formatted anew."""
+def test_messages_of_a_removed_member_are_refused_with_a_reason():
+    """The member may not know of its removal; its data directory must be reformatted."""
     world = grown(4)
     catch_up(world, 4)
     world[1].change((1, 2, 4))
@@ -298,7 +298,7 @@ def test_messages_of_a_removed_member_are_refused_in_words():
 
 
 def test_one_change_at_a_time():
-    """Thesis 4.3: the next one begins when the last one is committed."""
+    """Thesis 4.3: a change can begin only when the previous one is committed."""
     world = grown(4, 5)
     catch_up(world, 4, 5)
     world[1].change((1, 2, 3, 4, 5))
@@ -308,8 +308,8 @@ def test_one_change_at_a_time():
 
 
 def test_no_change_before_a_record_of_the_own_term_is_committed():
-    """The bug of thesis 4.1's single-server changes, found later: a leader must know first what is
-    committed."""
+    """This prevents the bug later found in the single-server changes of thesis 4.1: a leader must
+    first learn the commit index."""
     world = World()
     world.add(4)
     world.start()
@@ -333,16 +333,16 @@ def test_no_change_before_a_record_of_the_own_term_is_committed():
         ((1, 2, 0), (), "0"),
     ],
 )
-def test_groups_that_must_not_be(voters, learners, why):
-    """Nobody, an even number, duplicates."""
+def test_invalid_groups_are_refused(voters, learners, why):
+    """No voters, an even number of voters, and duplicates."""
     world = grown()
     with pytest.raises(TideError, match=why) as caught:
         world[1].change(voters, learners)
     assert caught.value.code is Code.INVALID
 
 
-def test_who_was_removed_never_comes_back():
-    """An id is a disk: who lost it, or was sent away, comes back as somebody else."""
+def test_a_removed_id_cannot_rejoin():
+    """An id identifies a disk: a member that lost its disk or was removed needs a new id."""
     world = grown(4)
     catch_up(world, 4)
     world[1].change((1, 2, 4))
@@ -353,7 +353,7 @@ def test_who_was_removed_never_comes_back():
 
 
 def test_a_group_may_shrink_to_one_and_grow_again():
-    """6: the same steps; alone it needs nobody."""
+    """6: the steps are the same; a single member is its own majority."""
     world = grown(4, 5)
     world[1].change((1,))
     world.run(500 * MS)

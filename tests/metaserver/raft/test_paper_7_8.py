@@ -21,13 +21,13 @@ from .test_paper_6_members import catch_up, exchange, grown
 
 
 def lease_ends(server):
-    """Its clock has come to the end of the lease."""
+    """Advance the leader's clock to the end of its lease."""
     server.world.now_ns += max(0, server.running.lease_until_ns - server.now_ns)
     assert not server.lease_holds
 
 
 def behind(world, server):
-    """This one misses records that the leader's log does not have any more."""
+    """Make a member lag behind the start of the leader's log."""
     world.isolate(server)
     world[1].propose(b"a", b"b", b"c")
     world.settle()
@@ -39,8 +39,8 @@ def behind(world, server):
 # --- 7
 
 
-def test_a_checkpoint_stands_for_the_log_before_it():
-    """7: each server drops the prefix by itself, and goes on, also after a restart."""
+def test_a_checkpoint_replaces_the_log_before_it():
+    """7: each server truncates its log independently, and continues, even after a restart."""
     world = led()
     world[1].propose(b"a", b"b")
     world.settle()
@@ -60,8 +60,8 @@ def test_a_checkpoint_stands_for_the_log_before_it():
     assert bodies(world[2]) == [b"a", b"b", b"c", b"d"]
 
 
-def test_the_consistency_check_works_for_the_first_record_behind_a_checkpoint():
-    """7: index and term of the last record that it stands for are kept."""
+def test_the_consistency_check_works_for_the_first_record_after_a_checkpoint():
+    """7: a checkpoint retains the index and term of its last record."""
     world = led()
     world[1].propose(b"a")
     world.settle()
@@ -73,7 +73,7 @@ def test_the_consistency_check_works_for_the_first_record_behind_a_checkpoint():
 
 
 def test_the_configuration_is_part_of_a_checkpoint():
-    """7: the latest one as of its last record; its own record may be gone."""
+    """7: a checkpoint stores the latest configuration, whose record may be truncated."""
     world = grown(4)
     catch_up(world, 4)
     world[4].compact(world[4].applied_index)
@@ -83,8 +83,8 @@ def test_the_configuration_is_part_of_a_checkpoint():
     assert world[4].running.configuration.voters == [1, 2, 3]
 
 
-def test_who_needs_what_is_not_in_the_log_any_more_needs_a_snapshot():
-    """7: the leader finds out, and does not wait for it."""
+def test_a_follower_behind_the_start_of_the_log_needs_a_snapshot():
+    """7: the leader detects the need, and does not wait for the follower."""
     world = led()
     behind(world, 3)
     assert world[1].running.progress()[3].needs_snapshot
@@ -94,8 +94,8 @@ def test_who_needs_what_is_not_in_the_log_any_more_needs_a_snapshot():
     assert bodies(world[1])[-1] == b"d"
 
 
-def test_after_the_snapshot_the_log_goes_on_behind_it():
-    """7: and what came meanwhile is sent as always."""
+def test_replication_continues_after_a_snapshot():
+    """7: records appended in the meantime are replicated normally."""
     world = led()
     behind(world, 3)
     checkpoint = world[1].disk.checkpoint
@@ -112,7 +112,7 @@ def test_after_the_snapshot_the_log_goes_on_behind_it():
 
 
 def test_a_snapshot_replaces_a_log_that_contradicts_it():
-    """7: what is there of other leaders goes."""
+    """7: the conflicting records of other leaders are discarded."""
     world = with_logs([1, 1, 1], [1, 1, 1], [1, 2, 2, 2, 2, 2, 2, 2])
     world.isolate(3)
     world.elect(1)
@@ -124,7 +124,7 @@ def test_a_snapshot_replaces_a_log_that_contradicts_it():
 
 
 def test_a_snapshot_that_brings_nothing_new_changes_nothing():
-    """7: it may come twice, or late; what is behind its last record stays, it was promised."""
+    """7: a snapshot may be duplicated or late; acknowledged records after it must be retained."""
     world = led()
     world[1].propose(b"a", b"b")
     world.settle()
@@ -136,8 +136,8 @@ def test_a_snapshot_that_brings_nothing_new_changes_nothing():
     assert world[2].disk.records == before
 
 
-def test_a_member_that_waits_for_a_snapshot_and_finds_the_log_elsewhere_needs_none():
-    """7: another one who leads may still have it all."""
+def test_a_pending_snapshot_is_not_needed_if_a_new_leader_has_the_log():
+    """7: another leader may still have the whole log."""
     world = led()
     behind(world, 3)
     world[1].crash()
@@ -147,7 +147,7 @@ def test_a_member_that_waits_for_a_snapshot_and_finds_the_log_elsewhere_needs_no
 
 
 def test_a_joining_server_learns_its_group_from_a_snapshot():
-    """7: the configuration is in it."""
+    """7: the snapshot contains the configuration."""
     world = grown(4)
     world[1].propose(b"a")
     world.settle()
@@ -166,8 +166,7 @@ def test_a_joining_server_learns_its_group_from_a_snapshot():
 
 
 def test_a_new_leader_begins_with_a_record_of_its_own_term():
-    """8: a leader does not know what is committed until one of its own is; a record that does
-    nothing finds out."""
+    """8: a leader learns the commit index by committing a no-op record of its own term."""
     world = led()
     assert world[1].disk.records[0].kind is Kind.NOOP
     world.isolate(1)
@@ -179,8 +178,8 @@ def test_a_new_leader_begins_with_a_record_of_its_own_term():
     assert leader.running.commit_index >= own[0].index
 
 
-def test_the_founding_configuration_is_logged_behind_it_once():
-    """Section 7 needs it in the state; it comes to be there through the log."""
+def test_the_founding_configuration_is_logged_once_after_the_no_op():
+    """Section 7 needs the configuration in the state, which it reaches through the log."""
     world = led()
     assert [record.kind for record in world[1].disk.records] == [Kind.NOOP, Kind.MEMBERS]
     assert world[1].configuration == founding((1, 2, 3))
@@ -190,7 +189,8 @@ def test_the_founding_configuration_is_logged_behind_it_once():
 
 
 def test_a_leader_that_was_deposed_answers_no_read():
-    """8 and thesis 6.4: another one may have committed more; it asks a majority first."""
+    """8 and thesis 6.4: another leader may have committed more, so a read needs a majority
+    first."""
     world = led()
     world.isolate(1)
     lease_ends(world[1])
@@ -224,7 +224,7 @@ def test_a_read_waits_for_a_round_of_heartbeats_that_began_after_it():
 
 
 def test_many_reads_share_a_round():
-    """Thesis 6.4: one round answers all that came before it."""
+    """Thesis 6.4: one round serves all reads that were requested before it."""
     world = led()
     lease_ends(world[1])
     before = world.monitor.happened["Heartbeat"]
@@ -255,7 +255,7 @@ def test_a_read_waits_until_enough_is_applied():
 
 
 def test_a_leader_that_has_committed_nothing_yet_answers_no_read():
-    """Thesis 6.4, step 1: it has all that is committed, but does not know which that is."""
+    """Thesis 6.4, step 1: the leader has all committed records, but not the commit index."""
     world = led()
     world[1].propose(b"x")
     world.deliver_all(1, 2)
@@ -276,8 +276,8 @@ def test_a_leader_that_has_committed_nothing_yet_answers_no_read():
     assert world[2].reads[0].read_index >= 3
 
 
-def test_followers_ask_the_leader():
-    """Thesis 6.4, end: it finds out as for itself, and answers with the index."""
+def test_followers_get_the_read_index_from_the_leader():
+    """Thesis 6.4, end: the leader confirms the read index as usual, and returns it."""
     world = led()
     lease_ends(world[1])
     world[2].read(7)
@@ -288,8 +288,8 @@ def test_followers_ask_the_leader():
     assert world[2].reads == [Read(7, world[1].running.commit_index)]
 
 
-def test_a_question_that_is_lost_is_asked_again_or_given_up():
-    """Liveness: nobody waits for ever."""
+def test_a_lost_read_index_request_is_retried_or_abandoned():
+    """Liveness: no read waits for ever."""
     world = led()
     world[2].read(7)
     world.network.drop_all()
@@ -297,8 +297,8 @@ def test_a_question_that_is_lost_is_asked_again_or_given_up():
     assert [read.token for read in world[2].reads] == [7]
 
 
-def test_who_knows_no_leader_says_so():
-    """Then the caller asks somebody else."""
+def test_a_read_fails_without_a_known_leader():
+    """The caller then tries another member."""
     world = World().start()
     world[2].read(7)
     assert world[2].reads == [Read(7, None)]
@@ -308,7 +308,7 @@ def test_who_knows_no_leader_says_so():
 
 
 def test_a_lease_counts_from_when_the_round_began():
-    """Thesis 6.4.1: not from when the answers came; followers count from when they heard."""
+    """Thesis 6.4.1: not from the replies, because followers count from the heartbeat's arrival."""
     world = led()
     began_ns = world.now_ns = world.due_ns(world[1])
     world[1].tick()
@@ -318,7 +318,7 @@ def test_a_lease_counts_from_when_the_round_began():
     assert began_ns < until_ns < began_ns + TIMING.election_min_ns
 
 
-def test_a_lease_is_shorter_than_a_time_out_by_what_clocks_may_differ():
+def test_a_lease_is_shorter_than_the_timeout_by_the_clock_drift():
     """Thesis 6.4.1: by the allowance for drift."""
     world = led()
     world.run(1_000 * MS)
@@ -340,8 +340,8 @@ def test_a_minority_gives_no_lease():
     assert not world[1].lease_holds
 
 
-def test_who_restarts_keeps_the_lease_that_it_gave():
-    """Thesis 6.4.1: it does not remember whom it has heard, so it waits."""
+def test_a_restarted_member_honours_the_lease_that_it_granted():
+    """Thesis 6.4.1: a restarted member has forgotten the last heartbeat, so it waits."""
     world = led()
     for voter in (2, 3):
         world[voter].crash()
@@ -352,8 +352,8 @@ def test_who_restarts_keeps_the_lease_that_it_gave():
 
 
 @pytest.mark.parametrize("fast", [2, 3])
-def test_nobody_else_leads_while_the_lease_holds(fast):
-    """Thesis 6.4.1: with clocks as different as they may be."""
+def test_no_other_leader_is_elected_while_the_lease_is_valid(fast):
+    """Thesis 6.4.1: with the maximum clock drift."""
     world = World()
     widest = 1_000_000 // TIMING.drift_parts // 2 - 1
     world[1].clock_parts = -widest
@@ -369,10 +369,10 @@ def test_nobody_else_leads_while_the_lease_holds(fast):
     assert world.run(2_000 * MS, lambda: world.leader() is not world[1])
 
 
-# --- thesis 3.10: handing over
+# --- thesis 3.10: leadership transfer
 
 
-def test_the_target_gets_all_records_before_it_is_told_to_stand():
+def test_the_target_gets_all_records_before_timeout_now():
     """Thesis 3.10, step 2."""
     world = led()
     world.isolate(2)
@@ -386,7 +386,7 @@ def test_the_target_gets_all_records_before_it_is_told_to_stand():
     assert bodies(world[2]) == [b"x"]
 
 
-def test_a_leader_that_hands_over_takes_nothing_new():
+def test_a_leader_refuses_proposals_during_a_transfer():
     """Thesis 3.10, step 1."""
     world = led()
     world.isolate(2)
@@ -397,8 +397,8 @@ def test_a_leader_that_hands_over_takes_nothing_new():
     assert not world[1].lease_holds
 
 
-def test_the_target_stands_at_once_and_the_others_vote_for_it():
-    """Thesis 3.10, step 3, and 4.2.3: without waiting, though all have just heard a leader."""
+def test_the_target_starts_an_election_immediately_and_wins():
+    """Thesis 3.10, step 3, and 4.2.3: without delay, despite recent heartbeats."""
     world = led()
     world[1].transfer(2)
     began_ns = world.now_ns
@@ -408,8 +408,8 @@ def test_the_target_stands_at_once_and_the_others_vote_for_it():
     assert world[1].running.role is Role.FOLLOWER
 
 
-def test_a_transfer_that_fails_is_given_up():
-    """Thesis 3.10: then the leader takes proposals again."""
+def test_a_failed_transfer_is_abandoned():
+    """Thesis 3.10: the leader then accepts proposals again."""
     world = led()
     world.isolate(2)
     world[1].transfer(2)
@@ -421,8 +421,8 @@ def test_a_transfer_that_fails_is_given_up():
 
 
 @pytest.mark.parametrize("target", [1, 4, 9])
-def test_only_another_voter_can_be_handed_the_leadership(target):
-    """Not itself, a learner, a stranger."""
+def test_only_another_voter_can_be_the_target_of_a_transfer(target):
+    """The target cannot be the leader itself, a learner or a non-member."""
     world = grown(4)
     catch_up(world, 4)
     with pytest.raises(TideError) as caught:
@@ -430,9 +430,9 @@ def test_only_another_voter_can_be_handed_the_leadership(target):
     assert caught.value.code is Code.INVALID
 
 
-def test_a_request_to_stand_that_comes_late_breaks_no_lease():
-    """Thesis 3.10 and 6.4.1 together: votes for a transfer ignore leases, so a leader that has once
-    asked for one must not trust its own any more."""
+def test_a_late_timeout_now_violates_no_lease():
+    """Thesis 3.10 and 6.4.1: votes for a transfer ignore leases, so a leader must not use its lease
+    after it has sent TimeoutNow."""
     world = led()
     world[1].transfer(2)
     (late,) = [p for p in world.network.flying(1, 2) if isinstance(p.envelope.message, TimeoutNow)]
@@ -444,7 +444,7 @@ def test_a_request_to_stand_that_comes_late_breaks_no_lease():
     world.run(2 * TIMING.heartbeat_ns)
     world.network.cut = {(2, 1)}
     world[2].step(late.envelope)
-    world.settle()  # the monitor looks at the leases
+    world.settle()  # the monitor checks the leases
     assert world[2].leads
     assert world[1].leads
 
@@ -452,8 +452,8 @@ def test_a_request_to_stand_that_comes_late_breaks_no_lease():
 # --- thesis 6.2 and 9.6
 
 
-def test_a_leader_that_hears_no_majority_steps_down():
-    """Thesis 6.2: within an election time-out, so that clients look elsewhere."""
+def test_a_leader_without_a_majority_steps_down():
+    """Thesis 6.2: within an election timeout, so that clients try another member."""
     world = led()
     world.isolate(1)
     world.run(TIMING.election_min_ns + 2 * TIMING.heartbeat_ns)
@@ -461,7 +461,7 @@ def test_a_leader_that_hears_no_majority_steps_down():
     assert world[1].running.leader == 0
 
 
-def test_a_leader_that_hears_a_majority_goes_on():
+def test_a_leader_with_a_majority_stays_leader():
     """Thesis 6.2: any majority."""
     world = led((1, 2, 3, 4, 5))
     for other in (4, 5):
@@ -471,7 +471,7 @@ def test_a_leader_that_hears_a_majority_goes_on():
 
 
 def test_a_pre_vote_changes_nothing_on_any_disk():
-    """Thesis 9.6: neither a term nor a vote, at who asks and at who is asked."""
+    """Thesis 9.6: neither term nor vote changes, at the sender or at the receiver."""
     world = World().start()
     world.now_ns = world.due_ns(world[1])
     world[1].tick()
@@ -483,8 +483,8 @@ def test_a_pre_vote_changes_nothing_on_any_disk():
     assert {server.disk.hard_state for server in world.up()} == {HardState(0, 0)}
 
 
-def test_who_was_cut_off_does_not_raise_the_term():
-    """Thesis 9.6: it asks before, and nobody would elect it."""
+def test_a_partitioned_member_does_not_raise_the_term():
+    """Thesis 9.6: the member's pre-vote fails."""
     world = led()
     term = world[1].running.term
     world.isolate(3)
@@ -496,7 +496,7 @@ def test_who_was_cut_off_does_not_raise_the_term():
     assert world[1].running.term == term
 
 
-def test_one_that_hears_the_leader_refuses_a_pre_vote():
+def test_a_member_with_an_active_leader_refuses_a_pre_vote():
     """Thesis 9.6: one broken link does not depose a leader."""
     world = led()
     world.network.cut = {(1, 3)}
@@ -519,8 +519,8 @@ def test_one_broken_link_does_not_keep_the_group_from_having_a_leader():
 # --- full disks (contract.py: abandon)
 
 
-def test_a_follower_without_space_promises_nothing():
-    """It hears of it again; the others go on."""
+def test_a_follower_without_space_acknowledges_nothing():
+    """The records are resent later; the other members continue."""
     world = led()
     world[2].disk.full = True
     world[1].propose(b"x")
@@ -532,8 +532,8 @@ def test_a_follower_without_space_promises_nothing():
     assert bodies(world[2]) == [b"x"]
 
 
-def test_a_leader_without_space_lets_another_one_lead():
-    """Its records may be on other disks: it must not forget that it sent them."""
+def test_a_leader_without_space_steps_down():
+    """The records may be on other disks, so the leader must not reuse their indexes in its term."""
     world = led()
     world[1].disk.full = True
     world[1].propose(b"x")
@@ -548,8 +548,8 @@ def test_a_leader_without_space_lets_another_one_lead():
     assert bodies(leader)[-1] == b"y"
 
 
-def test_a_group_of_one_without_space_forgets_what_it_could_not_log():
-    """Nobody else has seen it."""
+def test_a_group_of_one_without_space_discards_unlogged_records():
+    """No other member has seen the records."""
     world = World((1,)).start()
     assert world[1].leads
     world[1].propose(b"x")
@@ -561,8 +561,8 @@ def test_a_group_of_one_without_space_forgets_what_it_could_not_log():
     assert terms(world[1]) == [world[1].running.term] * len(world[1].disk.records)
 
 
-def test_a_follower_that_took_a_snapshot_before_a_crash_has_it_afterwards():
-    """Contract: restored, then everything as from the start."""
+def test_an_installed_snapshot_survives_a_crash():
+    """Contract: after ``restored``, a restart proceeds normally."""
     world = led()
     behind(world, 3)
     world[3].install(world[1].disk.checkpoint)
@@ -573,7 +573,7 @@ def test_a_follower_that_took_a_snapshot_before_a_crash_has_it_afterwards():
     exchange(world, 1, 3)
 
 
-def test_appends_are_sent_in_a_row_without_waiting():
+def test_appends_are_pipelined():
     """Thesis 10.2.1, pipelining."""
     world = led()
     for number in range(10):

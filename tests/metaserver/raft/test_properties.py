@@ -1,8 +1,8 @@
-"""Figure 3 of the Raft paper, and more (see monitor.py), under whatever may happen to a group.
+"""Figure 3 of the Raft paper, and further invariants (see monitor.py), under random faults.
 
-Hypothesis puts acts of the nemesis together and finds the shortest story of a failure; plain random
-walks with fixed seeds get further in the same time. ``DEPTH=200 pytest`` on this file tries
-harder; a walk that fails names its seed.
+Hypothesis combines actions of the nemesis and shrinks a failure to its shortest sequence. Plain
+random walks with fixed seeds explore further in the same time. ``DEPTH=200 pytest`` on this file
+runs more cases; a failing walk reports its seed.
 """
 
 import random
@@ -33,7 +33,7 @@ SEEN = (
     *("RequestVote", "VoteReply", "Append", "AppendReply", "Heartbeat", "HeartbeatReply"),
     *("TimeoutNow", "AskReadIndex", "ReadIndex"),
 )
-"""What must have come about somewhere in the walks."""
+"""The events that must occur in at least one walk."""
 
 NUMBERS = st.integers(0, (1 << 16) - 1)
 FEW = st.integers(0, 7)
@@ -48,7 +48,7 @@ def _small_batches(monkeypatch):
 
 
 class Group(RuleBasedStateMachine):
-    """Each rule is an act; the monitor inside checks every property at every step."""
+    """Each rule is an action; the monitor checks every property at every step."""
 
     @initialize(clocks=st.integers(0, 3**6 - 1), timeout=st.integers(0, 1 << 16))
     def begin(self, clocks, timeout):
@@ -195,8 +195,8 @@ def test_walks(part):
             raise AssertionError(f"walk({seed}, {STEPS}): {error}") from error
 
 
-def test_walks_see_everything():
-    """What never happens is not tested."""
+def test_walks_cover_every_event():
+    """An event that never occurs is not tested."""
     happened = walk(1, 0).world.monitor.happened
     for seed in range(20):
         happened += walk(seed, STEPS).world.monitor.happened

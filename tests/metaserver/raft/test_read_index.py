@@ -1,4 +1,4 @@
-"""The lease and ReadIndex with wrong clocks, lost messages and restarts."""
+"""The leader lease and ReadIndex with clock drift, lost messages and restarts."""
 
 import pytest
 from tidefs.fs.messages.raft import (
@@ -45,8 +45,8 @@ def test_a_lease_counts_from_the_beginning_of_a_round():
 
 
 def test_a_lease_lasts_no_longer_than_the_timeout_of_others():
-    """Members may be configured differently, as when some were started anew since. (The monitor
-    sees a lease that holds while another member leads.)"""
+    """Members can have different timeouts, for example after only some were restarted. The monitor
+    detects a lease that is valid while another member leads."""
     hasty = TIMING._replace(election_min_ns=100 * MS)
 
     def make(begin):
@@ -63,8 +63,8 @@ def test_a_lease_lasts_no_longer_than_the_timeout_of_others():
     assert world.leader() is not world[1]
 
 
-def test_rounds_of_who_leads_alone_do_not_pile_up():
-    """Beside a learner that never answers."""
+def test_rounds_of_a_single_voter_do_not_accumulate():
+    """The group also has a learner that never replies."""
     world = World(voters=[1], learners=[2])
     world[1].start()
     world.run(2_000 * MS)
@@ -100,8 +100,8 @@ def test_no_lease_before_a_record_of_the_own_term_is_committed():
     assert world[1].lease_holds
 
 
-def test_no_lease_while_handing_over_and_none_afterwards_in_that_term():
-    """A TimeoutNow may arrive however late, and whoever gets it needs nobody's patience."""
+def test_no_lease_during_a_transfer_or_later_in_that_term():
+    """A TimeoutNow can arrive arbitrarily late, and its election ignores the voters' timeouts."""
     world = led()
     world[1].transfer(3)
     late = [packet.envelope for packet in world.network.flying(1, 3)]
@@ -120,7 +120,7 @@ def test_no_lease_while_handing_over_and_none_afterwards_in_that_term():
     assert world[3].leads
 
 
-def test_a_handing_over_that_never_was_told_costs_no_lease():
+def test_a_transfer_that_sent_no_timeout_now_does_not_cost_the_lease():
     world = led()
     world.isolate(3)
     world[1].propose(b"what 3 lacks")
@@ -133,15 +133,15 @@ def test_a_handing_over_that_never_was_told_costs_no_lease():
 
 
 @pytest.mark.parametrize("restarted", [True, False])
-def test_who_keeps_a_lease_alive_gives_no_vote(restarted):
-    """Not even after a restart, not even in a term that it has heard of already."""
+def test_a_member_that_supports_a_lease_grants_no_vote(restarted):
+    """This holds even after a restart, and in a term that the member already knows."""
     world = led()
     if restarted:
         world[2].crash()
         world[2].start()
     ask = RequestVote(world[2].core.term + 1, 99, 1, False, False)
     world[2].step(Envelope(3, 2, ask))
-    # Now it learns of that term in another way.
+    # The member now learns of that term in another way.
     world[2].step(Envelope(3, 2, AskReadIndex(ask.term, 1)))
     assert world[2].core.term == ask.term
     world[2].step(Envelope(3, 2, ask))
@@ -164,7 +164,7 @@ def test_one_round_at_a_time_for_all_reads_that_wait():
     assert reads.want_round
 
 
-def test_reads_are_answered_in_words_when_the_leader_steps_down():
+def test_reads_are_refused_when_the_leader_steps_down():
     world = led()
     world.isolate(1)
     world.wait(LEASE_NS - 20 * MS)
@@ -192,7 +192,7 @@ def test_a_follower_reads_what_is_committed_without_waiting_for_a_heartbeat():
 
 
 @pytest.mark.parametrize("lost", [AskReadIndex, ReadIndex])
-def test_a_lost_question_or_answer_is_repeated(lost):
+def test_a_lost_read_index_request_or_reply_is_retried(lost):
     world = led()
     world[3].read(7)
     if lost is ReadIndex:
@@ -204,7 +204,7 @@ def test_a_lost_question_or_answer_is_repeated(lost):
     assert world[3].reads == [Read(7, 2)]
 
 
-def test_a_question_that_nobody_answers_ends():
+def test_an_unanswered_read_index_request_times_out():
     world = led()
     world.network.cut.add((3, 1))
     world[3].read(7)
@@ -218,7 +218,7 @@ def test_without_a_leader_a_read_is_refused_at_once():
     assert world[2].reads == [Read(7, None)]
 
 
-def test_who_asks_one_that_does_not_lead_is_told_so():
+def test_a_read_index_request_to_a_non_leader_is_refused():
     world = led()
     world[2].step(Envelope(3, 2, AskReadIndex(1, 5)))
     assert [packet.envelope.message for packet in world.network.flying(2, 3)] == [
@@ -226,8 +226,8 @@ def test_who_asks_one_that_does_not_lead_is_told_so():
     ]
 
 
-def test_a_question_from_before_a_restart_is_not_answered_after_it():
-    """The answer may be older than the read."""
+def test_a_reply_to_a_request_from_before_a_restart_is_ignored():
+    """The reply may predate the read."""
     world = led()
     world[3].read(7)
     world.deliver_all(3, 1)
@@ -257,7 +257,7 @@ def test_a_joining_member_knows_its_leader_and_forgets_it():
     assert world[4].core.deadline_ns is None
 
 
-def test_timeout_now_of_an_earlier_term_is_late():
+def test_timeout_now_of_an_earlier_term_is_ignored():
     world = led()
     world.elect(2)
     before = world[3].core.term

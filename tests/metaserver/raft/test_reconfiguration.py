@@ -1,4 +1,4 @@
-"""Configurations: how one follows another, and members that are not in the latest one."""
+"""Configurations: their transitions, and members that are not in the latest one."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -20,7 +20,7 @@ def plan(now, voters, learners=()):
     return plan_change(now, voters, learners, places([*voters, *learners]))
 
 
-# --- the next one
+# --- transitions
 
 
 def test_voters_change_by_way_of_a_joint_configuration():
@@ -32,7 +32,7 @@ def test_voters_change_by_way_of_a_joint_configuration():
     assert then.places == places((1, 4, 5))
 
 
-def test_learners_come_and_go_at_once():
+def test_learners_are_added_and_removed_in_one_step():
     now = founding((1,), (2, 3))
     then = plan(now, (1,), (3, 4))
     assert (then.voters_before, then.learners, then.removed) == ([], [3, 4], [2])
@@ -48,13 +48,13 @@ def test_a_learner_becomes_a_voter_and_a_voter_a_learner():
     assert (then.voters, then.learners, then.removed) == ([1, 2, 4], [3], [])
 
 
-def test_who_was_removed_before_stays_so():
+def test_removed_members_stay_removed():
     now = Configuration([1, 2, 3], [], [5], places((1, 2, 3, 5)), [7, 8])
     assert plan(now, (1, 2, 4)).removed == [7, 8, 5]
     assert after_joint(plan(now, (1, 2, 4))).removed == [7, 8, 5, 3]
 
 
-def test_new_places_of_the_same_members():
+def test_the_addresses_of_members_can_change():
     now = founding((1, 2, 3))
     moved = [place for place in places((1, 2))] + [now.places[2].__class__(3, "elsewhere", [])]
     then = plan_change(now, (1, 2, 3), (), moved)
@@ -79,7 +79,7 @@ def test_new_places_of_the_same_members():
         ((1,), range(10, 10 + MEMBERS_MAX), (1,), "are too many"),
     ],
 )
-def test_groups_that_must_not_be(voters, learners, where, words):
+def test_invalid_groups_are_refused(voters, learners, where, words):
     now = Configuration([1, 2, 3], [], [], places((1, 2, 3)), [9])
     with pytest.raises(TideError) as caught:
         plan_change(now, voters, list(learners), places(where))
@@ -101,12 +101,12 @@ def test_groups_that_must_not_be(voters, learners, where, words):
         (founding((1, 2, 3, 4, 5)), {1: 1, 2: 2, 3: 3, 4: 4, 5: 5}, 3),
     ],
 )
-def test_what_a_majority_has_reached(configuration, values, agreed):
+def test_the_index_that_a_majority_has_reached(configuration, values, agreed):
     membership = Membership(1, configuration, (), index=1)
     assert membership.agreed(values.__getitem__) == agreed
 
 
-def test_a_roll_back_ends_at_what_is_applied():
+def test_a_rollback_stops_at_the_committed_configuration():
     membership = Membership(1, founding((1, 2, 3)), (), index=4)
     membership.appended(6, joint((1, 4, 5), (1, 2, 3)))
     membership.appended(8, founding((1, 4, 5)))
@@ -118,7 +118,7 @@ def test_a_roll_back_ends_at_what_is_applied():
         membership.truncated_from(5)
 
 
-def test_nobody_is_removed_by_a_record_that_may_be_rolled_back():
+def test_no_member_is_removed_by_a_record_that_may_be_rolled_back():
     gone = Configuration([1], [], [], places((1,)), [2])
     membership = Membership(1, founding((1,), (2,)), (), index=4)
     membership.appended(5, gone)
@@ -127,10 +127,10 @@ def test_nobody_is_removed_by_a_record_that_may_be_rolled_back():
     assert membership.is_removed(2)
 
 
-# --- outside
+# --- members outside the configuration
 
 
-def test_who_leaves_is_told_that_it_is_over():
+def test_a_removed_member_is_notified():
     world = World().start()
     world.elect(1)
     world.run(200 * MS)
@@ -145,7 +145,7 @@ def test_who_leaves_is_told_that_it_is_over():
     assert world[1].core.deadline_ns is None
 
 
-def test_who_leaves_and_does_not_answer_is_given_up():
+def test_an_unresponsive_removed_member_is_abandoned():
     world = World().start()
     world.elect(1)
     world.run(200 * MS)
@@ -160,8 +160,8 @@ def test_who_leaves_and_does_not_answer_is_given_up():
     assert world[1].core.term == 1
 
 
-def test_who_has_the_only_long_log_stands_though_it_is_leaving():
-    """Thesis 4.2.2: the one that is to be alone never got the record that says so."""
+def test_a_leaving_member_with_the_only_complete_log_starts_an_election():
+    """Thesis 4.2.2: the only remaining voter has not received the configuration record."""
     world = World().start()
     world.elect(2)
     world.run(200 * MS)
@@ -183,7 +183,7 @@ def test_who_has_the_only_long_log_stands_though_it_is_leaving():
 
 
 def test_a_learner_votes_when_a_newer_configuration_needs_it():
-    """It may be a voter by now, and the record not have arrived; nobody else would ask it."""
+    """A vote request implies that the learner is a voter in a record that it has not received."""
     world = World((1, 2, 3), (4,)).start()
     world.elect(1)
     world.run(200 * MS)
@@ -194,7 +194,7 @@ def test_a_learner_votes_when_a_newer_configuration_needs_it():
     assert replies == [VoteReply(5, False, True)]
 
 
-def test_a_stranger_may_be_a_member_by_a_newer_configuration():
+def test_an_unknown_server_may_be_a_member_of_a_newer_configuration():
     world = World().start()
     world.elect(1)
     world.run(200 * MS)

@@ -21,7 +21,7 @@ def log_of(*terms, first=1):
 
 
 def spans(follower, log):
-    """(previous, count) of what goes out now."""
+    """The (previous, count) of each Append that is sent now."""
     found = follower.appends(9, log.last_index, 1)
     return [(append.previous_index, append.count) for append in found]
 
@@ -61,7 +61,7 @@ def test_one_append_at_a_time_until_the_logs_agree():
     assert spans(follower, log) == [(3, 1)]
 
 
-def test_then_none_waits_for_the_one_before():
+def test_appends_are_pipelined_once_the_logs_agree():
     log = log_of(1)
     follower = in_pipeline(log)
     for last in range(2, 6):
@@ -69,7 +69,7 @@ def test_then_none_waits_for_the_one_before():
         assert spans(follower, log) == [(last - 1, 1)]
 
 
-def test_a_pipeline_has_an_end():
+def test_the_pipeline_is_bounded():
     log = log_of(1)
     follower = in_pipeline(log)
     for _ in range(APPENDS_IN_FLIGHT_MAX):
@@ -88,8 +88,8 @@ def test_an_append_has_a_limit():
     assert spans(follower, log) == [(1, LOG_BATCH_MAX_ENTRIES), (1 + LOG_BATCH_MAX_ENTRIES, 3)]
 
 
-def test_a_probe_that_goes_in_pieces_is_not_sent_again():
-    """The sender may cut it by size: the first piece is answered before the others."""
+def test_a_split_probe_is_not_sent_again():
+    """The sender may split a probe by size; the first piece is answered before the others."""
     log = log_of(1, 1)
     follower = Follower(log, 0)
     more(log, 6)
@@ -100,21 +100,21 @@ def test_a_probe_that_goes_in_pieces_is_not_sent_again():
     assert spans(follower, log) == [(8, 1)]
 
 
-# --- going back
+# --- backtracking
 
 
 @pytest.mark.parametrize(
     ("ours", "hint", "tried"),
     [
-        # The follower's log is shorter: go where it ends.
+        # The follower's log is shorter: continue at its end.
         ((1, 1, 1, 5, 5), (2, 1), 2),
-        # It has records of a term that this one never had (figure 7, f): skip them all at once.
+        # The follower has a term that the leader never had (figure 7, f): skip all its records.
         ((1, 1, 1, 4, 4, 5, 5), (6, 3), 3),
-        # This one has a term that the follower never had: its hint is below that already.
+        # The leader has a term that the follower never had: the hint is already below that term.
         ((1, 1, 4, 4, 4, 4), (3, 2), 2),
     ],
 )
-def test_going_back_a_term_at_a_time(ours, hint, tried):
+def test_backtracking_skips_a_term_at_a_time(ours, hint, tried):
     log = log_of(*ours)
     follower = Follower(log, 0)
     more(log, 1)
@@ -134,15 +134,15 @@ def test_late_refusals_change_nothing():
     assert spans(follower, log) == [(5, 1)]
 
 
-def test_late_answers_do_not_take_anything_back():
+def test_late_replies_do_not_reduce_progress():
     log = log_of(1, 1, 1)
     follower = in_pipeline(log)
     assert not follower.append_answered(AppendReply(9, True, 1, 0, 0))
     assert follower.match_index == 3
 
 
-def test_a_follower_never_sends_its_leader_back_behind_what_is_committed():
-    """Up to there the logs agree, whatever the terms of later records look like."""
+def test_a_hint_is_never_below_the_commit_index():
+    """The logs agree up to the commit index, regardless of the terms of later records."""
     log = log_of(1, 2, 2, 5)
     log.commit(3)
     membership = Membership(2, founding((1, 2, 3)), (), index=1)
@@ -151,17 +151,17 @@ def test_a_follower_never_sends_its_leader_back_behind_what_is_committed():
     assert reply == AppendReply(9, False, 4, 3, 2)
 
 
-# --- what is not in the log any more
+# --- truncated records
 
 
-def test_who_needs_what_is_gone_needs_a_snapshot():
+def test_a_follower_that_needs_truncated_records_needs_a_snapshot():
     log = log_of(1, 1, 1, first=100)
     follower = Follower(log, 0)
     spans(follower, log)
     follower.append_answered(AppendReply(9, False, 102, 0, 0))
     assert spans(follower, log) == []
     assert follower.needs_snapshot
-    # One that has enough, perhaps of somebody else, is asked without being trusted.
+    # A follower with a long enough log, perhaps from another leader, is probed first.
     follower.heartbeat_answered(HeartbeatReply(9, 1, 200))
     assert spans(follower, log) == [(102, 0)]
     assert follower.needs_snapshot
@@ -188,7 +188,7 @@ def test_a_pipeline_that_the_log_has_left_behind_needs_a_snapshot():
 
 @pytest.mark.parametrize("lost", [Append, AppendReply])
 @pytest.mark.parametrize("how_many", [1, 3])
-def test_what_is_lost_is_sent_again_within_two_heartbeats(lost, how_many):
+def test_lost_appends_are_resent_within_two_heartbeats(lost, how_many):
     world = led()
     for _ in range(how_many):
         world[1].propose(b"x")
@@ -204,8 +204,8 @@ def test_what_is_lost_is_sent_again_within_two_heartbeats(lost, how_many):
     assert world[3].running.commit_index == last
 
 
-def test_a_late_append_takes_nothing_back():
-    """The network may deliver it after its successors, which were answered already."""
+def test_a_late_append_removes_no_records():
+    """The network may deliver an Append after its successors have been acknowledged."""
     world = led()
     world[1].propose(b"early")
     early = world.network.flying(1, 3)[0].envelope
@@ -216,7 +216,7 @@ def test_a_late_append_takes_nothing_back():
     assert world[3].disk.last_index == last
 
 
-def test_answers_that_wait_for_one_sync_are_one():
+def test_replies_that_wait_for_the_same_sync_are_merged():
     world = led()
     world[3].held = True
     for body in (b"a", b"b", b"c"):
@@ -228,7 +228,7 @@ def test_answers_that_wait_for_one_sync_are_one():
     assert [reply.index for reply in replies] == [5]
 
 
-def test_promises_in_an_old_term_are_not_made_any_more():
+def test_pending_acknowledgements_of_an_old_term_are_dropped():
     world = led()
     world[3].held = True
     world[1].propose(b"a")

@@ -1,6 +1,6 @@
-"""The scripts in tests/scripts/raft bring about the traces that stand in them.
+"""The scripts in tests/scripts/raft reproduce the traces that they contain.
 
-``REWRITE_SCRIPTS=1 pytest tests/metaserver/raft/test_scripts.py`` writes the traces anew, to be
+``REWRITE_SCRIPTS=1 pytest tests/metaserver/raft/test_scripts.py`` regenerates the traces, to be
 reviewed as a diff. See script.py for the language.
 """
 

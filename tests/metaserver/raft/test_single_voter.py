@@ -34,7 +34,7 @@ def terms_of(*terms):
 
 
 def work(member):
-    """Perform all duties; every Ready there was."""
+    """Perform all duties, and return every Ready."""
     done = []
     while ready := member.ready():
         done.append(ready)
@@ -42,7 +42,7 @@ def work(member):
     return done
 
 
-def test_it_leads_as_soon_as_its_vote_is_on_the_disk():
+def test_a_single_voter_leads_once_its_vote_is_stored():
     member = Member(begin(hard_state=HardState(3, 7)))
     assert member.role is Role.CANDIDATE
     ready = member.ready()
@@ -52,7 +52,7 @@ def test_it_leads_as_soon_as_its_vote_is_on_the_disk():
     assert member.deadline_ns is None
 
 
-def test_it_logs_its_founding_once():
+def test_the_founding_configuration_is_logged_once():
     member = Member(begin())
     records = [record for ready in work(member) for record in ready.records]
     assert [(record.index, record.kind) for record in records] == [
@@ -71,14 +71,14 @@ def test_it_logs_its_founding_once():
 
 
 @pytest.mark.parametrize(("logged", "kinds"), [(True, [0]), (False, [0, 1])])
-def test_a_directory_of_before_groups_were_logged(logged, kinds):
-    """Something was applied, but no configuration among it."""
+def test_a_directory_without_a_logged_configuration(logged, kinds):
+    """The state has applied records, but no configuration record."""
     old = begin(terms=terms_of(1, 2), applied_index=2, hard_state=HardState(2, 7), logged=logged)
     records = [record for ready in work(Member(old)) for record in ready.records]
     assert [record.kind for record in records] == [[Kind.NOOP, Kind.MEMBERS][at] for at in kinds]
 
 
-def test_what_the_log_holds_is_committed_when_it_leads():
+def test_the_existing_log_is_committed_on_election():
     member = Member(begin(terms=terms_of(1, 1, 1), applied_index=1, hard_state=HardState(1, 7)))
     assert [ready.committed_index for ready in work(member)] == [1, 4]
 
@@ -94,7 +94,7 @@ def test_a_proposal_is_committed_with_its_own_ready():
     assert member.lease_until_ns > 1 << 62
 
 
-def test_what_found_no_space_never_was_there():
+def test_records_that_do_not_fit_are_discarded():
     member = Member(begin())
     work(member)
     member.propose([b"a", b"b"], 10)
@@ -129,7 +129,7 @@ def test_a_vote_that_found_no_space_is_not_counted():
     assert member.role is Role.LEADER
 
 
-def test_at_the_last_term_it_stands_no_more():
+def test_no_election_starts_at_the_maximum_term():
     member = Member(begin(hard_state=HardState(TERM_MAX, 7)))
     assert member.ready() is None
     member.tick(member.deadline_ns)
@@ -143,8 +143,9 @@ def test_at_the_last_term_it_stands_no_more():
         [Configuration([7], [7, 8, 9], [], [], []), Configuration([7], [], [], [], [])],
     ],
 )
-def test_who_may_not_be_alone_waits_for_others(configurations):
-    """The last one may be rolled back, and somebody hold a lease by the one before."""
+def test_an_uncommitted_single_voter_configuration_waits_for_a_timeout(configurations):
+    """The latest configuration may be rolled back, and a leader of the previous one may hold a
+    lease."""
     first, *rest = configurations
     member = Member(
         begin(
@@ -159,8 +160,8 @@ def test_who_may_not_be_alone_waits_for_others(configurations):
     assert member.deadline_ns == 5 + TIMING.election_min_ns
 
 
-def test_its_learners_get_only_what_is_on_its_disk():
-    """Else it could not forget what found no room."""
+def test_learners_get_only_records_that_are_on_the_leaders_disk():
+    """Otherwise the leader could not discard records that do not fit on its disk."""
     world = World((1,)).start()
     world.add(2).start()
     world[1].change((1,), (2,))
@@ -177,7 +178,7 @@ def test_its_learners_get_only_what_is_on_its_disk():
     assert (world[1].core.term, world[2].core.term) == (1, 1)
 
 
-def test_a_learner_that_found_no_space_was_never_added():
+def test_adding_a_learner_on_a_full_disk_is_rolled_back():
     world = World((1,)).start()
     world.add(2).start()
     world[1].disk.full = True
@@ -192,8 +193,8 @@ def test_a_learner_that_found_no_space_was_never_added():
     assert world[2].applied_index == world[1].applied_index
 
 
-def test_growing_that_found_no_space_ends_the_term():
-    """The others may have got the record that makes them voters."""
+def test_adding_voters_on_a_full_disk_ends_the_term():
+    """The other members may have received the record that makes them voters."""
     world = World((1,)).start()
     for server in (2, 3):
         world.add(server).start()

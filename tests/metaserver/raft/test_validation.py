@@ -1,4 +1,4 @@
-"""Messages that no member in its right mind sends: refused in words, and nothing changes."""
+"""Messages that no correct member sends are refused with a reason, and change nothing."""
 
 import pytest
 from tidefs.fs.codec import pack
@@ -138,8 +138,8 @@ def test_a_second_leader_of_a_term_is_refused_by_its_followers():
         AskReadIndex(1, 99),
     ],
 )
-def test_from_strangers_and_late_it_does_no_harm(message):
-    """Who is not in the configuration here may be in a newer one."""
+def test_late_messages_and_those_of_non_members_are_harmless(message):
+    """A sender that is not in this configuration may be in a newer one."""
     world = World().start()
     world.elect(1)
     world.run(210 * MS)

@@ -1,4 +1,4 @@
-"""What members say and store, in words short enough for the traces of scripts."""
+"""Compact formatting of messages and records, for the traces of scripts."""
 
 from collections.abc import Callable, Iterable, Sequence
 
@@ -33,12 +33,12 @@ def configuration(found: Configuration, name: Name) -> str:
 
 
 def names(servers: Iterable[int], name: Name) -> str:
-    """With blanks between them."""
+    """Format a list of servers, separated by spaces."""
     return " ".join(name(server) for server in servers)
 
 
 def record(found: Record, name: Name) -> str:
-    """Index, term, and what is in it: ``4/2 x``."""
+    """Format a record as index, term and content: ``4/2 x``."""
     if found.kind is Kind.NOOP:
         body = "noop"
     elif found.kind is Kind.MEMBERS:
@@ -49,12 +49,12 @@ def record(found: Record, name: Name) -> str:
 
 
 def records(found: Sequence[Record], name: Name) -> str:
-    """All of them, or that there is none."""
+    """Format a list of records, which may be empty."""
     return ", ".join(record(each, name) for each in found) or "nothing"
 
 
 def envelope(sent: Envelope, name: Name) -> str:
-    """From whom, to whom, what; the term stands last."""
+    """Format a message as sender, receiver and content, with the term last."""
     message = sent.message
     return f"{name(sent.sender)} -> {name(sent.receiver)} {_message(sent, name)} ({message.term})"
 
