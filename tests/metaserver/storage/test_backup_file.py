@@ -1,4 +1,4 @@
-"""No damage to a backup goes unnoticed."""
+"""Any damage to a backup file is detected."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError

@@ -16,14 +16,14 @@ from ..live import eventually
 EVERY = 60
 
 
-async def test_members_make_theirs_in_turn(tmp_path, nursery):
+async def test_members_stagger_their_checkpoints(tmp_path, nursery):
     group = await LiveGroup(tmp_path, nursery, 3, checkpoint_entries=EVERY).start()
     client = await group.client()
     for number in range(3 * EVERY):
         await client.create(f"f{number}")
 
     def indexes(member):
-        """Of checkpoints, and of what was added to them."""
+        """The log indexes of the checkpoints and their increments."""
         disk = member.disk
         directories = disk.names("checkpoints") if disk.exists("checkpoints") else []
         names = [
@@ -41,7 +41,7 @@ async def test_members_make_theirs_in_turn(tmp_path, nursery):
             assert (index - place * EVERY // 3) % EVERY < EVERY // 3, (place, index)
 
 
-async def test_an_old_one_is_not_found_while_it_is_being_removed(monkeypatch):
+async def test_an_old_checkpoint_is_not_found_while_it_is_being_removed(monkeypatch):
     disk = FakeDisk()
     checkpoints, seen = Checkpoints(disk, "cluster"), []
     remove = disk.remove_large
@@ -57,11 +57,11 @@ async def test_an_old_one_is_not_found_while_it_is_being_removed(monkeypatch):
     assert len(disk.names("checkpoints")) == 2
 
 
-async def test_there_may_be_none_to_make_space_of():
+async def test_freeing_space_works_without_any_checkpoint():
     assert await Checkpoints(FakeDisk(), "cluster").drop_spare() == 0
 
 
-async def test_a_digest_gives_way_to_the_event_loop(tmp_path, monkeypatch):
+async def test_a_digest_yields_to_the_event_loop(tmp_path, monkeypatch):
     turns = []
     monkeypatch.setattr(store_lmdb, "_nothing", lambda: turns.append(trio.lowlevel.current_task()))
     monkeypatch.setattr(kv_lmdb, "PAIRS_AT_ONCE", 10)

@@ -1,4 +1,4 @@
-"""Data directories are formatted once, on purpose, and a server starts only on a formatted one."""
+"""A data directory is formatted once, explicitly, and a server starts only on a formatted one."""
 
 import pytest
 from tidefs.fs.errors import Code, TideError
@@ -28,7 +28,7 @@ async def refused(coroutine, code=Code.FOREIGN_FOLDER):
     return caught.value.detail
 
 
-async def test_a_founder_knows_the_founders():
+async def test_a_founder_stores_the_founding_configuration():
     disk = FakeDisk()
     assert await format_directory(disk, OURS, "data", FOUNDERS)
     configuration = await open_directory(disk.crash(), OURS, "data", OWN)
@@ -38,14 +38,14 @@ async def test_a_founder_knows_the_founders():
     assert not configuration.learners
 
 
-async def test_one_that_joins_belongs_to_no_group():
+async def test_a_joining_member_belongs_to_no_group():
     disk = FakeDisk()
     assert await format_directory(disk, OURS, "data", None)
     configuration = await open_directory(disk.crash(), OURS, "data", OWN)
     assert configuration.voters == configuration.places == []
 
 
-async def test_a_directory_from_before_there_were_groups_is_a_group_of_one():
+async def test_a_directory_without_a_list_of_founders_is_a_group_of_one():
     disk = with_identity(OLD)
     configuration = await open_directory(disk, OURS, "data", OWN)
     assert configuration.voters == [1]
@@ -55,7 +55,7 @@ async def test_a_directory_from_before_there_were_groups_is_a_group_of_one():
     assert "as a group of one" in await refused(format_directory(disk, OURS, "data", None))
 
 
-async def test_the_same_again_is_nothing_to_do():
+async def test_formatting_is_idempotent():
     disk = FakeDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     moved = [ServerAddress(place.server, "new", ["tcp:new:1"]) for place in reversed(FOUNDERS)]
@@ -65,7 +65,7 @@ async def test_the_same_again_is_nothing_to_do():
     assert not await format_directory(joining, OURS, "data", None)
 
 
-async def test_something_else_is_refused_and_says_what_it_is():
+async def test_a_conflicting_format_is_refused_with_the_existing_one():
     disk = FakeDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     words = await refused(format_directory(disk, OURS, "data", FOUNDERS[:1]))
@@ -79,7 +79,7 @@ async def test_something_else_is_refused_and_says_what_it_is():
     assert expected in await refused(format_directory(disk, other, "data", None))
 
 
-async def test_other_things_are_left_alone():
+async def test_foreign_files_are_refused_and_left_untouched():
     disk = FakeDisk()
     disk.open("thesis.tex", create=True)
     assert "thesis.tex" in await refused(format_directory(disk, OURS, "data", FOUNDERS))
@@ -87,15 +87,15 @@ async def test_other_things_are_left_alone():
     assert disk.names("") == ["thesis.tex"]
 
 
-async def test_nobody_starts_on_a_directory_that_is_not_formatted():
+async def test_an_unformatted_directory_is_refused():
     words = await refused(open_directory(FakeDisk(), OURS, "data", OWN))
     assert "data is not formatted" in words
     assert "tidefs metaserver --format" in words
     assert "tidefs cluster replace" in words
 
 
-async def test_a_crash_on_the_way_leaves_it_not_formatted():
-    """At every sync: what was formatted is whole, what was not can be formatted again."""
+async def test_a_crash_during_formatting_leaves_the_directory_unformatted():
+    """Crash at every sync: the directory is either complete or can be formatted again."""
     for survived in range(10):
         disk = FakeDisk()
         left = [survived]
@@ -120,7 +120,7 @@ async def test_a_crash_on_the_way_leaves_it_not_formatted():
     raise AssertionError("it syncs for ever")
 
 
-async def test_a_hard_state_that_is_gone_is_not_made_up():
+async def test_a_missing_hard_state_is_refused():
     disk = FakeDisk()
     await format_directory(disk, OURS, "data", FOUNDERS)
     disk.remove("hard_state")
@@ -129,7 +129,7 @@ async def test_a_hard_state_that_is_gone_is_not_made_up():
 
 
 @pytest.mark.parametrize("founders", ["7", '[{ server = "x", host = "", addresses = [] }]', "[[]]"])
-async def test_a_damaged_list_is_refused(founders):
+async def test_a_damaged_list_of_founders_is_refused(founders):
     disk = with_identity(OLD + f"founders = {founders}\n")
     words = await refused(open_directory(disk, OURS, "data", OWN), Code.CORRUPT)
     assert "data/identity: the list of founders" in words

@@ -1,6 +1,7 @@
-"""A sync fails, the process ends and is started again, and then the machine loses power.
+"""A sync fails, the process restarts, and then the machine loses power.
 
-In between the page cache shows what was written, and every later sync succeeds without writing it.
+Until the power failure, the page cache returns the data, and later syncs succeed without writing
+it.
 """
 
 import pytest
@@ -25,7 +26,7 @@ async def open_log(disk: CrashDisk) -> Log:
 
 
 async def fails(disk: CrashDisk, work, *paths: str) -> None:
-    """``work`` meets a sync that fails, and ends the process."""
+    """Run ``work`` with a failing sync, then kill the process."""
     disk.failing.update(paths)
     with pytest.raises(TideError) as caught:
         await work
@@ -40,7 +41,7 @@ def log_paths(disk: CrashDisk) -> list[str]:
 
 @pytest.mark.parametrize("synced", [0, 1, 5, 18])
 @pytest.mark.parametrize("seed", range(5))
-async def test_records_that_were_read_after_a_start_survive_the_machine(synced, seed):
+async def test_records_read_after_a_restart_survive_a_power_failure(synced, seed):
     disk = CrashDisk(Dice(seed))
     log = await open_log(disk)
     if synced:
@@ -62,7 +63,7 @@ async def test_records_that_were_read_after_a_start_survive_the_machine(synced, 
 
 
 @pytest.mark.parametrize("stored", range(4))
-async def test_a_vote_that_was_read_after_a_start_survives_the_machine(stored):
+async def test_a_vote_read_after_a_restart_survives_a_power_failure(stored):
     disk = CrashDisk(Dice(stored))
     file = await HardStateFile.open(disk)
     for term in range(1, stored + 1):

@@ -38,11 +38,11 @@ def newest_of(before: list[bytes], after: list[bytes]) -> int:
     return at
 
 
-async def test_a_new_one_knows_nothing():
+async def test_a_new_hard_state_has_no_term_and_no_vote():
     assert await load(FakeDisk()) == HardState(0, 0)
 
 
-async def test_what_was_stored_survives_a_crash():
+async def test_a_stored_state_survives_a_crash():
     disk = await stored(*(HardState(term, 1 << 62) for term in range(1, 6)))
     assert await load(disk.crash()) == HardState(5, 1 << 62)
     file = await HardStateFile.open(disk)
@@ -61,8 +61,8 @@ async def test_one_store_is_one_sync_and_needs_no_space():
 
 
 @pytest.mark.parametrize("before", [(), (HardState(1, 1),), (HardState(1, 1), HardState(2, 3))])
-async def test_a_crash_in_the_middle_of_a_write_leaves_the_old_one_or_the_new_one(before):
-    """At every byte: what had arrived, and behind it what was there."""
+async def test_a_torn_write_leaves_the_old_state_or_the_new(before):
+    """Tear the write at every byte: a prefix is new, and the rest is old."""
     old_disk, new = await stored(*before), HardState(9, 7)
     new_disk = await stored(*before, new)
     old, after = slots(old_disk), slots(new_disk)
@@ -79,8 +79,8 @@ async def test_a_crash_in_the_middle_of_a_write_leaves_the_old_one_or_the_new_on
 
 
 @pytest.mark.parametrize("bit", range(0, SLOT_BYTES * 8, 5))
-async def test_a_newer_slot_that_has_rotted_is_refused(bit):
-    """It was promised to others: with the older one this server could vote a second time."""
+async def test_a_corrupt_newer_slot_is_refused(bit):
+    """Other members rely on the newer slot; with the older one, this server could vote twice."""
     disk = await stored(HardState(3, 9), HardState(4, 2))
     before = slots(await stored(HardState(3, 9)))
     at = newest_of(before, slots(disk))
@@ -99,7 +99,7 @@ async def test_a_slot_that_reads_as_zeros_is_refused(lost):
         await load(disk)
 
 
-async def test_slots_of_two_moments_are_refused():
+async def test_slots_of_different_generations_are_refused():
     """One page of the file is that of an old copy."""
     disk = await stored(*(HardState(term, 1) for term in range(1, 8)))
     old = slots(await stored(*(HardState(term, 1) for term in range(1, 4))))
@@ -118,7 +118,7 @@ async def test_a_short_file_is_refused(length):
         await load(disk)
 
 
-# --- the format before there were groups ---------------------------------------------------------
+# --- the legacy single-slot format -------------------------------------------------------------
 
 
 def old_file(term: int, vote: int) -> bytes:
@@ -153,11 +153,11 @@ async def test_a_damaged_old_file_is_refused(at):
     assert caught.value.code is Code.CORRUPT
 
 
-# --- a full disk on which each write needs room --------------------------------------------------
+# --- a full disk on which each write needs space -----------------------------------------------
 
 
 class CopyOnWriteDisk(FakeDisk):
-    """As btrfs and ZFS: while it is ``full``, no file can be written to, wherever."""
+    """Like btrfs and ZFS: while the disk is ``full``, even overwrites fail."""
 
     full = False
 
@@ -190,11 +190,11 @@ async def test_a_member_that_cannot_store_its_vote_waits_for_space(nursery, auto
 
 
 async def forget(disk: FakeDisk) -> None:
-    """It is put back as it was at the very start."""
+    """Reset the hard state to its initial value."""
     disk.files[PATH].data[:] = (await stored()).files[PATH].data
 
 
-async def test_alone_in_its_group_a_member_goes_on_behind_its_log(nursery, caplog):
+async def test_a_single_member_recovers_its_term_from_the_log(nursery, caplog):
     disk = FakeDisk()
     for _ in range(3):
         async with trio.open_nursery() as life:

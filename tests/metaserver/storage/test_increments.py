@@ -1,4 +1,4 @@
-"""Changes that were added to a checkpoint: they save replaying the log, and never cost anything."""
+"""Checkpoint increments shorten the log replay, and never endanger the state."""
 
 import logging
 
@@ -16,13 +16,13 @@ from .test_recovery import CLUSTER, BootDisk, Server, in_memory, stop_all  # noq
 
 
 async def advanced(server: Server) -> None:
-    """Let it make what is due."""
+    """Write an increment if possible, otherwise a full checkpoint."""
     if not await server.upkeep._add_changes():
         await server.upkeep.make_checkpoint()
 
 
 async def with_changes(nursery, server: Server) -> Server:
-    """One with a checkpoint, two additions to it, and something behind them."""
+    """A server with a checkpoint, two increments, and further log entries."""
     await server.start(nursery)
     await server.fill("a", 30)
     await advanced(server)
@@ -37,7 +37,7 @@ async def with_changes(nursery, server: Server) -> Server:
 
 
 def parts(disk) -> list[str]:
-    """The checkpoints, and what was added to them."""
+    """The files of the checkpoints and their increments."""
     return [
         f"{directory}/{name}"
         for directory in disk.names("checkpoints")
@@ -46,7 +46,7 @@ def parts(disk) -> list[str]:
     ]
 
 
-async def test_what_was_added_is_not_replayed(nursery):
+async def test_entries_in_an_increment_are_not_replayed(nursery):
     server = await with_changes(nursery, in_memory(FakeDisk()))
     assert len(parts(server.disk)) == 3
     again = await in_memory(server.disk.crash()).start(nursery)
@@ -56,7 +56,7 @@ async def test_what_was_added_is_not_replayed(nursery):
     assert server.upkeep.checkpoint_index == server.state.totals.applied_index - 5
 
 
-async def test_a_machine_that_restarts_goes_on_adding(nursery):
+async def test_increments_continue_after_a_reboot(nursery):
     server = await with_changes(nursery, in_memory(FakeDisk()))
     again = await in_memory(server.disk.crash()).start(nursery)
     await again.fill("e", 10)
@@ -67,7 +67,7 @@ async def test_a_machine_that_restarts_goes_on_adding(nursery):
     assert last.contents() == again.contents()
 
 
-async def test_on_a_real_disk(nursery, tmp_path, monkeypatch):
+async def test_increments_on_a_real_disk(nursery, tmp_path, monkeypatch):
     monkeypatch.setattr(kv_lmdb, "BYTES_FOR_A_KEY", 1)  # the state is tiny
     disk = BootDisk(str(tmp_path))
     server = await with_changes(nursery, Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)))
@@ -81,7 +81,7 @@ async def test_on_a_real_disk(nursery, tmp_path, monkeypatch):
     assert again.contents() == expected
 
 
-async def test_after_a_kill_it_is_not_known_what_has_changed(nursery, tmp_path, monkeypatch):
+async def test_no_increment_is_written_after_a_kill(nursery, tmp_path, monkeypatch):
     monkeypatch.setattr(kv_lmdb, "BYTES_FOR_A_KEY", 1)
     disk = BootDisk(str(tmp_path))
     server = await with_changes(nursery, Server(disk, LmdbStores(disk, str(tmp_path), CLUSTER)))
@@ -92,7 +92,7 @@ async def test_after_a_kill_it_is_not_known_what_has_changed(nursery, tmp_path, 
 
 
 @pytest.mark.parametrize("which", [1, 2])
-async def test_damage_costs_only_time(nursery, which, caplog):
+async def test_a_damaged_increment_only_lengthens_the_replay(nursery, which, caplog):
     server = await with_changes(nursery, in_memory(FakeDisk()))
     damaged = parts(server.disk)[which - 1]  # "changes-" sorts before "state"
     size = len(server.disk.files[f"checkpoints/{damaged}"].data)
@@ -107,7 +107,7 @@ async def test_damage_costs_only_time(nursery, which, caplog):
         assert again.replayed > 5
 
 
-async def test_a_crash_while_changes_are_added(nursery):
+async def test_a_crash_during_an_increment_loses_nothing(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
@@ -121,7 +121,7 @@ async def test_a_crash_while_changes_are_added(nursery):
         assert again.contents() == server.contents()
 
 
-async def test_changes_that_find_no_space_are_not_added(nursery, monkeypatch):
+async def test_an_increment_is_not_written_without_space(nursery, monkeypatch):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 30)
     await advanced(server)
@@ -141,7 +141,7 @@ async def test_changes_that_find_no_space_are_not_added(nursery, monkeypatch):
     assert again.contents() == server.contents()
 
 
-async def test_others_work_meanwhile(nursery):
+async def test_mutations_continue_while_an_increment_is_written(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 300)
     await advanced(server)
@@ -156,7 +156,7 @@ async def test_others_work_meanwhile(nursery):
 
 
 async def test_the_whole_state_is_copied_when_the_log_is_long(nursery, monkeypatch):
-    """So what checkpoints cost in all grows with the changes, and not with what is stored."""
+    """The total cost of checkpoints thus grows with the changes, not with the size of the state."""
     disk = FakeDisk()
     server = await Server(disk, MemoryStores(disk), every=100).start(nursery)
     copies, copy_to = [], server.driver.store.copy_to

@@ -23,13 +23,13 @@ from ..drivers import SEGMENT_BYTES, FakeClock, start_one
 from ..stepped_disk import SteppedDisk, died
 
 OLD_APPLIED, OLD_LAST = 50, 300
-"""Of the member: state and log."""
+"""The member's applied index and last log index."""
 FOUNDERS = configuration_of([ServerAddress(server, "", []) for server in (1, 2, 3)])
 
 
 @cache
 def entries(last: int, forked_from: int) -> list[Record]:
-    """Of term 1, and from ``forked_from`` on of term 2, where they say something else."""
+    """Records of term 1, and from ``forked_from`` on of term 2, with different contents."""
     records = []
     for index in range(1, last + 1):
         term = 1 if index < forked_from else 2
@@ -53,12 +53,12 @@ def state_at(records: list[Record], last: int) -> State:
 
 @cache
 def digest_at(last: int) -> int:
-    """Of what the log of the leader leads to."""
+    """The digest of the state after the leader's log up to ``last``."""
     return state_at(entries(last, OLD_APPLIED + 1), last).digest()
 
 
 async def make_member(disk: SteppedDisk) -> None:
-    """A checkpoint, a long log behind it, all of term 1."""
+    """Create a member with a checkpoint and a long log after it, all of term 1."""
     records = entries(OLD_LAST, OLD_LAST + 1)
     log = await Log.open(disk, "cluster", segment_bytes=SEGMENT_BYTES)
     await log.append(records)
@@ -71,7 +71,7 @@ async def make_member(disk: SteppedDisk) -> None:
 
 
 async def receive(disk: SteppedDisk, index: int, term: int) -> None:
-    """What the snapshot's receiver leaves: the whole file."""
+    """Store a complete snapshot file, as the receiver does."""
     disk.make_directory("incoming")
     await disk.sync_directory("")
     store = MemoryStore(disk, state_at(entries(index, OLD_APPLIED + 1), index).tables.kv)
@@ -100,7 +100,7 @@ async def install(disk: SteppedDisk, stores, index: int, term: int) -> None:
 
 
 async def check(disk: SteppedDisk, stores, index: int, *, finished: bool) -> None:
-    """All of the old log, or the snapshot and nothing else."""
+    """Check that recovery finds either the whole old log or only the snapshot."""
     recovered = await recover(disk, stores, "cluster", segment_bytes=SEGMENT_BYTES)
     log, applied_index = recovered.oplog, recovered.state.totals.applied_index
     if applied_index == index:
@@ -127,11 +127,11 @@ CASES = [(400, 2), (120, 2)]
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("crash", [True, False])
 @pytest.mark.parametrize("kept", [True, False])
-def test_at_every_step(case, crash, kept):
+def test_installation_is_atomic_at_every_step(case, crash, kept):
     index, term = case
 
     async def attempt(die_at: int) -> bool:
-        """Whether it was done before that step."""
+        """Return whether the installation finished before step ``die_at``."""
         disk, keep = SteppedDisk(), Kept()
 
         def stores():

@@ -30,7 +30,7 @@ STEPS = st.lists(
 
 @settings(max_examples=deep(20), deadline=None)
 @given(steps=STEPS)
-def test_it_does_what_its_twin_does(tmp_path_factory, steps):
+def test_lmdb_behaves_like_the_memory_store(tmp_path_factory, steps):
     kv = LmdbKeyValue(str(tmp_path_factory.mktemp("kv")))
     twin = MemoryKeyValue()
     try:
@@ -51,7 +51,7 @@ def test_it_does_what_its_twin_does(tmp_path_factory, steps):
         kv.close()
 
 
-def test_what_was_committed_is_there_again(tmp_path):
+def test_committed_data_survives_reopening(tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     kv.put(b"kept", b"1")
     kv.commit()
@@ -62,7 +62,7 @@ def test_what_was_committed_is_there_again(tmp_path):
     again.close()
 
 
-def test_an_abandoned_scan_is_in_nobody_s_way(tmp_path):
+def test_an_abandoned_scan_blocks_nothing(tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     for number in range(10):
         kv.put(b"k%d" % number, b"")
@@ -108,7 +108,7 @@ def test_a_commit_that_fails_loses_nothing(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("key", [b"a", b"b", b"c"])
-def test_a_deletion_that_fails_is_done_in_a_new_transaction(tmp_path, key):
+def test_a_failed_deletion_is_retried_in_a_new_transaction(tmp_path, key):
     kv = LmdbKeyValue(str(tmp_path))
     kv.put(b"a", b"first")
     kv.commit()
@@ -141,8 +141,8 @@ def test_a_file_that_is_not_a_database_is_refused(tmp_path):
 
 
 @pytest.mark.parametrize("patched", [True, False])
-def test_a_copy_is_made_while_it_is_written_to(tmp_path, monkeypatch, patched):
-    """By an LMDB with py-lmdb's patch, or without."""
+def test_a_copy_is_consistent_during_writes(tmp_path, monkeypatch, patched):
+    """Tested with and without py-lmdb's patch to LMDB."""
     if patched and not kv_lmdb.COPIES_TRANSACTIONS:
         pytest.skip("this build has no patch")
     monkeypatch.setattr(kv_lmdb, "COPIES_TRANSACTIONS", patched)
@@ -171,7 +171,7 @@ def test_a_copy_is_made_while_it_is_written_to(tmp_path, monkeypatch, patched):
     again.close()
 
 
-def test_a_copy_that_finds_no_space_says_so(tmp_path):
+def test_a_copy_to_a_full_disk_raises_no_space(tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     with open("/dev/full", "wb") as file, pytest.raises(TideError) as caught:
         kv.begin_copy().write_to(file.fileno())
@@ -179,7 +179,7 @@ def test_a_copy_that_finds_no_space_says_so(tmp_path):
     kv.close()
 
 
-def test_it_takes_the_address_space_that_there_is(tmp_path, monkeypatch):
+def test_the_map_size_adapts_to_the_available_address_space(tmp_path, monkeypatch):
     real, there_is = lmdb.open, 1 << 36
 
     def scarce(directory, *, map_size, **options):
@@ -197,7 +197,7 @@ def test_it_takes_the_address_space_that_there_is(tmp_path, monkeypatch):
     assert caught.value.code is Code.NOT_SUPPORTED
 
 
-def test_its_files_are_of_one_format_whatever_the_environment_says(tmp_path):
+def test_the_file_format_does_not_depend_on_the_environment(tmp_path):
     code = (
         "import sys; from tidefs.metaserver.storage.kv_lmdb import LmdbKeyValue;"
         " LmdbKeyValue(sys.argv[1])"

@@ -32,7 +32,7 @@ async def test_an_empty_directory_gives_an_empty_log():
     assert (log.first_index, log.last_index, log.last_term) == (1, 0, 0)
 
 
-async def test_what_was_appended_is_read_again_also_after_a_crash():
+async def test_appended_records_are_read_back_even_after_a_crash():
     disk = FakeDisk()
     log = await open_log(disk)
     wanted = records(1, 5) + records(6, 200, term=2)
@@ -45,7 +45,7 @@ async def test_what_was_appended_is_read_again_also_after_a_crash():
     assert (again.last_term, again.terms.at(5), again.terms.at(6)) == (2, 1, 2)
 
 
-async def test_a_read_gives_as_much_as_fits():
+async def test_a_read_respects_its_size_limit():
     log = await open_log(FakeDisk())
     await log.append(records(1, 20))
     found = await log.read(3, 20, bytes_max=500)
@@ -71,7 +71,7 @@ async def test_a_record_may_be_larger_than_a_segment():
 
 
 @pytest.mark.parametrize("index", [1, 2, 30, 31, 60, 100])
-async def test_a_suffix_is_dropped_for_good(index):
+async def test_a_suffix_is_truncated_durably(index):
     disk = FakeDisk()
     log = await open_log(disk)
     kept = records(1, 100)[: index - 1]
@@ -87,8 +87,8 @@ async def test_a_suffix_is_dropped_for_good(index):
     assert again.last_term == 4
 
 
-async def test_a_shorter_record_in_the_place_of_a_dropped_one_uncovers_nothing():
-    """Behind the new record stood the dropped one's neighbour: it must not come back."""
+async def test_replacing_a_dropped_record_does_not_revive_its_successors():
+    """The successor of the dropped record follows the new record on disk, and must not reappear."""
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append(records(1, 10))
@@ -112,7 +112,7 @@ async def test_a_prefix_is_dropped_in_whole_segments():
     assert log.last_index == 200
 
 
-async def test_an_empty_segment_goes_on_where_the_log_was():
+async def test_an_empty_segment_preserves_the_next_index():
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append(records(1, 40))
@@ -142,7 +142,7 @@ async def test_a_log_of_another_cluster_is_refused():
     assert caught.value.code is Code.FOREIGN_FOLDER
 
 
-async def test_a_newer_format_is_refused_with_what_to_do():
+async def test_a_newer_format_is_refused_with_a_remedy():
     disk = FakeDisk()
     await open_log(disk)
     (name,) = disk.names("log")
@@ -152,7 +152,7 @@ async def test_a_newer_format_is_refused_with_what_to_do():
 
 
 @pytest.mark.parametrize("steps", range(12))
-async def test_preparing_a_segment_beside_a_batch_that_needs_one_spoils_nothing(steps):
+async def test_segment_preparation_is_safe_during_an_append_that_needs_a_segment(steps):
     disk = FakeDisk()
     log = await open_log(disk)
 

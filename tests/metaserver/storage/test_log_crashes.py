@@ -1,6 +1,7 @@
-"""The log is cut, at either end or as a whole; the power fails, or the process dies, at every step.
+"""The log is truncated or reset, with a power failure or a kill at every step.
 
-Records that are cut off were promised once, so recovery must never take half of it for damage.
+The truncated records were acknowledged, so recovery must not mistake a partial truncation for
+damage.
 """
 
 import pytest
@@ -32,7 +33,7 @@ async def read_all(log: Log) -> list[Record]:
 
 
 def at_every_step(work, check, *, crash: bool) -> None:
-    """``check(log, done)`` is given what is recovered after ``work(log)`` was stopped."""
+    """Interrupt ``work(log)`` at each step, and pass the recovered log to ``check``."""
 
     async def attempt(die_at: int) -> bool:
         disk = SteppedDisk()
@@ -51,7 +52,7 @@ def at_every_step(work, check, *, crash: bool) -> None:
         log = await open_log(disk)
         found = await read_all(log)
         await check(log, found, done)
-        # It goes on.
+        # The log remains usable.
         more = records(log.last_index + 1, 50, 9)
         await log.append(more)
         log.close()
@@ -85,7 +86,7 @@ def test_a_suffix_is_dropped_whole_or_not_at_all(index, crash):
 
 @pytest.mark.parametrize("crash", [True, False])
 @pytest.mark.parametrize("index", [15, 33, 60])
-def test_what_takes_the_place_of_a_suffix_never_mixes_with_it(index, crash):
+def test_new_records_never_mix_with_the_suffix_that_they_replace(index, crash):
     new = records(index, 20, 2)
 
     async def work(log):
@@ -107,7 +108,7 @@ def test_what_takes_the_place_of_a_suffix_never_mixes_with_it(index, crash):
 
 
 @pytest.mark.parametrize("crash", [True, False])
-def test_a_prefix_goes_segment_by_segment(crash):
+def test_a_prefix_is_removed_segment_by_segment(crash):
     async def work(log):
         await log.truncate_prefix(100)
 
@@ -122,8 +123,8 @@ def test_a_prefix_goes_segment_by_segment(crash):
 
 
 @pytest.mark.parametrize("crash", [True, False])
-def test_a_log_that_begins_anew_is_the_old_ones_beginning_until_then(crash):
-    """The snapshot says that it has to be done again."""
+def test_an_interrupted_reset_leaves_a_prefix_of_the_old_log(crash):
+    """If the reset is interrupted, the snapshot causes it to be repeated."""
 
     async def work(log):
         await log.reset(200, 5)

@@ -1,4 +1,4 @@
-"""The log on a disk that fills up: refused as a whole, and as good as new when there is room."""
+"""The log on a full disk: a batch fails as a whole, and appends resume once there is space."""
 
 import os
 import subprocess
@@ -32,7 +32,7 @@ async def test_a_batch_that_does_not_fit_leaves_nothing_behind():
     assert caught.value.code is Code.NO_SPACE
     assert log.last_index == 5
     assert (await open_log(disk.crash())).last_index == 5
-    await log.append(batch(6, 3))  # what still fits
+    await log.append(batch(6, 3))  # a batch that still fits
     disk.capacity_bytes *= 10
     await log.append(batch(9, 100))
     assert (await open_log(disk.crash())).last_index == 108
@@ -50,7 +50,7 @@ async def test_the_prepared_segment_is_used_when_the_disk_is_full():
 
 
 async def test_a_suffix_that_cannot_be_dropped_stays_whole():
-    """It is replaced by a copy, which needs room; in place, a crash could leave half of it."""
+    """Truncation copies the segment, which needs space; in place, it would not be crash-safe."""
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append(batch(1, 20))
@@ -67,7 +67,7 @@ async def test_a_suffix_that_cannot_be_dropped_stays_whole():
 
 
 async def fill(log: Log) -> int:
-    """Append until there is no room; the index that found none."""
+    """Append until the disk is full; return the first index that did not fit."""
     index = 1
     while True:
         try:
@@ -81,7 +81,7 @@ async def fill(log: Log) -> int:
 
 @contextmanager
 def small_disk(directory, size: str):
-    """A file system of its own, mounted for a while."""
+    """Mount a small tmpfs for the duration of the block."""
     directory.mkdir()
     found = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)], check=False
@@ -96,7 +96,7 @@ def small_disk(directory, size: str):
 
 @pytest.mark.parametrize("free_bytes", [MIB // 2, MIB + MIB // 8])
 async def test_no_segment_is_allocated_from_the_reserve(tmp_path, free_bytes):
-    """Without it no file could be deleted any more. The log takes only what it writes."""
+    """The reserve is needed to delete files. The log uses only the space that it writes."""
     with small_disk(tmp_path / "disk", "8m") as directory:
         disk = RealDisk(str(directory))
         with closing(await Log.open(disk, "cluster", segment_bytes=MIB)) as log:

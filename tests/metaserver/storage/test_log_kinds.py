@@ -36,7 +36,7 @@ async def read_all(log: Log) -> list[Record]:
     return found
 
 
-async def test_kinds_are_kept():
+async def test_record_kinds_are_preserved():
     disk = FakeDisk()
     log = await open_log(disk)
     wanted = [Record(1, 1, b"", Kind.NOOP), members(2, 1), entry(3), Record(2, 4, b"", Kind.NOOP)]
@@ -45,7 +45,7 @@ async def test_kinds_are_kept():
     assert await read_all(await open_log(disk.crash())) == wanted
 
 
-async def test_configurations_are_those_of_the_records_that_are_there():
+async def test_configurations_track_the_records_in_the_log():
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append([members(1, 1), *(entry(index) for index in range(2, 50)), members(50, 1, 2)])
@@ -81,7 +81,7 @@ async def test_the_term_before_the_log_is_known_also_after_a_restart():
     ]
 
 
-async def test_a_log_that_begins_anew_behind_a_snapshot():
+async def test_a_reset_log_starts_after_the_snapshot():
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append([entry(index) for index in range(1, 100)])
@@ -95,7 +95,7 @@ async def test_a_log_that_begins_anew_behind_a_snapshot():
     assert (again.last_index, again.last_term) == (502, 9)
 
 
-# --- what is settled is looked at only when it is read --------------------------------------------
+# --- settled segments are verified only when they are read -------------------------------------
 
 
 async def long_log(disk: FakeDisk) -> Log:
@@ -163,7 +163,7 @@ async def test_damage_in_a_settled_segment_is_found_when_it_is_read():
     assert await log.read(300, 310)
 
 
-async def test_settled_segments_are_cut_off_like_others():
+async def test_settled_segments_are_truncated_like_others():
     disk = FakeDisk()
     await long_log(disk)
     log = await open_log(disk.crash(), settled_index=390, applied_index=390)
@@ -175,7 +175,7 @@ async def test_settled_segments_are_cut_off_like_others():
     assert len(await read_all(log)) == 4
 
 
-async def test_who_reads_while_the_log_is_cut_gets_nothing_or_what_was_there():
+async def test_a_read_during_a_reset_returns_old_records_or_none():
     disk = FakeDisk()
     log = await long_log(disk)
     old = await read_all(log)
@@ -196,7 +196,7 @@ async def test_who_reads_while_the_log_is_cut_gets_nothing_or_what_was_there():
 
 
 def old_segment(first_index: int, last_index: int, term: int) -> bytes:
-    """As a program wrote it that knew neither kinds nor the term before."""
+    """A segment of format 1, which has neither record kinds nor the preceding term."""
     head = struct.pack("<8sI4x32sQ", b"TIDELOG\n", 1, b"cluster", first_index)
     salt = checksum(head)
     data = head + salt.to_bytes(8, "little")
@@ -233,7 +233,7 @@ async def test_the_older_format_is_read_and_never_written_to():
     assert (await read_all(again))[9:] == more
 
 
-async def test_an_older_log_that_was_cut_off_does_not_guess_the_term_before_it():
+async def test_a_truncated_older_log_does_not_guess_the_preceding_term():
     log = await open_log(old_disk((31, 40, 4)))
     assert (log.first_index, log.last_index) == (32, 40)
     assert (log.terms.at(31), log.terms.at(30)) == (4, None)
@@ -247,7 +247,7 @@ async def test_an_empty_last_segment_of_the_older_format_is_replaced():
     assert (again.last_index, again.last_term) == (6, 2)
 
 
-async def test_a_file_that_is_being_read_is_closed_when_that_is_done():
+async def test_a_segment_is_closed_only_after_its_reads_finish():
     disk = FakeDisk()
     log = await long_log(disk)
     reading, go_on = trio.Event(), trio.Event()

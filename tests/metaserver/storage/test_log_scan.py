@@ -1,4 +1,4 @@
-"""A damaged log: a torn tail is cut, damage to acknowledged records is refused."""
+"""A damaged log: a torn tail is truncated, and damage to acknowledged records is refused."""
 
 import logging
 
@@ -28,7 +28,7 @@ async def open_log(disk: FakeDisk, **options) -> Log:
 
 
 async def log_of(count: int) -> FakeDisk:
-    """Records one after the other, each synced before the next."""
+    """A disk with ``count`` records, each synced before the next."""
     disk = FakeDisk()
     log = await open_log(disk)
     for index in range(1, count + 1):
@@ -41,7 +41,7 @@ def start_of(index: int) -> int:
 
 
 @pytest.mark.parametrize("kept_bytes", range(RECORD_BYTES))
-async def test_a_torn_tail_is_cut_at_every_offset(kept_bytes, caplog):
+async def test_a_torn_tail_is_truncated_at_every_offset(kept_bytes, caplog):
     disk = await log_of(3)
     data = disk.files[FIRST_PATH].data
     torn = start_of(3) + kept_bytes
@@ -56,7 +56,7 @@ async def test_a_torn_tail_is_cut_at_every_offset(kept_bytes, caplog):
 
 
 @pytest.mark.parametrize("kept_bytes", [0, 1, 20, RECORD_BYTES - 1])
-async def test_a_file_that_ends_in_the_middle_of_a_record_is_cut_too(kept_bytes):
+async def test_a_file_that_ends_within_a_record_is_truncated(kept_bytes):
     disk = await log_of(3)
     del disk.files[FIRST_PATH].data[start_of(3) + kept_bytes :]
     log = await open_log(disk)
@@ -85,7 +85,7 @@ async def test_a_synced_record_that_reads_as_zeros_is_refused():
         await open_log(disk)
 
 
-async def test_a_batch_of_which_only_the_end_reached_the_disk_is_cut():
+async def test_a_batch_of_which_only_the_end_reached_the_disk_is_discarded():
     """Records 2 to 4 were written together: none was acknowledged, whatever is left of them."""
     disk = FakeDisk()
     log = await open_log(disk)
@@ -99,7 +99,7 @@ async def test_a_batch_of_which_only_the_end_reached_the_disk_is_cut():
     assert (await open_log(disk.crash())).last_index == 2, "records 3 and 4 must not come back"
 
 
-async def test_what_the_state_has_applied_was_acknowledged():
+async def test_damage_to_an_applied_record_is_refused():
     disk = await log_of(3)
     disk.files[FIRST_PATH].data[start_of(3) + 60] ^= 1
     with pytest.raises(TideError, match="the state has applied the log up to 3"):
@@ -137,7 +137,7 @@ async def test_a_damaged_segment_header_is_refused(at):
 
 
 async def test_a_copy_of_a_log_inside_a_record_is_not_mistaken_for_records():
-    """Somebody stores a file of a log in the file system; then that entry is torn."""
+    """A user stores a log segment in the file system, and that entry is then torn."""
     inside = b"".join(pack_record(record(9), 8, 12345, 500))
     disk = FakeDisk()
     log = await open_log(disk)
@@ -148,7 +148,7 @@ async def test_a_copy_of_a_log_inside_a_record_is_not_mistaken_for_records():
     assert (await open_log(disk)).last_index == 1
 
 
-async def test_bytes_that_change_on_the_disk_later_are_refused_at_reading():
+async def test_later_corruption_is_detected_on_read():
     disk = FakeDisk()
     log = await open_log(disk)
     await log.append([record(1), record(2)])

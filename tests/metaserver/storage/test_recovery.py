@@ -29,7 +29,7 @@ from ..live import until
 
 CLUSTER = "cluster"
 BEGINNING = 3
-"""Records of every new log: the leader's first, its group, the cluster's id."""
+"""The records of every new log: the leader's no-op, the configuration, and the cluster id."""
 
 
 class BootDisk(RealDisk):
@@ -75,7 +75,7 @@ class Server:
             await self.driver.run()
 
     def stop(self):
-        """Give the working copy back: the next process, or the next life, opens it."""
+        """Close the working copy, so that the next driver can open it."""
         if self in self.started:
             self.started.remove(self)
             self._scope.cancel()
@@ -90,7 +90,7 @@ class Server:
             await self.driver.perform(MakeDirectory(1, f"{prefix}{number}".encode(), 0o755, 0, 0))
 
     def contents(self):
-        """All but the totals: each start adds a record of its own to the log."""
+        """The state without the totals, because each start appends a record to the log."""
         return [pair for pair in self.state.tables.kv.scan(b"") if pair[0] != keys.TOTALS]
 
     def names(self):
@@ -115,7 +115,7 @@ def in_memory(disk: FakeDisk) -> Server:
     return Server(disk, MemoryStores(disk))
 
 
-# --- in memory: every crash takes the working copy ---------------------------------------------
+# --- in memory: every crash loses the working copy ---------------------------------------------
 
 
 async def test_everything_is_replayed_from_the_log(nursery):
@@ -126,7 +126,7 @@ async def test_everything_is_replayed_from_the_log(nursery):
     assert again.contents() == server.contents()
 
 
-async def test_a_checkpoint_and_the_log_behind_it(nursery):
+async def test_recovery_uses_a_checkpoint_and_the_log_after_it(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
@@ -149,7 +149,7 @@ async def test_a_crash_in_the_middle_of_a_checkpoint_changes_nothing(nursery):
         assert again.contents() == server.contents()
 
 
-async def test_two_checkpoints_are_kept_and_the_log_from_the_older_on(nursery):
+async def test_two_checkpoints_and_the_log_since_the_older_are_retained(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     indexes = []
     for prefix in "abcd":
@@ -161,7 +161,7 @@ async def test_two_checkpoints_are_kept_and_the_log_from_the_older_on(nursery):
     assert 1 < server.recovered.oplog.first_index <= indexes[-2] + 1
 
 
-async def test_the_log_is_held_for_who_gets_a_snapshot_but_not_for_ever(nursery):
+async def test_the_log_is_retained_for_a_snapshot_receiver_for_a_limited_time(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     server.upkeep._every_entries = 100
     held_from = 40
@@ -195,7 +195,7 @@ async def test_a_damaged_checkpoint_falls_back_to_the_older_one(nursery, file, c
     assert again.contents() == server.contents()
 
 
-async def test_without_a_good_checkpoint_a_log_that_was_cut_off_is_refused(nursery):
+async def test_a_truncated_log_without_a_good_checkpoint_is_refused(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     for prefix in "abcd":
         await server.fill(prefix, 100)
@@ -234,7 +234,7 @@ async def test_a_checkpoint_that_finds_no_space_leaves_everything_as_it_was(nurs
 
 
 async def crowded(nursery) -> Server:
-    """A server with two checkpoints, and room for no third one beside them."""
+    """A server with two checkpoints, and no space for a third."""
     server = await in_memory(FakeDisk()).start(nursery)
     for prefix in "ab":
         await server.fill(prefix, 300)
@@ -246,7 +246,7 @@ async def crowded(nursery) -> Server:
     return server
 
 
-async def test_without_space_for_a_third_checkpoint_the_older_one_makes_space(nursery):
+async def test_the_older_checkpoint_is_removed_if_a_third_does_not_fit(nursery):
     server = await crowded(nursery)
     disk = server.disk
     _older, newer = disk.names("checkpoints")
@@ -272,7 +272,7 @@ async def test_of_two_checkpoints_the_good_one_stays(nursery, caplog, monkeypatc
     older, newer = disk.names("checkpoints")
 
     def drop_cached(file):
-        """The device has something else than memory."""
+        """Simulate data on the device that differs from the page cache."""
         if file._node is disk.files.get(f"checkpoints/{newer}/state"):
             file._node.data[30] ^= 1
 
@@ -300,7 +300,7 @@ async def test_a_checkpoint_that_does_not_fit_is_not_begun(nursery):
     assert again.contents() == server.contents()
 
 
-async def test_what_is_kept_twice_makes_space_before_changes_are_refused(nursery):
+async def test_redundant_data_is_removed_before_mutations_are_refused(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     server.upkeep._every_entries = 1_000_000
     for prefix in "ab":
@@ -323,7 +323,7 @@ async def test_what_is_kept_twice_makes_space_before_changes_are_refused(nursery
     assert again.contents() == server.contents()
 
 
-async def test_a_checkpoint_stands_for_the_log_when_changes_are_refused(nursery):
+async def test_a_checkpoint_replaces_the_log_when_the_disk_is_nearly_full(nursery):
     server = await in_memory(FakeDisk()).start(nursery)
     for _ in range(4):
         for number in range(60):
@@ -347,7 +347,7 @@ async def test_a_checkpoint_is_made_when_the_log_is_long_enough(nursery):
     assert server.upkeep.checkpoint_index > server.state.totals.applied_index - 50
 
 
-# --- LMDB: the working copy is believed while the machine has not been restarted -----------------
+# --- LMDB: the working copy is valid until the machine reboots ---------------------------------
 
 
 async def test_the_working_copy_survives_the_process(nursery, tmp_path):
@@ -372,7 +372,7 @@ async def test_after_a_restart_of_the_machine_the_log_is_replayed(nursery, tmp_p
     assert again.contents() == digest
 
 
-async def test_after_a_restart_of_the_machine_the_checkpoint_is_taken(nursery, tmp_path):
+async def test_after_a_restart_of_the_machine_the_checkpoint_is_used(nursery, tmp_path):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
@@ -380,7 +380,7 @@ async def test_after_a_restart_of_the_machine_the_checkpoint_is_taken(nursery, t
     server.driver.commit()
     digest = server.contents()
     server.stop()
-    # The working copy is what a crash of the machine may have left: anything.
+    # After a crash of the machine, the working copy can contain anything.
     database = tmp_path / "working" / "database" / "data.mdb"
     database.write_bytes(bytes(database.stat().st_size))
     again = await on_disk(tmp_path, boot="second").start(nursery)
@@ -388,7 +388,7 @@ async def test_after_a_restart_of_the_machine_the_checkpoint_is_taken(nursery, t
     assert again.contents() == digest
 
 
-async def test_a_checkpoint_is_made_while_the_server_works(nursery, tmp_path):
+async def test_a_checkpoint_is_written_while_the_server_runs(nursery, tmp_path):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 200)
     async with trio.open_nursery() as both:
@@ -401,7 +401,7 @@ async def test_a_checkpoint_is_made_while_the_server_works(nursery, tmp_path):
     assert 0 < again.replayed <= 200
 
 
-async def test_a_working_copy_that_cannot_be_opened_is_made_anew(nursery, tmp_path, caplog):
+async def test_a_working_copy_that_cannot_be_opened_is_rebuilt(nursery, tmp_path, caplog):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     server.driver.commit()
@@ -421,14 +421,14 @@ async def test_a_working_copy_ahead_of_the_log_is_refused(nursery, tmp_path):
         path.unlink()
     with pytest.raises(TideError, match="missing from the log"):
         await on_disk(tmp_path).start(nursery)
-    for _ in range(2):  # nor when it is started again
+    for _ in range(2):  # a second start is refused too
         with pytest.raises(TideError, match="the state has applied the log up to") as caught:
             await on_disk(tmp_path).start(nursery)
         assert caught.value.code is Code.CORRUPT
 
 
 class FailingDisk:
-    """An LMDB environment whose disk could not write a page some time ago, as the sync tells."""
+    """An LMDB environment whose sync reports an earlier write-back failure."""
 
     def __init__(self, env):
         self._env = env
@@ -441,7 +441,7 @@ class FailingDisk:
         raise lmdb.DiskError("mdb_env_sync: Input/output error")
 
 
-async def test_a_working_copy_that_the_disk_has_not_taken_is_not_believed(nursery, tmp_path):
+async def test_a_working_copy_with_a_failed_sync_is_not_reused(nursery, tmp_path):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     await server.upkeep.make_checkpoint()
@@ -465,7 +465,7 @@ async def test_a_working_copy_that_the_disk_has_not_taken_is_not_believed(nurser
 
 
 async def test_a_process_that_dies_while_it_reads_all_of_the_working_copy(nursery, tmp_path):
-    """Of SIGBUS, for one: then the next one must not read it again."""
+    """The cause may be SIGBUS, so the next process must not read the working copy again."""
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     server.driver.commit()
@@ -485,7 +485,7 @@ async def test_a_process_that_dies_while_it_reads_all_of_the_working_copy(nurser
     assert again.replayed == 0, "it went well"
 
 
-async def test_a_process_that_dies_at_its_start_is_not_followed_by_others(tmp_path, nursery):
+async def test_the_working_copy_is_not_reused_after_a_crash_during_start_up(tmp_path, nursery):
     server = await on_disk(tmp_path).start(nursery)
     await server.fill("a", 30)
     server.driver.commit()

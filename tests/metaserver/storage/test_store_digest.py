@@ -1,4 +1,4 @@
-"""The digest of a whole state: the same for both kinds of store, and while one is closed."""
+"""The digest of a whole state: equal for both kinds of store, and safe during a close."""
 
 import trio
 from tidefs.fs.messages.meta import MakeDirectory
@@ -30,7 +30,7 @@ async def test_both_stores_agree_with_the_state(cluster, tmp_path):
     store.close()
 
 
-async def test_it_is_of_what_was_committed(cluster, tmp_path):
+async def test_the_digest_covers_only_committed_data(cluster, tmp_path):
     kv = LmdbKeyValue(str(tmp_path))
     store = LmdbStore(str(tmp_path), kv)
     state = filled(kv, cluster)
@@ -44,7 +44,7 @@ async def test_it_is_of_what_was_committed(cluster, tmp_path):
     store.close()
 
 
-async def test_a_store_is_not_closed_under_who_reads_it(cluster, tmp_path, monkeypatch):
+async def test_a_store_is_not_closed_during_a_digest(cluster, tmp_path, monkeypatch):
     kv = LmdbKeyValue(str(tmp_path))
     store = LmdbStore(str(tmp_path), kv)
     filled(kv, cluster)

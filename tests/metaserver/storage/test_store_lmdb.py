@@ -1,4 +1,4 @@
-"""The working copy on LMDB is replaced: by whatever version of lmdb, and on a disk that is full."""
+"""Replacing the LMDB working copy, with any version of lmdb and on a full disk."""
 
 import os
 import shutil
@@ -14,7 +14,9 @@ def stores(tmp_path):
     return LmdbStores(RealDisk(str(tmp_path)), str(tmp_path), "cluster")
 
 
-async def test_each_new_one_is_opened_by_a_path_of_its_own_while_the_others_go_on(stores, tmp_path):
+async def test_each_new_working_copy_has_its_own_path_and_earlier_ones_stay_usable(
+    stores, tmp_path
+):
     first = await stores.open_empty()
     first.kv.put(b"key", b"value")
     first.commit()
@@ -36,7 +38,7 @@ async def test_each_new_one_is_opened_by_a_path_of_its_own_while_the_others_go_o
     assert sorted(os.listdir(tmp_path)) == ["copy", "working"]
 
 
-async def test_the_old_one_makes_space_and_what_did_not_fit_is_removed(
+async def test_the_old_working_copy_frees_space_and_a_partial_copy_is_removed(
     stores, tmp_path, monkeypatch
 ):
     store = await stores.open_empty()
