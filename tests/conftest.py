@@ -1,4 +1,4 @@
-"""Real clusters and real mounts for tests: always taken down, also after a run that was killed."""
+"""Fixtures for real clusters and mounts, which are cleaned up even after a killed run."""
 
 import contextlib
 import fcntl
@@ -28,13 +28,13 @@ from trio._core import _run as trio_loop
 
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 BUSY = 3
-"""So many times longer than on a quiet machine a test may take before it is said to hang."""
+"""The factor by which test timeouts are extended, to allow for a busy machine."""
 ANSWER_S = 5
 COMMAND_TIMEOUT_S = 100
 UMOUNT_TIMEOUT_S = 20
 
-# A quick run tries the same each time, and a deeper one something else. How long an example takes
-# says how busy the machine is, and nothing about what is tested.
+# A quick run uses the same examples each time; a deeper run uses random ones. Deadlines are
+# disabled, because the duration of an example reflects only the machine's load.
 IS_QUICK = DEPTH == 1
 settings.register_profile(
     "tidefs",
@@ -47,10 +47,10 @@ settings.load_profile("tidefs")
 
 
 class Stage:
-    """A directory for clusters and mounts, which leaves nothing behind.
+    """A directory for clusters and mounts, with guaranteed cleanup.
 
-    A file in a fixed place names the directory for as long as it is in use; it is locked by the
-    process that uses it. Whoever finds one that is not locked cleans up after a killed run.
+    While the directory is in use, a record file in ``RECORDS`` names it and is locked by the owning
+    process. An unlocked record belongs to a killed run, and the next run cleans up its directory.
     """
 
     RECORDS = Path(tempfile.gettempdir()) / f"tidefs-tests-{os.getuid()}"
@@ -72,7 +72,7 @@ class Stage:
 
     @classmethod
     def clear_abandoned(cls):
-        """Clean up after runs that did not."""
+        """Clean up after killed runs."""
         for path in list(cls.RECORDS.glob("*")):
             with contextlib.suppress(FileNotFoundError), path.open() as record:
                 try:
@@ -80,13 +80,13 @@ class Stage:
                     directory = Path(json.load(record))
                 except (BlockingIOError, ValueError):
                     continue
-                if os.fstat(record.fileno()).st_nlink:  # else its user has just cleaned up
+                if os.fstat(record.fileno()).st_nlink:  # otherwise its owner has just cleaned up
                     clear(directory)
                     path.unlink()
 
 
 def clear(directory):
-    """End every mount and every server below a directory, by force where asking does not help."""
+    """Stop every mount and server below a directory, by force if necessary."""
     directory = directory.resolve()
     for point, _ in fuse_mounts(directory):
         asking = subprocess.Popen(
@@ -95,20 +95,20 @@ def clear(directory):
         try:
             asking.wait(UMOUNT_TIMEOUT_S)
         except subprocess.TimeoutExpired:
-            cut_off(directory)  # before it is killed: it may wait for the mount, deaf to signals
+            cut_off(directory)  # abort first: the process may be in an uninterruptible wait
             asking.kill()
             asking.wait()
     for point in cut_off(directory):
         subprocess.run(["umount", "-l", point], capture_output=True, check=False)
     for pid in clients(directory):
         with contextlib.suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)  # it would wait for servers that are gone
+            os.kill(pid, signal.SIGKILL)  # it would wait for stopped servers
     for path in directory.glob("**/cluster.toml"):
         call("down", path.parent, "--force", check=False)
 
 
 def clients(directory):
-    """The processes of mounts below a directory, also of those that are unmounted by now."""
+    """The client processes of mounts below a directory, including already unmounted ones."""
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         with contextlib.suppress(OSError):
             words = path.read_bytes().decode(errors="replace").split("\0")
@@ -119,8 +119,8 @@ def clients(directory):
 
 
 def call(*arguments, check=True, release=None):
-    """Run ``tidefs``; with ``check`` it must succeed. ``release`` is a directory with another
-    one."""
+    """Run ``tidefs``; with ``check`` it must succeed. ``release`` is the directory of another
+    release to run."""
     done = subprocess.run(
         [*TIDEFS, *map(str, arguments)],
         env=None if release is None else {**os.environ, "PYTHONPATH": str(release)},
@@ -136,9 +136,9 @@ def call(*arguments, check=True, release=None):
 
 
 class LiveCluster:
-    """A cluster of processes in a directory (it may not have been made yet).
+    """A cluster of processes in a directory, which may not exist yet.
 
-    ``release`` is whose commands are used: a directory as for ``call``.
+    ``release`` selects the release whose commands are used, as for ``call``.
     """
 
     def __init__(self, directory, release=None):
@@ -175,7 +175,7 @@ class LiveCluster:
         return self.call("down", self.directory, *options)
 
     def mount(self, name="mnt", *options):
-        """``tidefs mount`` on a directory beside it, made when it is missing."""
+        """``tidefs mount`` on a sibling of the cluster directory, which is created if missing."""
         point = self.directory.parent / name
         with contextlib.suppress(FileExistsError):
             point.mkdir()
@@ -187,8 +187,8 @@ class LiveCluster:
         return self.call("umount", point)
 
     def status(self):
-        """What ``tidefs status --json`` prints. This release is asked without starting a process,
-        which takes 0.4 s of processor time."""
+        """The output of ``tidefs status --json``. For the current release it is computed in this
+        process, because starting a process takes 0.4 s of CPU time."""
         if self.release is not None:
             return json.loads(self.call("status", self.directory, "--json", check=False).stdout)
         with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
@@ -218,8 +218,7 @@ class LiveCluster:
 
 @pytest.fixture(autouse=True)
 def _same_order(request):
-    """Trio draws the order in which tasks take their steps. From the same seed it is the same one,
-    as long as time is virtual."""
+    """Seed trio's random scheduler. In virtual time, the same seed gives the same task order."""
     if IS_QUICK:
         trio_loop._r.seed(request.node.nodeid)
 
@@ -235,7 +234,7 @@ def _own_caches(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def _same_logging():
-    """A command that runs in this process sets up its logging, which later tests must not get."""
+    """Restore the logging configuration, which a command run in this process changes."""
     root = logging.getLogger()
     handlers, level = list(root.handlers), root.level
     yield
@@ -250,8 +249,8 @@ def _clean_machine():
 
 @pytest.fixture(scope="session", autouse=True)
 def _no_mounts_of_killed_runs():
-    """What was served by a test process that was killed is of no use to anybody. But other workers
-    may have killed who served theirs, and look at what is left: so only the first one cleans up."""
+    """Remove the dead mounts of killed test runs. Only the first worker does so, because tests in
+    other workers may kill a client deliberately and then examine its mount."""
     with (Path(tempfile.gettempdir()) / f"tidefs-tests-{os.getuid()}.lock").open("w") as using:
         with contextlib.suppress(BlockingIOError):
             fcntl.flock(using, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -261,9 +260,9 @@ def _no_mounts_of_killed_runs():
 
 
 def take_dead_mounts_away():
-    """Those in the directory for temporary files."""
+    """Unmount the disconnected FUSE mounts in the temporary directory."""
     for point, _ in fuse_mounts(Path(tempfile.gettempdir()).resolve()):
-        # Asked from another process, in case that one who serves it hangs.
+        # Probe from another process, in case the mount's client hangs.
         asked = subprocess.run(
             ["timeout", "-s", "KILL", str(ANSWER_S), "stat", "-f", point],
             capture_output=True,
@@ -276,7 +275,7 @@ def take_dead_mounts_away():
 
 @pytest.fixture
 def stage(tmp_path, _clean_machine):
-    """A temporary directory below which clusters and mounts may be left: they are taken down."""
+    """A temporary directory whose clusters and mounts are stopped after the test."""
     stage = Stage(tmp_path)
     yield stage.directory
     stage.close()
@@ -301,7 +300,7 @@ def make_cluster(stage):
 
 @pytest.fixture
 def embedded(stage):
-    """A LiveCluster that its first mount makes."""
+    """A LiveCluster that is created by its first mount."""
     return LiveCluster(stage / "tide")
 
 
@@ -315,8 +314,8 @@ WATCH = pytest.StashKey[Watch]()
 
 
 def pytest_configure(config):
-    """Watch over the tests: the limit of pytest-timeout ends nobody who waits in the kernel."""
-    # Whom a shell starts in the background ignores this, and with him all whom he starts.
+    """Start the watchdog: pytest-timeout cannot interrupt a thread that blocks in the kernel."""
+    # A background job of a shell ignores SIGINT, and its children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     config.stash[WATCH] = Watch()
 
@@ -353,20 +352,23 @@ def pytest_runtest_protocol(item):
 
 
 def pytest_enter_pdb(config):
-    """Somebody looks at it, as long as that takes."""
+    """Suspend the watchdog while the debugger is active."""
     config.stash[WATCH].is_over()
 
 
 def shares_with_its_module(item):
-    """Whether a test uses what stands while its module runs: then one worker does all of these."""
+    """Whether a test uses a module-scoped fixture; one worker runs all such tests of a module."""
     fixtures = item._fixtureinfo.name2fixturedefs.values()
     return any(one.scope == "module" for found in fixtures for one in found)
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by the marker `full`
 def pytest_collection_modifyitems(config, items):
-    """What is slow comes first, so that no worker is left alone with it at the end; and more cases
-    may take longer. Where the kernel has no FUSE, mount tests cannot be; but CI must have it."""
+    """Order and mark the tests.
+
+    Slow tests run first, so that no worker finishes long after the others. Timeouts grow with
+    DEPTH. Mount tests are skipped if the kernel has no FUSE, except in CI, which must provide it.
+    """
     slow = {item.path for item in items if item.get_closest_marker("slow")}
     items.sort(key=lambda item: item.path not in slow)
     for item in items:

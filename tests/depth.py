@@ -1,4 +1,4 @@
-"""How much of what is endless is tried: ``make test DEPTH=10`` tries ten times as many cases."""
+"""The depth of randomised tests: ``make test DEPTH=10`` runs ten times as many cases."""
 
 import os
 
@@ -6,5 +6,5 @@ DEPTH = float(os.environ.get("DEPTH", "1"))
 
 
 def deep(count: int) -> int:
-    """So many random cases, where ``count`` is what a quick run has time for."""
+    """Scale ``count``, the number of random cases in a quick run, by DEPTH."""
     return max(1, round(count * DEPTH))

@@ -1,6 +1,6 @@
-"""Several machines on this one: network namespaces on a bridge, made by the test itself.
+"""Simulated machines: network namespaces on a bridge, created by the test.
 
-Nothing outside of them is reached, and they are reached by nothing. This needs root and iproute2.
+The namespaces are isolated from all other networks. This needs root and iproute2.
 """
 
 import os
@@ -14,23 +14,23 @@ def run(*command: str | Path) -> None:
 
 
 class Net:
-    """Namespaces on one bridge, named by the part they play."""
+    """Namespaces on one bridge, named by their role."""
 
     def __init__(self, parts: list[str]) -> None:
         self._prefix = f"tidefs-{os.getpid()}"
         self._numbers = {part: number for number, part in enumerate(parts, 1)}
 
     def address(self, part: str) -> str:
-        """Its IP address; only known inside of the namespaces."""
+        """The IP address of a machine; valid only inside the namespaces."""
         return f"10.77.0.{self._numbers[part]}"
 
     def inside(self, part: str, *command: str | Path) -> list[str]:
-        """The command line that runs ``command`` there (its mounts are seen by everybody)."""
+        """The command line that runs ``command`` on a machine. Its mounts are globally visible."""
         namespace = f"/run/netns/{self._prefix}-{part}"
         return ["nsenter", f"--net={namespace}", *map(str, command)]
 
     def pids(self, part: str) -> list[int]:
-        """The processes that run there."""
+        """The processes that run on a machine."""
         listed = subprocess.check_output(["ip", "netns", "pids", f"{self._prefix}-{part}"])
         return [int(pid) for pid in listed.split()]
 
@@ -60,11 +60,11 @@ class Net:
             subprocess.run(["ip", "netns", "delete", f"{self._prefix}-{part}"], check=False)
 
     def cut(self, one: str, other: str) -> None:
-        """Neither hears the other any more; connections stay open and silent."""
+        """Drop all packets between two machines; their connections stay open."""
         for here, there in ((one, other), (other, one)):
             run(*self.inside(here, "ip", "route", "add", "blackhole", self.address(there)))
 
     def heal(self, one: str, other: str) -> None:
-        """As before."""
+        """Restore the link between two machines."""
         for here, there in ((one, other), (other, one)):
             run(*self.inside(here, "ip", "route", "delete", "blackhole", self.address(there)))

@@ -1,9 +1,9 @@
-"""Time that stands still while this process does.
+"""A clock that pauses while this process is not scheduled.
 
-A busy machine may give a process no processor for seconds. To servers and clients that live in one
-test that looks as if all the others were silent: leases end, leaders are replaced, calls time out.
-So trio and the product are both given a time that goes on by a few milliseconds only, however long
-the process stood still. It is right for as long as the process runs, or waits.
+A busy machine can starve a process for seconds. Servers and clients that run in one test process
+would see that as silence from their peers: leases expire, leaders are replaced, and calls time out.
+Trio and the product therefore share a clock that advances by only a few milliseconds across such a
+stall. The clock is accurate while the process runs or sleeps.
 """
 
 import threading
@@ -12,9 +12,9 @@ import time
 import trio
 
 NAP_S = 0.005
-"""The longest sleep of the event loop: what passes beyond it is not waiting, but standing still."""
+"""The longest sleep of the event loop. Any longer gap is a stall."""
 STEP_MAX_NS = 6 * 10**6
-"""The most that passes from one look at the time to the next."""
+"""The maximum advance between two readings of the clock."""
 
 
 class _Time:
@@ -34,7 +34,7 @@ _TIME = _Time()
 
 
 class PatientClock:
-    """The clock port of the product, where ``run`` runs it."""
+    """The product's clock port, for code that runs under ``run``."""
 
     def monotonic_ns(self):
         return _TIME.now_ns()
@@ -58,5 +58,5 @@ class _LoopClock(trio.abc.Clock):
 
 
 def run(main, *arguments, clock=None, run=trio.run, **options):
-    """``trio.run`` by this time, unless there is another clock. It may stand for the other one."""
+    """A replacement for ``trio.run`` that uses this clock unless ``clock`` is given."""
     return run(main, *arguments, clock=clock or _LoopClock(), **options)

@@ -1,6 +1,6 @@
 """The table of requests in ``docs/reference/access-control.md``, and a caller for each column.
 
-TLS is left out: who the other side is comes with the connection.
+TLS is omitted: the connection supplies the peer's principal directly.
 """
 
 import re
@@ -25,7 +25,7 @@ COLUMNS = ("stranger", *LIMITED, "chunkserver")
 
 
 def speakers(cluster):
-    """Who asks, by column."""
+    """The principal of the caller for each column."""
     return {
         "stranger": UNAUTHENTICATED,
         "chunkserver": Principal(cluster, CHUNKSERVER, 9),
@@ -34,8 +34,8 @@ def speakers(cluster):
 
 
 def asked():
-    """Every message that goes to servers, by the name in the table. A mount has others on a socket
-    of its own."""
+    """Every message sent to servers, by its name in the table. The messages of a mount's own socket
+    are excluded."""
     kinds = [
         one
         for one in METHODS.values()
@@ -71,8 +71,7 @@ def rows():
 
 
 class Vouching(RealNetwork):
-    """Each new connection is from this ``principal``, as TLS would have found out, and from a
-    machine of its own."""
+    """Attributes each new connection to ``principal``, as TLS would, and to a distinct machine."""
 
     principal = None
     machines = 0

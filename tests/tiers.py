@@ -24,5 +24,5 @@ def full(value):
 
 
 def seeds(count, *, quick):
-    """So many seeds, of which ``make test`` runs the first ``quick``."""
+    """The seeds as parameters; ``make test`` runs only the first ``quick``."""
     return [seed if seed < deep(quick) else full(seed) for seed in range(deep(count))]

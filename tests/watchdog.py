@@ -1,14 +1,15 @@
-"""No test hangs for ever: a process beside pytest that cuts its mounts off, and then ends it.
+"""A watchdog process for pytest: it aborts the mounts of a hung test, and then kills pytest.
 
-A thread that asks a mount whose servers are gone can be interrupted by nobody, not even by kill -9
-(fuse: a request that the client has read is waited for). Only the end of the connection helps: then
-the call fails with ENOTCONN, and so does the test. This is a process of its own because a thread
-would not run while another one waits in a page fault, or while pytest holds on to the interpreter.
+A thread that blocks on a mount whose servers are down cannot be interrupted, even by kill -9,
+because FUSE waits for any request that the client has read. Aborting the connection makes the call,
+and thus the test, fail with ENOTCONN. The watchdog is a separate process, because a thread would
+not run while another thread blocks in a page fault, or while pytest holds the GIL.
 
-Standard input has one JSON object a line: ``directory``, below which the mounts are; ``test`` and
-``limit_s``, what begins now and how long it may take, or no ``test`` at all. Its end is ours. What
-is mounted there then was left by a test that failed, and is cut off as well: pytest could not end
-while a thread of its own waits for an answer that it would have given.
+Standard input carries one JSON object per line. The key ``folder`` names the directory that
+contains the mounts. ``test`` and ``limit_s`` announce a test and its time limit; an empty ``test``
+means that none is running. At end of input, the watchdog aborts any mounts that failed tests have
+left, and exits. Otherwise pytest could not exit while one of its threads waits for a mount that
+pytest itself serves.
 """
 
 import json
@@ -26,9 +27,9 @@ from tidefs.client.mount.watchdog import abort
 from tidefs.fs import linux
 
 CUT_AFTER_S = 2.0
-"""Beyond the limit: who only waits is told in words that it took too long."""
+"""The delay past the limit, which lets pytest-timeout report an interruptible test first."""
 CLEAR_MAX_S = 150.0
-"""So long a test may take to clear up when its mounts were cut off."""
+"""The time that a test has for cleanup after its mounts are aborted."""
 LAST_WORDS_S = 10.0
 
 
@@ -46,10 +47,9 @@ def fuse_mounts(directory: Path) -> Iterator[tuple[Path, int]]:
 
 
 def cut_off(directory: Path) -> list[Path]:
-    """End the connections of all FUSE mounts below a directory: every call on them fails from now
-    on.
+    """Abort all FUSE connections below a directory, so that every call on them fails.
 
-    The mounts stay. The answer is where they are.
+    The mounts are not removed. Returns their mount points.
     """
     points = []
     for point, connection in fuse_mounts(directory):
@@ -59,25 +59,25 @@ def cut_off(directory: Path) -> list[Path]:
 
 
 class Watch:
-    """The side of pytest: starts the watchdog, and tells it what is going on."""
+    """The pytest side: starts the watchdog, and notifies it of each test."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen([sys.executable, __file__], stdin=subprocess.PIPE)
 
     def mounts_are_below(self, directory: Path) -> None:
-        """These mounts are cut off when something takes too long."""
+        """Set the directory whose mounts are aborted on a timeout."""
         self._tell({"folder": str(directory.resolve())})
 
     def begins(self, test: str, limit_s: float) -> None:
-        """It is to be over in time, with all that it sets up and clears."""
+        """Announce a test. The limit includes setup and teardown."""
         self._tell({"test": test, "limit_s": limit_s})
 
     def is_over(self) -> None:
-        """Nothing is going on."""
+        """Announce that no test is running."""
         self._tell({"test": ""})
 
     def close(self) -> None:
-        """Nothing will go on any more."""
+        """Stop the watchdog."""
         assert self._process.stdin is not None
         with suppress(OSError):
             self._process.stdin.close()
@@ -85,13 +85,13 @@ class Watch:
 
     def _tell(self, what: dict[str, object]) -> None:
         assert self._process.stdin is not None
-        with suppress(OSError):  # it was ended: then the tests go on without
+        with suppress(OSError):  # if the watchdog was killed, the tests continue without it
             self._process.stdin.write(json.dumps(what).encode() + b"\n")
             self._process.stdin.flush()
 
 
 class Watchdog:
-    """The process beside ``parent``."""
+    """The process that watches ``parent``."""
 
     def __init__(self, parent: int) -> None:
         self._parent = parent
@@ -103,7 +103,7 @@ class Watchdog:
         self._was_cut = False
 
     def run(self) -> None:
-        """Until there is nothing more to watch, or nobody."""
+        """Watch until the input ends or the parent exits."""
         woken, waker = os.pipe()
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda *_: os.write(waker, b"!"))
@@ -149,7 +149,7 @@ class Watchdog:
         self._deadline_s = time.monotonic() + CLEAR_MAX_S
 
     def _end_parent(self) -> None:
-        """With a dump of what each thread does, by the faulthandler of pytest."""
+        """Kill the parent. SIGABRT first makes pytest's faulthandler dump every thread."""
         if self._directory is not None:
             cut_off(self._directory)
         self._say("does not end: the tests are ended, and stop here")
