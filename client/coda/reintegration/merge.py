@@ -617,7 +617,8 @@ class Merger:
             if theirs != ours:
                 is_same = base is None or base.attributes.change == now.change
                 if not is_same and theirs != known.get(request.name):
-                    detail = f"another client changed the attribute {request.name.decode()} as well"
+                    name = request.name.decode(errors="backslashreplace")
+                    detail = f"another client changed the attribute {name} as well"
                     dentry = self._namespace.entry_of(request.inode)
                     self._namespace.report(
                         ConflictKind.UPDATE_UPDATE, dentry, f"{detail}: the remote value is kept"

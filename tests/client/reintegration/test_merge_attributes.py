@@ -133,6 +133,13 @@ async def test_the_remote_value_wins_for_the_same_extended_attribute(autojump_cl
     assert said == ["another client changed the attribute user.a as well: the remote value is kept"]
 
 
+async def test_a_conflict_on_an_attribute_name_that_is_not_utf8_is_reported(autojump_clock, two):
+    name = b"user.\xff"
+    _, found, said = await both(two, xattr(name, b"anna"), xattr(name, b"bert"))
+    assert found[name] == b"bert"
+    assert ["user.\\xff" in one for one in said] == [True]
+
+
 async def test_the_bytes_of_others_are_cached_after_a_change_of_the_mode(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put("/f", b"old")
