@@ -21,6 +21,7 @@ from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
+from .coda.reintegration.lost_history import LostHistory
 from .coda.reintegration.reintegration import Reintegration
 from .coda.resolution.guarded import Guarded
 from .coda.restart import open_cache, verify
@@ -180,7 +181,7 @@ async def open_client(
     except BaseException:
         tasks.cancel_scope.cancel()
         raise
-    servers = None if local is None else local.servers(ports, meta)
+    servers = None if local is None else local.servers(ports, meta, meta.history)
     overview = None
     if local is not None and servers is not None:
         overview = Overview(local, servers, ports.clock)
@@ -214,7 +215,8 @@ async def open_client(
         sessions = _ReintegrationSessions(ports, identity, options, tasks, meta.counters)
         metadata = vfs.core.metadata
         sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
-        overview.trouble = lambda: meta.trouble
+        lost = LostHistory(local, servers, containers, sessions.open, lambda: meta.history)
+        overview.trouble = lambda: meta.trouble or lost.obstacle
         overview.obstacle = lambda: sessions.obstacle(sender.failure)
 
         async def send() -> None:
@@ -224,6 +226,7 @@ async def open_client(
         tasks.start_soon(local.journal.run)
         tasks.start_soon(servers.run)
         tasks.start_soon(send)
+        tasks.start_soon(lost.run)
         tasks.start_soon(watch_uplink, servers, vfs.core.files, chunks)
         hoard = open_hoard(local, servers, containers, vfs, tasks)
         guarded = Guarded(vfs, servers, containers, ports.disk, sessions.open)

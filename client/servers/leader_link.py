@@ -129,6 +129,8 @@ class LinkKeeper:
     ) -> None:
         self.session: Session | None = None
         """The current session, unless it is known to have expired."""
+        self.history: int | None = None
+        """``SessionOpened.history`` of the latest session; None before the first session."""
         self._lease_until_ns = 0
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
@@ -301,7 +303,7 @@ class LinkKeeper:
                 request = OpenSession(self._nonce, owner.host, owner.pid, owner.leases)
                 sent_ns = self._now_ns()
                 opened = await peer.call(request)
-                self._nonce = b""
+                self._nonce, self.history = b"", opened.history
                 self.session = Session(opened.session, opened.slots)
                 self._lease_until_ns = sent_ns + opened.lease_ms * NS_PER_MS
                 self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))

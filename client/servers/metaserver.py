@@ -95,6 +95,11 @@ class MetaClient:
         return self._links.cluster
 
     @property
+    def history(self) -> int | None:
+        """The term of the cluster's last recovery; 0: there was none; None: not known yet."""
+        return self._links.history
+
+    @property
     def trouble(self) -> str:
         """A description of why requests are not being answered; empty if they are."""
         link = self._links.current

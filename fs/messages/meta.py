@@ -130,11 +130,13 @@ class Space(Message):
 
 
 class SessionOpened(Message):
-    """A new session. ``slots`` limits the mutations in flight."""
+    """A new session. ``slots`` limits the mutations in flight. ``history``: the term of the
+    cluster's last recovery or restore; 0: there was none."""
 
     session: int
     lease_ms: int
     slots: int
+    history: int = 0
 
 
 class Alive(Message):

@@ -429,11 +429,10 @@ class Service:
         assert isinstance(opened, meta.SessionOpened)
         self._sessions.opened(opened.session)
         self._bind(caller.peer, opened.session)
-        return Answer(
-            meta.SessionOpened(
-                opened.session, self._sessions.session_leases.lease_ms, SESSION_SLOTS
-            )
-        )
+        lease_ms = self._sessions.session_leases.lease_ms
+        recovery = self._state.tables.recoveries.last
+        history = 0 if recovery is None else recovery.term
+        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history))
 
     def _bind(self, peer: Peer, session: int) -> None:
         """Bind the session to this connection."""

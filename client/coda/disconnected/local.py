@@ -7,6 +7,7 @@ from itertools import count
 from typing import NamedTuple
 
 from ....fs.attributes import Kind as FileKind
+from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.ports import Ports
 from ....fs.ports.disk import Disk
@@ -20,7 +21,7 @@ from .frames import Writes
 from .inode_numbers import InodeNumbers
 from .journal import Journal, Verifier, always
 from .offline_log import OfflineLog
-from .records import LOCAL_VERSIONS, ORDER
+from .records import HISTORY, LOCAL_VERSIONS, ORDER
 from .salvage import QUARANTINE, described, unused_changes
 from .servers import DisconnectableServers, RemoteServers
 from .tree import Tree
@@ -46,11 +47,25 @@ class Local(NamedTuple):
         """Store a connectivity override for later mounts, with the next journal commit."""
         self.journal.put(ORDER, order.value.encode())
 
-    def servers(self, ports: Ports, remote: RemoteServers) -> DisconnectableServers:
-        """Wrap ``remote`` so that the emulator can stand in for it."""
+    def predates(self, history: int | None) -> bool:
+        """Whether the cache belongs to a history other than the servers'; None: not known."""
+        stored = self.journal.get(HISTORY)
+        return history is not None and history != (0 if stored is None else unpack(stored))
+
+    def store_history(self, history: int) -> None:
+        """Store the history to which the cache belongs, with the next journal commit."""
+        self.journal.put(HISTORY, pack(history))
+
+    def servers(
+        self, ports: Ports, remote: RemoteServers, history: int | None = None
+    ) -> DisconnectableServers:
+        """Wrap ``remote`` so that the emulator can stand in for it. ``history``: that of the
+        servers, if one has replied."""
+        if history is not None and self.predates(history) and not self.tree.count:
+            self.store_history(history)  # a new cache has nothing to compare
         now_ns = ports.clock.monotonic_ns()
         state = State.CONNECTED
-        if not remote.is_linked or self.order is Order.DISCONNECT:
+        if not remote.is_linked or self.order is Order.DISCONNECT or self.predates(history):
             state = State.DISCONNECTED
         elif self.order is Order.WEAK:
             state = State.WEAK

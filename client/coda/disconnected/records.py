@@ -27,6 +27,7 @@ empty in a client:
 | 0xea inode             | PartialUpload: the progress of an interrupted upload              |
 | 0xe4                   | the number of the next conflict                                   |
 | 0xe8                   | the value of the user's ``Order``, as text                        |
+| 0xe9                   | the history to which the cache belongs: see `lost_history.py`     |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -57,6 +58,7 @@ VOLUME_ROOTS = b"\xef"
 PARTIAL_UPLOAD = b"\xea"
 NEXT_CONFLICT = b"\xe4"
 ORDER = b"\xe8"
+HISTORY = b"\xe9"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree

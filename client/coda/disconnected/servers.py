@@ -163,6 +163,8 @@ class DisconnectableServers:
         self.log_writes: LogWrites | None = None
         self.must_review: Callable[[], bool] = lambda: False
         """Whether open files must be compared with the servers before the mount is connected."""
+        self.must_stay_offline: Callable[[], bool] = lambda: False
+        """Whether the cache may have files that the servers have lost (`lost_history.py`)."""
         self.write_back: WriteBack | None = None
         self._remote = remote
         self._emulator = emulator
@@ -233,6 +235,8 @@ class DisconnectableServers:
             bool(self._emulator.log) or not self._lock_transfer.is_agreed() or self.must_review()
         )
         after = self.connectivity.next_state(now_ns, unsent=unsent)
+        if self.must_stay_offline():
+            after = State.DISCONNECTED
         if after is not before:
             self._enter(after)
 
@@ -704,6 +708,8 @@ class DisconnectableServers:
     # --- SessionEvents: notifications from the real servers
 
     def linked(self) -> None:
+        if self.must_stay_offline():
+            self.decide()
         if not self.emulates and self._events is not None:
             self._events.linked()
 
