@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from ...fs.codec import pack, unpack
 from ...fs.errors import Code, TideError
+from ...fs.ids import version_of
 from ...fs.messages.base import Request
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration
@@ -163,6 +164,8 @@ def _replace_group(state: State, founding: Founding, term: int) -> None:
     tables.servers.put_group(Configuration([own.server], [], [], [own], removed))
     fenced = list(places.values())[:FENCED_MAX]
     first_handle, last_version = state.totals.next_handle, _highest_chunk_version(state)
+    if before is not None:  # older versions on replicas are from a history that was lost earlier
+        last_version = max(last_version, version_of(before.term, 0) - 1)
     tables.recoveries.put(
         RecoveryRecord(term, founding.now_ns, first_handle, True, fenced, last_version)
     )

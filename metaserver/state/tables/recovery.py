@@ -14,7 +14,8 @@ class RecoveryRecord(Message):
 
     Chunks with handles below ``first_handle`` predate it. While ``is_held``, their replicas are
     retained even if no file references them. ``fenced``: the members of earlier groups.
-    ``last_version``: the highest chunk version in the state from which the group was founded.
+    ``last_version``: the highest chunk version that was granted before the history that this
+    recovery has lost.
     """
 
     term: int

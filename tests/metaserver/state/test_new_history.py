@@ -2,6 +2,7 @@
 
 import pytest
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import version_of
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.locations import ServerAddress
 from tidefs.fs.messages.modlog import BeginLog
@@ -65,6 +66,13 @@ def test_a_snapshot_with_the_number_of_a_lost_one_has_other_versions(cluster):
     state.totals.snapshot = number - 1
     _apply(state, CreateSnapshot(1, b"new"))
     assert min(versions(state, number)) > max(versions(cluster.state, number))
+
+
+def test_a_second_recovery_has_not_lost_the_grants_that_the_first_has_lost(cluster):
+    first = founded(cluster.state)
+    term = first.tables.recoveries.last.term
+    last_version = founded(first, NOW_S + 5).tables.recoveries.last.last_version
+    assert version_of(term - 1, 9) <= last_version < version_of(term, 0)
 
 
 def test_later_restoration_of_a_backup_has_higher_numbers(cluster):
