@@ -1,6 +1,7 @@
 """Builds the findings of ``tidefs fsck``, with their reasons and remedies."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.check import ChunkReplicas, StateFinding
@@ -10,7 +11,44 @@ from .replica_check import is_under_replicated
 from .report import BYTES, COPIES, STATE, Finding
 
 WAIT = "The cluster replaces it; `--repair` waits until that is done"
-RESTORE = "Restore the file from a backup, write it again, or delete it"
+UNAVAILABLE = (
+    "no running chunkserver has an intact replica, but a chunkserver or disk that is down may have"
+    " one. Do not delete the files: start the chunkservers, repair their disks, or remove those"
+    " that are permanently lost, and check again"
+)
+SNAPSHOTS_SHOWN = 5
+_RELEASE = "`tidefs trash empty PATH`, `tidefs snapshot remove PATH NAME`"
+
+
+class Names(NamedTuple):
+    """The paths of a file in the live tree and in snapshots. ``inode`` 0: there is no file."""
+
+    inode: int
+    paths: Sequence[str]
+    in_snapshots: Sequence[str]
+
+    def snapshots(self) -> str:
+        """A sentence about the snapshots that contain the file, with a leading separator."""
+        if not self.in_snapshots:
+            return ""
+        more = len(self.in_snapshots) - SNAPSHOTS_SHOWN
+        listed = ", ".join(self.in_snapshots[:SNAPSHOTS_SHOWN])
+        listed += f", and {more:,} more" if more > 0 else ""
+        return f". Snapshots contain the file, and may be affected too: {listed}"
+
+    def remedy_for_loss(self) -> str:
+        """The remedy for lost data."""
+        if self.paths:
+            remedy = (
+                "Restore the file from a backup, write it again, or delete it. The finding remains"
+                " while the trash or a snapshot holds the chunk"
+            )
+        else:
+            remedy = (
+                f"Its file (inode {self.inode}) is deleted, and the finding remains until the file"
+                " is closed and neither the trash nor a snapshot holds it"
+            )
+        return f"{remedy} ({_RELEASE}){self.snapshots()}"
 
 
 def chunkserver(server: int) -> str:
@@ -38,20 +76,20 @@ def of_follower(name: str, one: StateFinding) -> Finding:
     return Finding(STATE, f"{one.thing} on {name}", one.reason, remedy)
 
 
-def of_replicas(one: ChunkReplicas, paths: Mapping[int, Sequence[str]]) -> Finding:
+def of_replicas(one: ChunkReplicas, names: Names) -> Finding:
     """Build the finding for a chunk with missing, useless or excess replicas."""
-    name = chunk(one.handle, paths.get(one.inode, ()))
+    name = chunk(one.handle, names.paths)
     servers = ", ".join(map(chunkserver, one.useless))
     if not one.inode:
         reason = f"no file has this chunk, and {servers} still {_has(one.useless)} it"
         remedy = "It only wastes space; the leader's log may show the cause"
     elif not (one.good or one.away or one.useless):
-        reason, remedy = "its data is lost: no chunkserver has a replica", RESTORE
+        reason, remedy = "its data is lost: no chunkserver has a replica", names.remedy_for_loss()
     elif not (one.good or one.away):
         reason = f"no intact replica is left, only damaged or stale ones on {servers}"
         remedy = (
-            "`--repair` reassembles a replica from them. If that fails, restore the file from a"
-            " backup, write it again, or delete it"
+            "`--repair` reassembles a replica from them. If that fails, the data is lost."
+            f" {names.remedy_for_loss()}"
         )
     elif is_under_replicated(one):
         reason = f"it has {one.good + one.away} of {count(one.wanted, 'replica')}"
@@ -68,7 +106,7 @@ def of_replicas(one: ChunkReplicas, paths: Mapping[int, Sequence[str]]) -> Findi
     return Finding(COPIES, name, reason, remedy)
 
 
-def of_rewritten(inode: int, paths: Sequence[str]) -> Finding:
+def of_rewritten(names: Names) -> Finding:
     """Build the finding for a file with a chunk that is newer than the recovered metadata."""
     reason = (
         "a chunk is newer than the recovered metadata, so the file may have new data with its old"
@@ -77,19 +115,20 @@ def of_rewritten(inode: int, paths: Sequence[str]) -> Finding:
     remedy = (
         "Check its content, or restore it from a backup; `tidefs backup accept` ends this report"
     )
-    return Finding(COPIES, " = ".join(paths) or f"inode {inode}", reason, remedy)
+    thing = " = ".join(names.paths) or f"deleted inode {names.inode}"
+    return Finding(COPIES, thing, reason, remedy + names.snapshots())
 
 
 def _has(servers: Sequence[int]) -> str:
     return "has" if len(servers) == 1 else "have"
 
 
-def of_bytes(replica: Replica, blocks: int, paths: Sequence[str], *, is_lost: bool) -> Finding:
+def of_bytes(replica: Replica, blocks: int, names: Names, *, is_lost: bool) -> Finding:
     """Build the finding for the damaged blocks of one replica. ``is_lost``: one of the blocks is
     damaged in all replicas."""
     verb = "does not match its checksum" if blocks == 1 else "do not match their checksums"
     reason = f"{count(blocks, 'block')} of the replica on {chunkserver(replica.server)} {verb}"
     if is_lost:
         reason += ", and all replicas have the same damaged block: its data is lost"
-    remedy = RESTORE if is_lost else WAIT
-    return Finding(BYTES, chunk(replica.handle, paths), reason, remedy, count=blocks)
+    remedy = names.remedy_for_loss() if is_lost else WAIT
+    return Finding(BYTES, chunk(replica.handle, names.paths), reason, remedy, count=blocks)

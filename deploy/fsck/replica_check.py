@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 import trio
 
-from ...fs.messages.check import CheckCopies, ChunkReplicas
+from ...fs.messages.check import CheckCopies, ChunkReplicas, ReplicasChecked
 from ..admin.leader_client import LeaderClient
 from ..console import count
 from .progress import Progress
@@ -37,6 +37,10 @@ class ReplicaCheck:
         """The chunks that appear wrong, by handle."""
         self.rewritten: set[int] = set()
         """The inodes of files whose chunks are newer than the recovered metadata."""
+        self.are_servers_down = False
+        """Set by the caller, because a leader of release 0.2 does not say so in its replies."""
+        self.unavailable: set[int] = set()
+        """The chunks whose only intact replicas may be on servers that have not reported."""
         self.is_complete = True
         """False if the scan stopped because there were too many suspects."""
 
@@ -49,7 +53,7 @@ class ReplicaCheck:
             after, is_over = part.after, part.is_over
             self.chunks += part.chunks
             self.rewritten.update(part.rewritten)
-            self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
+            self._add(part)
             progress.at(self.chunks, chunks)
             if len(self.suspects) > REMEMBERED_MAX:
                 self.is_complete = False
@@ -78,7 +82,17 @@ class ReplicaCheck:
             part = await self._leader.call(CheckCopies(0, asked))
             for handle in asked:
                 self.suspects.pop(handle, None)
-            self.suspects |= {one.handle: one for one in part.found if _is_suspect(one)}
+            self._add(part)
+
+    def _add(self, part: ReplicasChecked) -> None:
+        """Record the suspects in a reply. A leader knows the replicas of a server that is down only
+        if that server has reported to it."""
+        may_be_elsewhere = self.are_servers_down or not part.has_all_reports
+        for one in filter(_is_suspect, part.found):
+            if may_be_elsewhere and one.inode and not (one.good or one.away):
+                self.unavailable.add(one.handle)
+            else:
+                self.suspects[one.handle] = one
 
 
 def _is_suspect(one: ChunkReplicas) -> bool:

@@ -17,6 +17,7 @@ from . import messages
 from .checksum_check import ChecksumCheck, Replica, why_not_read
 from .replica_check import RECHECK_S, ReplicaCheck
 from .report import Finding, Report, Skipped
+from .snapshot_paths import snapshot_paths
 from .state import StateCheck
 
 STUCK_S = 90.0
@@ -58,6 +59,7 @@ class Run:
         await self._leader.call(CheckCopies(0, []))  # a new leader first waits for its chunkservers
         status = await self._leader.call(GetStatus())
         servers = [server for server in status.servers if server.role == CHUNKSERVER]
+        self._replicas.are_servers_down = any(one.state != "up" for one in servers)
         if self._options.read:
             await self._read(servers)
         await self._compare(status.chunks)
@@ -66,6 +68,8 @@ class Run:
         for server in (await self._leader.call(GetStatus())).servers:
             if server.role == CHUNKSERVER:
                 self._skip_if_missed(server)
+        if unavailable := len(self._replicas.unavailable):
+            self._skip(count(unavailable, "chunk"), messages.UNAVAILABLE)
         await self._describe()
 
     def _skip_if_missed(self, server: ServerStatus) -> None:
@@ -204,20 +208,29 @@ class Run:
         reading = self._checksums
         inodes = {one.inode for one in self._wrong.values()} | {*reading.inodes.values()}
         paths = await paths_of(self._leader, (inodes | self._replicas.rewritten) - {0})
-        for inode in sorted(self._replicas.rewritten):
-            self._add(messages.of_rewritten(inode, paths.get(inode, ())), is_repaired=False)
         still_wrong = self._replicas.suspects
+        harmed = {one.inode for one in still_wrong.values() if not (one.good or one.away)}
+        harmed |= {reading.inodes.get(handle, 0) for handle in self._lost}
+        in_snapshots = await snapshot_paths(self._leader, (harmed | self._replicas.rewritten) - {0})
+
+        def names(inode: int) -> messages.Names:
+            return messages.Names(inode, paths.get(inode, ()), in_snapshots.get(inode, ()))
+
+        for inode in sorted(self._replicas.rewritten):
+            self._add(messages.of_rewritten(names(inode)), is_repaired=False)
         for handle, one in self._wrong.items():
             is_repaired = self._options.repair and handle not in still_wrong
-            self._add(messages.of_replicas(still_wrong.get(handle, one), paths), is_repaired)
+            is_repaired &= handle not in self._replicas.unavailable
+            finding = messages.of_replicas(still_wrong.get(handle, one), names(one.inode))
+            self._add(finding, is_repaired)
         for replica, offsets in reading.damaged.items():
-            its = paths.get(reading.inodes.get(replica.handle, 0), ())
+            its = names(reading.inodes.get(replica.handle, 0))
             finding = messages.of_bytes(
                 replica, len(offsets), its, is_lost=replica.handle in self._lost
             )
             self._add(finding, self._options.repair and replica not in self._damaged)
         for replica, offsets in reading.earlier.items():
-            its = paths.get(reading.inodes.get(replica.handle, 0), ())
+            its = names(reading.inodes.get(replica.handle, 0))
             if offsets:
                 finding = messages.of_bytes(replica, len(offsets), its, is_lost=False)
                 self._add(finding, is_repaired=replica.server in reading.complete)

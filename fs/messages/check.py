@@ -80,7 +80,8 @@ class ReplicasChecked(Message):
     ones.
 
     ``is_over``: no chunks follow. ``rewritten``: until a recovery is accepted, the inodes of the
-    chunks that the lost history opened for writing.
+    chunks that the lost history opened for writing. ``has_all_reports``: all chunkservers and their
+    disks are up and have reported, so a chunk without a known replica is lost.
     """
 
     after: int
@@ -88,6 +89,7 @@ class ReplicasChecked(Message):
     found: list[ChunkReplicas]
     is_over: bool
     rewritten: tuple[int, ...] = ()
+    has_all_reports: bool = True
 
 
 @method(0x0801)

@@ -23,10 +23,12 @@ def check_replicas(state: State, chunks: ChunkManager, request: CheckCopies) -> 
         raise TideError(
             Code.BUSY, "the chunkservers are still reporting to the new leader", delay_ms=500
         )
+    has_all_reports = chunks.grants.have_all_reported()
     if request.handles:
         requested = request.handles[:CHUNKS_AT_ONCE]
         found = [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in requested]
-        return ReplicasChecked(0, len(requested), [one for one in found if one is not None], True)
+        wrong = [one for one in found if one is not None]
+        return ReplicasChecked(0, len(requested), wrong, True, (), has_all_reports)
     records, last = state.tables.chunks.some(request.after, CHUNKS_AT_ONCE)
     garbage = _without_file(chunks, request.after + 1, last or NUMBER_MAX, records)
     some = garbage.lowest(CHUNKS_AT_ONCE)
@@ -37,7 +39,7 @@ def check_replicas(state: State, chunks: ChunkManager, request: CheckCopies) -> 
     found += [_check_chunk(state, chunks, handle, state.chunk(handle)) for handle in some]
     wrong = [one for one in found if one is not None]
     rewritten = rewritten_files(state, chunks.servers, records)
-    return ReplicasChecked(last, len(records), wrong, is_over=not last, rewritten=rewritten)
+    return ReplicasChecked(last, len(records), wrong, not last, rewritten, has_all_reports)
 
 
 def _without_file(

@@ -185,6 +185,73 @@ def test_a_restore_keeps_chunks_reports_losses_and_invalidates_caches(make_clust
 
 
 @pytest.mark.mount
+@pytest.mark.parametrize("remounts", [False, pytest.param(True, marks=pytest.mark.full)])
+def test_a_coda_mount_preserves_the_files_that_a_restore_has_lost(make_cluster, stage, remounts):
+    cluster = make_cluster()
+    directory, file, data = cluster.directory, stage / "backup", os.urandom(CHUNKED)
+    point = cluster.mount("mnt", "--mode", "coda")
+    (point / "buffered").write_bytes(b"same")
+    write(point / "large", data)
+    write(point / "edited", b"first")
+    call("disconnect", point)
+    write(point / "offline", b"same")
+    call("reconnect", point)
+    call("backup", "create", directory, file)
+    write(point / "edited", b"second")
+    write(point / "thesis", data)
+    if remounts:
+        cluster.umount(point)
+    else:
+        call("disconnect", point)
+    lose(cluster, "meta-1")
+    call("backup", "restore", file, directory, "--yes")
+    if remounts:
+        cluster.mount("mnt", "--mode", "coda")
+
+    done = call("reconnect", point, "--json", check=False)
+    listed = sorted(one["path"] for one in json.loads(done.stdout)["unresolved"])
+    assert (done.returncode, listed) == (Exit.PARTIAL, ["/edited", "/thesis"])
+    assert has(point / "edited", b"first")
+    call("salvage", point, stage / "export")
+    assert [one.read_bytes() for one in (stage / "export").rglob("thesis")] == [data]
+    call("conflicts", "resolve", point, "all", "local")
+    other = cluster.mount("other")
+    assert has(other / "edited", b"second")
+    assert has(other / "thesis", data)
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_fsck_says_where_a_lost_chunk_is_held_and_waits_for_chunkservers(make_cluster, stage):
+    cluster = make_cluster()
+    directory, file, point = cluster.directory, stage / "backup", cluster.mount()
+    (point / "d").mkdir()
+    write(point / "d/file", os.urandom(CHUNKED))
+    call("snapshot", "create", point / "d", "daily")
+    call("backup", "create", directory, file)
+    cluster.umount(point)
+    call("down", directory, "--force")
+
+    call("backup", "restore", file, stage / "rehearsal", "--yes")
+    try:
+        done = call("fsck", stage / "rehearsal", check=False)
+    finally:
+        call("down", stage / "rehearsal", "--force")
+    assert (done.returncode, "Do not delete" in done.stdout) == (Exit.PARTIAL, True), done.stdout
+
+    for path in directory.glob("chunk-*/data/chunks/*/*"):
+        path.unlink()
+    cluster.up()
+    point = cluster.mount()
+    (point / "d/file").unlink()
+    (finding,) = json.loads(call("fsck", directory, "--json", check=False).stdout)["findings"]
+    assert finding["remedy"].endswith(": /d/.snapshots/daily/file")
+    call("trash", "empty", point / "d")
+    call("snapshot", "remove", point / "d", "daily")
+    wait_until(lambda: not says("CHUNKS_LOST", "status", directory))
+
+
+@pytest.mark.mount
 def test_a_replica_that_missed_the_lost_writes_is_replaced(make_cluster, stage):
     cluster = make_cluster(chunkservers=2, replicas=2, replicas_min=1)
     directory, file, point = cluster.directory, stage / "backup", cluster.mount()
