@@ -134,8 +134,9 @@ GROUPS = (
                 "CHUNKS_LOST",
                 ERROR,
                 "All chunkservers are up, and none has these chunks. After a restore, their files"
-                " were deleted or replaced since the backup",
-                "Rewrite the named files, or delete them, also from the trash and from snapshots",
+                " were deleted or replaced, or their snapshots removed, since the backup",
+                "Rewrite or delete the files that `tidefs fsck` names. Then run `tidefs trash"
+                " empty`, and remove the snapshots that hold the chunks",
             ),
             Check(
                 "REPLICA_COUNT_LOW",
@@ -239,7 +240,8 @@ GROUPS = (
                 WARNING,
                 "A metaserver of a replaced group has restarted. A warning while it runs, and a"
                 " notice for ten minutes after it has stopped",
-                "Run `tidefs cluster rejoin` on its machine, or stop its process",
+                "Run `tidefs cluster rejoin` on its machine, or stop its process. If it runs from a"
+                " configuration file, disable its service",
             ),
         ),
     ),

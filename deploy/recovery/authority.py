@@ -27,8 +27,10 @@ _ADOPTED = (
     " Certificates of the older one and unused tokens are refused."
 )
 _CREATED = (
-    "The group gets a new certificate authority{}. Every other machine needs a new token: `tidefs"
-    " cluster rejoin` explains that for servers, and `tidefs access add` gives one to a client."
+    "The group gets a new certificate authority{}. Every other machine is refused, even if `tidefs"
+    " access list` shows it. For servers, `tidefs cluster rejoin` explains the steps. For a client,"
+    " run the `tidefs access readmit` command in its error message or log, which retains its"
+    " limits."
 )
 
 

@@ -27,6 +27,11 @@ from .chunkserver_terms import chunkserver_term
 from .data_directory import DataDirectory
 
 POLL_S = 0.1
+CODA_MOUNTS = (
+    "The cache of a mount may have the only copy of a lost file. A coda mount preserves such files,"
+    " and lists them in `tidefs conflicts list`. Mounts in other modes or of release 0.2 discard"
+    " them: copy files out of offline coda mounts of release 0.2 before they reconnect."
+)
 
 
 def recover_directory(directory: Path, *, yes: bool) -> list[str]:
@@ -200,4 +205,5 @@ def _consequences(chosen: Survivor) -> list[str]:
         f"- The other {others} metaservers are fenced, and can never return. If their disks are"
         " intact, start them instead.",
         "- All sessions end: mounts lose their locks, and may lose writes that were not synced.",
+        f"- {CODA_MOUNTS}",
     ]

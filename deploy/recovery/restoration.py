@@ -23,7 +23,7 @@ from .backups import Backup, time_of_day
 from .census import addresses_of, as_owner, find_running
 from .chunkserver_terms import chunkserver_term
 from .data_directory import DataDirectory
-from .recovering import configured_keys, configured_steps
+from .recovering import CODA_MOUNTS, configured_keys, configured_steps
 
 FIRST_NAME = "meta-1"
 _SAME_AUTHORITY = (
@@ -198,7 +198,12 @@ def _consequences(backup: Backup) -> list[str]:
         f"The metadata returns to the backup of {backup.describe()}.",
         f"- All changes since {time_of_day(created_ns)} are lost: newer files disappear, and files"
         " that were deleted or replaced since then return, possibly without their content.",
-        "- Files that were modified in place get their old size, and keep their new data.",
+        "- The backup has no chunks. Files that were modified in place get their old size, and keep"
+        " their new data. If a snapshot contained such a file, the file has its old data instead,"
+        " or is unreadable if that snapshot was removed.",
+        "- Snapshots that were removed since then return, possibly with changed or unreadable"
+        " files.",
+        f"- {CODA_MOUNTS}",
         "- Access that was removed since then is valid again, and newer access is unknown.",
         "- All former metaservers are fenced, and can never return. All sessions end.",
     ]

@@ -37,5 +37,7 @@ def _refusal(cause: str) -> TideError:
     return TideError(
         Code.FOREIGN_FOLDER,
         f"this metaserver is fenced and must not run again: {cause}. `tidefs cluster rejoin DIR"
-        " HOST:PORT` attaches the chunkservers of its directory to the new group",
+        " HOST:PORT` attaches the chunkservers of its directory to the new group. If it runs"
+        " from a configuration file, without a cluster directory, disable its service instead, and"
+        " add the new group's address to `metaservers` in the files of the chunkservers",
     )

@@ -124,3 +124,7 @@ async def test_chunks_that_are_lost_after_a_recovery_have_that_cause(tmp_path, n
     causes = {one.name: one.cause for one in (await peer.call(meta.GetStatus())).alerts}
     assert "recovered metadata" in causes["CHUNKS_LOST"]
     assert "REPLICAS_MISSING" not in causes
+    await peer.call(AcceptRecovery())
+    (lost,) = (a for a in (await peer.call(meta.GetStatus())).alerts if a.name == "CHUNKS_LOST")
+    assert "recovered metadata" in lost.cause
+    assert "trash" in lost.remedy

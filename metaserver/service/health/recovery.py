@@ -61,6 +61,7 @@ def former_members(leader: Leader) -> Iterator[Alert]:
         elif trio.current_time() - met_s < FORMER_MEMBER_SHOWN_S:
             remedy = (
                 f"run `tidefs cluster rejoin DIR {address}` with the cluster directory on its"
-                " machine, unless that is done"
+                " machine, unless that is done. If it runs from a configuration file instead,"
+                f" disable its service, and add {address} to `metaservers` of the chunkservers"
             )
             yield Alert("FORMER_MEMBER", NOTICE, f"{name} came back, and was fenced", remedy)

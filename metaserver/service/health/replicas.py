@@ -55,15 +55,20 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
     if missing.lost:
         recovery = leader.state.tables.recoveries.last
         when = "machines lose power before a file is synced"
-        if recovery is not None and recovery.is_held:
-            when = "files were deleted or replaced after the time of the recovered metadata"
+        if recovery is not None:
+            when = (
+                "files were deleted or replaced, or snapshots were removed, after the time of the"
+                f" recovered metadata, or when {when}"
+            )
         yield Alert(
             "CHUNKS_LOST",
             ERROR,
             f"the data of {missing.lost} chunks is lost (files with inode"
             f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
             f" happens when {when}",
-            "write these files again, or delete them",
+            "write these files again, or delete them. Then purge them from the trash (`tidefs trash"
+            " empty PATH`), and remove the snapshots that hold the chunks; `tidefs fsck SOURCE`"
+            " names the files and their snapshots",
         )
 
 
