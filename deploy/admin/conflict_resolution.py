@@ -158,7 +158,7 @@ class Resolution:
         path = self._files.path(name)
         if name.kind == Kind.DIRECTORY and any(path.iterdir()):
             raise self._unresolved(
-                f"{path} is not empty. If nobody needs it, remove it with rm -r", then
+                f"{path} is not empty. If it is not needed, remove it with rm -r", then
             )
         return [NameChange(name)] if name.inode else []
 

@@ -106,10 +106,10 @@ async def _watch(
 ) -> None:
     """Report at each interval. Once started, an unlimited run survives any outage; other runs fail
     without a leader."""
-    leader, is_patient = LeaderClient(target.observer(client)), False
+    leader, may_retry = LeaderClient(target.observer(client)), False
 
     async def query() -> Activity:
-        nonlocal is_patient
+        nonlocal may_retry
         while True:
             try:
                 activity = await leader.call(GetActivity())
@@ -119,12 +119,12 @@ async def _watch(
                         Code.NOT_SUPPORTED,
                         "the leader runs a release without `tidefs top`: upgrade the metaservers",
                     ) from None
-                if not is_patient or error.code not in RETRYABLE:
+                if not may_retry or error.code not in RETRYABLE:
                     raise
                 echo(f"waiting for a leader: {error.detail}")
                 await trio.sleep(seconds)
             else:
-                is_patient = reports is None
+                may_retry = reports is None
                 return activity
 
     watch = ActivityWatch(query)

@@ -446,7 +446,7 @@ def arguments() -> argparse.Namespace:
         parser.error(f"no such case: {', '.join(sorted(unknown))}")
     for directory in (found.directory, found.local):
         if not directory.is_dir():
-            parser.error(f"{directory} is not a folder")
+            parser.error(f"{directory} is not a directory")
     if found.directory.stat().st_dev == found.local.stat().st_dev:
         tell(f"note: {found.directory} and {found.local} are the same file system")
     return found

@@ -64,4 +64,4 @@ def test_a_missing_directory_is_named(tmp_path):
         [sys.executable, SCRIPT, tmp_path / "none"], capture_output=True, text=True, check=False
     )
     assert done.returncode == 2
-    assert f"{tmp_path}/none is not a folder" in done.stderr
+    assert f"{tmp_path}/none is not a directory" in done.stderr

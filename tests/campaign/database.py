@@ -67,9 +67,11 @@ class Database:
         self._run("pg_ctl", "-D", self._data, "-m", "fast", "stop")
 
     def pids(self) -> list[int]:
-        """The ids of all processes of the user ``postgres``."""
-        found = subprocess.run(["pgrep", "-u", USER], capture_output=True, text=True, check=False)
-        return [int(word) for word in found.stdout.split()]
+        """The ids of this server's processes: the postmaster and its children."""
+        postmaster = (self._data / "postmaster.pid").read_text().split()[0]
+        command = ["pgrep", "-P", postmaster]
+        found = subprocess.run(command, capture_output=True, text=True, check=False)
+        return [int(pid) for pid in (postmaster, *found.stdout.split())]
 
     def ask(self, statement: str) -> str:
         return self._run("psql", "-h", self._sockets, "-qAt", "-c", statement, USER).strip()

@@ -19,7 +19,7 @@ SEEDS = 200
 CAUGHT_BY = {
     "metaserver-replies-early": 12,
     "metaserver-never-syncs": 2,
-    "chunkserver-replies-early": 118,
+    "chunkserver-replies-early": 1,
     "client-closes-early": 85,
     "votes-twice": 39,
     "commits-old-terms": 73,

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from .harness import Server, World
 
 
-class BrokenLeaseError(AssertionError):
+class BrokenInvariantError(AssertionError):
     """An invariant does not hold."""
 
 
@@ -70,9 +70,9 @@ def content(record: Record) -> Content:
 
 
 def guarantee(held: bool, words: str) -> None:
-    """Raise BrokenLeaseError with the message if an invariant does not hold."""
+    """Raise BrokenInvariantError with the message if an invariant does not hold."""
     if not held:
-        raise BrokenLeaseError(words)
+        raise BrokenInvariantError(words)
 
 
 class Monitor:
