@@ -25,10 +25,12 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """The addresses on which the chunkserver accepts connections: ``tcp:HOST:PORT`` or
     ``unix:/PATH``. Port 0 selects a free port."""
     metaservers: list[str]
-    """The addresses of one or more metaservers. The chunkserver learns the others from them."""
+    """The addresses of one or more metaservers. The chunkserver obtains the addresses of the
+    remaining metaservers from any one of them."""
     host: str = ""
-    """The name of this machine. Processes with the same host name connect through the ``unix:``
-    addresses."""
+    """The name of this machine. Replicas are spread over chunkservers with different names. A
+    process uses the ``unix:`` addresses of this chunkserver only if its own host name is the
+    same."""
     capacity: Size | None = None
     """The maximum space that the chunkserver uses on each disk. By default it uses the whole
     disk."""
@@ -36,11 +38,12 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """The absolute paths of additional directories for replicas, besides ``data``: one for each
     disk."""
     disk_table: str = ""
-    """The path of a file, outside the disks, in which the chunkserver lists its disks. The default
-    is the path of the configuration file with the suffix ``.disks`` in place of ``.toml``."""
+    """The path of the file in which the chunkserver lists its disks. Store the file outside these
+    disks, so that the chunkserver can start after any of them has failed. The default is the path
+    of the configuration file with the suffix ``.disks`` in place of ``.toml``."""
     labels: tuple[str, ...] = ()
-    """``KEY=VALUE`` labels, such as ``rack=a``, that define the failure domains of the
-    chunkserver."""
+    """A list of ``KEY=VALUE`` labels, such as ``["rack=a"]``. The label that the metaservers' key
+    ``domain_label`` selects is the failure domain of this chunkserver."""
     log_level: str = "info"
     """The lowest severity that is logged: ``debug``, ``info``, ``warning`` or ``error``."""
     metrics: str = ""
@@ -56,11 +59,11 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """A file to which the chunkserver writes its process id and addresses, as JSON, once it accepts
     connections. Empty: no file is written."""
     journal_segment: Size = Size(SEGMENT_BYTES)
-    """The size of one segment file of the journal. It must exceed the largest journal record, which
-    is slightly over 4 MiB."""
+    """The size of one file of the chunkserver's write-ahead journal. It must exceed the largest
+    journal record, which is about 4,105 KiB."""
     scrub: Size = Size(4 * MIB)
-    """The number of bytes per second that the scrub reads on each disk to verify checksums in the
-    background. 0 disables the scrub."""
+    """The number of bytes per second that the chunkserver reads from each disk in the background to
+    verify checksums. 0 disables this verification."""
 
     def check(self, name: str) -> None:
         """Validate the values. Raises BAD_CONFIG, which names the file ``name``, the key and the

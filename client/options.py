@@ -179,7 +179,7 @@ def _driver_named(text: str) -> DriverName:
 LABELS = ("context", "fscontext", "defcontext", "rootcontext")
 
 OPTIONS: dict[str, _Option] = {
-    "mode": _Option("mode", mode_named, None, "consistency mode; same as --mode"),
+    "mode": _Option("mode", mode_named, None, "strict, nfs, afs, coda or uncached; same as --mode"),
     "volume": _Option("volume", str, None, "mount only the volume with this name"),
     "snapshot": _Option(
         "snapshot", _snapshot, None, "mount the snapshot PATH@NAME, read-only; same as --snapshot"
@@ -191,7 +191,7 @@ OPTIONS: dict[str, _Option] = {
         "timeout_ms",
         None,
         SOFT_TIMEOUT_MS,
-        "fail calls with ETIMEDOUT if servers are unreachable (see timeout)",
+        "fail calls with ETIMEDOUT if servers stay unreachable for the timeout",
     ),
     "timeout": _Option(
         "timeout_ms", _positive_duration, None, "timeout of a soft mount, such as 30s (default 60s)"
@@ -200,7 +200,7 @@ OPTIONS: dict[str, _Option] = {
         "cache_bytes",
         _at_least(DIRTY_MAX_BYTES),
         None,
-        "size of the data cache, such as 1GiB; on disk in modes afs and coda",
+        "size of the data cache, at least 64MiB; on disk in modes afs and coda",
     ),
     "cache_dir": _Option(
         "cache_directory",
@@ -212,13 +212,13 @@ OPTIONS: dict[str, _Option] = {
         "fsync_publishes",
         _fsync_named,
         None,
-        "modes afs and coda: fsync writes to disk (local, default) or servers (publish)",
+        "afs, coda: fsync writes to the local disk (local, default) or servers (publish)",
     ),
     "on_conflict": _Option(
         "on_conflict",
         _command,
         None,
-        "mode coda: a command to run with the paths of conflicts and refused changes",
+        "mode coda: a command to run on conflicts and refused changes, given their paths",
     ),
     "read_ahead": _Option(
         "read_ahead_bytes", _at_least(0), None, "read-ahead of the kernel, such as 4MiB (root only)"
@@ -227,10 +227,13 @@ OPTIONS: dict[str, _Option] = {
         "write_back",
         _on_or_off,
         None,
-        "on (default): buffer changes under write leases; off: send each at once",
+        "on (default): batch changes under write leases; off: send each change at once",
     ),
     "metrics": _Option(
-        "metrics", parse_metrics_address, None, "serve metrics over HTTP at HOST:PORT or PORT"
+        "metrics",
+        parse_metrics_address,
+        None,
+        "serve metrics over HTTP at HOST:PORT, or at PORT on 127.0.0.1",
     ),
     "ro": _Option("read_only", None, True, "mount read-only"),
     "rw": _Option("read_only", None, False, "mount read-write (default)"),
@@ -254,8 +257,12 @@ OPTIONS: dict[str, _Option] = {
     ),
     "nodev": _Option("devices", None, False, "refuse to open device files (default)"),
     "dev": _Option("devices", None, True, "allow device files to be opened (root only)"),
-    "allow_suid": _Option("suid", None, True, "same as suid, for mount(8) and /etc/fstab"),
-    "allow_dev": _Option("devices", None, True, "same as dev, for mount(8) and /etc/fstab"),
+    "allow_suid": _Option(
+        "suid", None, True, "suid for mount(8) and /etc/fstab, which do not pass suid on"
+    ),
+    "allow_dev": _Option(
+        "devices", None, True, "dev for mount(8) and /etc/fstab, which do not pass dev on"
+    ),
     "exec": _Option("programs", None, True, "allow programs to be executed (default)"),
     "noexec": _Option("programs", None, False, "refuse to execute programs"),
     "relatime": _Option(
@@ -271,7 +278,7 @@ OPTIONS: dict[str, _Option] = {
         "directory_access_times",
         None,
         True,
-        "update the atime of directories as that of files (default)",
+        "update the atime of directories by the same rule as for files (default)",
     ),
     "nodiratime": _Option(
         "directory_access_times", None, False, "never update the atime of directories"

@@ -35,74 +35,83 @@ GROUPS = (
                 "METASERVER_DOWN",
                 WARNING,
                 "A metaserver has not answered for 2 s",
-                "Start it. If its disk is lost, run `tidefs cluster replace`",
+                "Start the metaserver. If its disk is lost, run `tidefs cluster replace`",
             ),
             Check(
                 "MAJORITY_AT_RISK",
                 WARNING,
-                "A metaserver is down, and one more failure stops the cluster",
+                "A metaserver is down, and if one more fails, no file can be read or changed",
                 "Start or replace the metaservers that are down",
             ),
             Check(
                 "METASERVER_BEHIND",
                 WARNING,
-                "A metaserver lags by more than 10,000 entries, or is receiving a checkpoint",
+                "A metaserver lags the leader by more than 10,000 log entries, or is receiving a"
+                " checkpoint",
                 "Wait. If it does not catch up, check its disk and network",
             ),
             Check(
                 "MEMBER_NOT_VOTING",
                 WARNING,
-                "The addition of a metaserver is incomplete",
-                "Repeat `tidefs cluster add` or `replace`, or remove the member",
+                "A metaserver is still a learner, because the command that adds it has not"
+                " completed",
+                "Repeat `tidefs cluster add` or `tidefs cluster replace`, or remove the member"
+                " with `tidefs cluster remove`",
             ),
             Check(
                 "CHECKPOINT_FAILED",
                 WARNING,
-                "The leader cannot write a checkpoint, so its log grows",
-                "Free space on its disk, or repair the disk",
+                "The leader cannot write a checkpoint, so its operation log keeps growing",
+                "Free space on the leader's disk, or repair the disk",
             ),
             Check(
                 "MIGRATION_PAUSED",
                 WARNING,
                 "The leader lacks the space to migrate metadata after an upgrade",
-                "Free the stated amount",
+                "Free the space that the finding states on the leader's disk",
             ),
             Check(
                 "METADATA_DISK_LOW",
                 WARNING,
-                "The leader's disk is close to its reserve",
-                "Free space on that disk",
+                "The free space on the leader's disk is below twice the reserve. The reserve is"
+                " 32 MiB, or 5 % of a disk below 640 MiB",
+                "Free space on the leader's disk",
             ),
             Check(
                 "METADATA_DISK_FULL",
                 WARNING,
-                "A metaserver's disk is full. An error on the leader, which refuses changes",
-                "Free the stated amount, or move the directory to a larger disk",
+                "The free space on a metaserver's disk is below the reserve. On the leader's"
+                " disk, the severity is error, because changes to the file system then fail with"
+                " ENOSPC",
+                "Free the space that the finding states, or move the metaserver's data directory"
+                " to a larger disk",
             ),
             Check(
                 "CHUNKSERVER_DOWN",
                 WARNING,
                 "A chunkserver is disconnected, or has not answered for 5 s",
-                "Start it. If it is lost permanently, run `tidefs chunkserver remove`",
+                "Start the chunkserver. If it is lost permanently, run `tidefs chunkserver remove`",
             ),
             Check(
                 "ADDRESS_UNREACHABLE",
                 WARNING,
                 "A server sends heartbeats, but the leader cannot connect to its recorded address",
-                "Run `tidefs cluster readdress` on its machine if the address has changed."
-                " Otherwise check the firewall and the routes",
+                "If the address of the server's machine has changed, run `tidefs cluster"
+                " readdress` on that machine. Otherwise check the firewall and the routes",
             ),
             Check(
                 "TOO_FEW_CHUNKSERVERS",
                 WARNING,
-                "Fewer chunkservers are up than a volume has replicas",
+                "The number of chunkservers that are up is below the replica count of a volume",
                 "Start or add chunkservers, or lower the replica count",
             ),
             Check(
                 "DRAIN_BLOCKED",
                 WARNING,
-                "A drain lacks servers or space, or `move_rate` is 0",
-                "Remove the obstacle, or `tidefs chunkserver drain --undo`",
+                "A chunkserver cannot be drained: the other chunkservers are too few or too full,"
+                " or the configuration key `move_rate` is 0",
+                "Add chunkservers or space, or raise `move_rate`. `tidefs chunkserver drain"
+                " --undo` cancels the drain",
             ),
             Check(
                 "CHUNKSERVER_FULL",
@@ -133,29 +142,31 @@ GROUPS = (
             Check(
                 "CHUNKS_LOST",
                 ERROR,
-                "All chunkservers are up, and none has these chunks. After a restore, their files"
-                " were deleted or replaced, or their snapshots removed, since the backup",
-                "Rewrite or delete the files that `tidefs fsck` names. Then run `tidefs trash"
-                " empty`, and remove the snapshots that hold the chunks",
+                "Data is lost: all chunkservers are up, and none has a replica of certain chunks."
+                " Either machines lost power before a file was synced, or restored or recovered"
+                " metadata lists files or snapshots that had since been deleted or replaced",
+                "Rewrite or delete the files that `tidefs fsck` names. Then purge the old files"
+                " with `tidefs trash empty`, and remove the snapshots that `tidefs fsck` names",
             ),
             Check(
                 "REPLICA_COUNT_LOW",
                 WARNING,
-                "The cluster's replica count is below 3 and below the number of machines with"
-                " chunkservers",
-                "Set the count with `tidefs cluster set SOURCE --replicas N`",
+                "The cluster's replica count is below 3, and also below the number of machines"
+                " with chunkservers. The severity is notice if an administrator has set that"
+                " count, if every volume has its own count, or if a metaserver runs release 0.2",
+                "Raise or confirm the count with `tidefs cluster set SOURCE --replicas N`",
             ),
             Check(
                 "REPLICAS_ON_ONE_HOST",
                 WARNING,
                 "All replicas of a chunk are on one host, although another host is up",
-                "Wait for the moves, which need free space on another host and a `move_rate`"
-                " above 0",
+                "Wait while the leader moves replicas to another host. That host needs free"
+                " space, and the configuration key `move_rate` must be above 0",
             ),
             Check(
                 "BAD_BLOCK",
                 WARNING,
-                "A block was unreadable or failed its checksum in the last 10 minutes",
+                "A block of a replica was unreadable or failed its checksum in the last 10 minutes",
                 "Check the disk, and run `tidefs fsck --read`",
             ),
             Check(
@@ -167,21 +178,24 @@ GROUPS = (
             Check(
                 "CLOCK_SKEW",
                 WARNING,
-                "The clock of a metaserver or chunkserver is more than 10 s from the majority of"
-                " the metaservers. Chunkservers of release 0.2 are not checked",
-                "Run `timedatectl set-ntp true` on that machine",
+                "The clock of a metaserver or chunkserver differs by more than 10 s from the"
+                " clocks of a majority of the metaservers. Files get wrong timestamps only if the"
+                " leader's clock is wrong and no majority agrees on the time. Sessions and leases"
+                " are unaffected. Chunkservers of release 0.2 are not checked",
+                "Run `timedatectl set-ntp true` on the machine of that server",
             ),
             Check(
                 "SCHEDULE_STALLED",
                 WARNING,
-                "A snapshot schedule failed, or has waited for 30 s",
-                "The alert names the obstacle; `tidefs snapshot list` shows all of them",
+                "A scheduled snapshot has failed, or has been waiting for 30 s",
+                "Remove the cause that the finding names. `tidefs snapshot list SOURCE` shows the"
+                " cause for every schedule",
             ),
             Check(
                 "MAINTENANCE",
                 NOTICE,
                 "A server is in maintenance",
-                "`tidefs maintenance stop` ends it early",
+                "No action is needed. `tidefs maintenance stop` ends the maintenance early",
             ),
         ),
     ),
@@ -193,8 +207,9 @@ GROUPS = (
             Check(
                 "DISK_FAILED",
                 WARNING,
-                "A disk is out of service",
-                "Repair it and run `tidefs disk add`, or run `tidefs disk remove`",
+                "A disk has failed or is not mounted, and the chunkserver has stopped using it",
+                "Repair or mount the disk and run `tidefs disk add`, or abandon it with `tidefs"
+                " disk remove`",
             ),
             Check(
                 "DISK_NEARLY_FULL",
@@ -211,10 +226,10 @@ GROUPS = (
             Check(
                 "DISK_DRAIN_STALLED",
                 WARNING,
-                "A replica cannot move: the other disks are full or have failed, or the replica"
-                " is damaged",
-                "Add a disk, or run `tidefs disk drain --undo`. A damaged replica is replaced if"
-                " the chunk has another one",
+                "A replica cannot move off a draining disk: the chunkserver's other disks are"
+                " full or have failed, or the replica is damaged",
+                "Add a disk, or cancel the drain with `tidefs disk drain --undo`. A damaged"
+                " replica is replaced automatically if the chunk has an intact replica",
             ),
         ),
     ),
@@ -225,21 +240,23 @@ GROUPS = (
             Check(
                 "BACKUP_OLD",
                 WARNING,
-                "The last backup is older than `backup_max_age`",
+                "The last metadata backup is older than the configuration key `backup_max_age`"
+                " allows (by default 7 days), or the key is set and no backup exists",
                 "Run `tidefs backup create`",
             ),
             Check(
                 "RECOVERY_HOLD",
                 WARNING,
-                "A recovery or a restore has not been accepted. The check counts the chunks that"
-                " belong to no file",
+                "Garbage collection is suspended, because a recovery or a restore has not been"
+                " accepted. The finding counts the chunks that belong to no file, which accepting"
+                " deletes",
                 "Run `tidefs fsck --read`, then `tidefs backup accept`",
             ),
             Check(
                 "FORMER_MEMBER",
                 WARNING,
-                "A metaserver of a replaced group has restarted. A warning while it runs, and a"
-                " notice for ten minutes after it has stopped",
+                "A metaserver from before a recovery or a restore has restarted. The severity is"
+                " warning while it runs, and notice for ten minutes after it has stopped",
                 "Run `tidefs cluster rejoin` on its machine, or stop its process. If it runs from a"
                 " configuration file, disable its service",
             ),
@@ -252,43 +269,49 @@ GROUPS = (
             Check(
                 "AUTHORITY_EXPOSED",
                 NOTICE,
-                "The access of a machine with a metaserver was removed. The machine that secured"
-                " the cluster has no access record, so retiring it raises no notice",
+                "A machine whose access was removed had a metaserver, and so still knows the"
+                " authority's key. Retiring the machine on which the cluster was secured causes no"
+                " finding, although that machine knows the key too",
                 "Run `tidefs access replace-authority`",
             ),
             Check(
                 "AUTHORITY_REPLACEMENT_INCOMPLETE",
                 WARNING,
-                "A replacement waits for the named machines",
-                "Start or upgrade them, or use `--force`",
+                "A replacement of the authority waits for the machines that the finding names",
+                "Start or upgrade these machines, or continue without them: `tidefs access"
+                " replace-authority --force`",
             ),
             Check(
                 "AUTHORITY_REPLACEMENT_MISSED",
                 NOTICE,
-                "The named machines have not reported that they dropped the old authority",
-                "Start a server or a mount there, or remove their access",
+                "The authority was replaced, but the machines that the finding names may still"
+                " trust the old authority",
+                "Start a server or a mount of release 0.3 on each of these machines, or remove"
+                " their access",
             ),
             Check(
                 "KEY_REFUSED",
                 WARNING,
-                "In the last two minutes, a server or a machine asked for a renewal with a key"
-                " that is not recorded. A warning if its certificate is valid, so that a"
-                " replacement would lock it out; otherwise a notice",
-                "Run the `tidefs access readmit` command from its log or error message",
+                "In the last two minutes, a server or a client was refused a new certificate,"
+                " because the cluster has not recorded its key. The severity is warning if its"
+                " current certificate is valid, because replacing the authority would lock it out,"
+                " and otherwise notice",
+                "On a machine with a metaserver, run the `tidefs access readmit` command that the"
+                " refused machine shows in its log or error message",
             ),
         ),
     ),
     Group(
-        "Checks of the command",
-        "`tidefs status` runs these checks itself. It checks processes only if SOURCE is"
-        " a cluster directory.",
+        "Checks that need no leader",
+        "`tidefs status` runs these checks itself. It checks the servers of the local machine"
+        " only if its argument SOURCE is a cluster directory, which is called DIR below.",
         (
             Check(
                 "NO_LEADER",
                 ERROR,
-                "No metaserver leads or answers",
-                "Check the address, and start a majority of the metaservers. If the disks of a"
-                " majority are lost, run `tidefs cluster recover`",
+                "No metaserver answers, or the metaservers that answer have no leader",
+                "Check the address in SOURCE, and start a majority of the metaservers. If the"
+                " disks of a majority are lost, run `tidefs cluster recover`",
             ),
             Check(
                 "NO_ACCESS",
@@ -300,40 +323,42 @@ GROUPS = (
             Check(
                 "ADDRESS_MISSING",
                 WARNING,
-                "This machine does not have the address on which the servers of this directory"
-                " listen",
+                "The servers of DIR are configured to listen on an IP address that this machine"
+                " does not have",
                 "Run `tidefs cluster readdress`",
             ),
             Check(
                 "SERVER_NOT_RUNNING",
                 WARNING,
-                "A server of this directory has no process",
+                "A server of DIR is not running",
                 "Run `tidefs up DIR`",
             ),
             Check(
                 "SERVER_CRASH_LOOP",
                 WARNING,
                 "A supervised server has crashed or failed to start three times in a row",
-                "Remove the cause that the message and the server's log name. `tidefs up DIR`"
-                " starts the server without the delay",
+                "Remove the cause that the finding and the server's log name. `tidefs up DIR`"
+                " then starts the server without waiting for the supervisor's next attempt",
             ),
             Check(
                 "SERVER_UNREACHABLE",
                 WARNING,
-                "A server of this directory runs, but the leader receives no heartbeats from it",
+                "A server of DIR runs, but the leader receives no heartbeats from it",
                 "Read the server's log",
             ),
             Check(
                 "METASERVER_WAITING",
                 WARNING,
-                "A metaserver of this directory waits to join the group",
-                "Run `tidefs cluster add` or `tidefs cluster replace`; the alert has the arguments",
+                "A metaserver of DIR waits to join the group",
+                "Run `tidefs cluster add` or `tidefs cluster replace` with the arguments that the"
+                " finding shows",
             ),
             Check(
                 "METASERVER_REMOVED",
                 WARNING,
-                "A metaserver of this directory was removed or replaced from another machine",
-                "Run `tidefs cluster remove DIR NAME`",
+                "A command on another machine has removed or replaced a metaserver of DIR",
+                "Run `tidefs cluster remove DIR NAME` with the name of that metaserver, such as"
+                " meta-1",
             ),
             Check(
                 "METASERVER_DATA_LOST",
@@ -344,14 +369,15 @@ GROUPS = (
             Check(
                 "METASERVER_FENCED",
                 WARNING,
-                "A recovery has replaced the group of a metaserver in this directory",
+                "A metaserver of DIR cannot run, because a recovery or a restore has replaced its"
+                " group",
                 "Run `tidefs cluster rejoin`",
             ),
             Check(
                 "UNCLASSIFIED",
                 WARNING,
-                "A leader of release 0.2 or earlier reports a problem; those releases name no"
-                " checks",
+                "A leader of release 0.2 or earlier reports a problem. These releases report only"
+                " a message, without the name of a check",
                 "Follow the message",
             ),
         ),

@@ -67,9 +67,10 @@ BUSY_DELAY_MS = 20
 HELLO_TIMEOUT_MS = 5_000
 """The timeout of the TLS handshake, and of the RPC handshake, on a new connection."""
 CALL_TIMEOUT_MS = 10_000
-"""The default timeout of a request."""
+"""How long a process waits for the reply to most kinds of request. A mount then retries, so the
+application sees a delay and no error, unless the mount is ``soft``."""
 CONNECT_TIMEOUT_MS = 3_000
-"""The timeout for establishing a connection."""
+"""The timeout of one attempt to connect to a server."""
 RENEW_WAIT_MS = 60_000
 """The longest time for which a metaserver delays its reply to a certificate renewal request (a long
 poll) while there is nothing to renew."""
@@ -81,7 +82,8 @@ BACKOFF_MAX_MS = 1_000
 # --- Sessions ---
 
 SESSION_LEASE_MS = 12_000
-"""The default session lease: how long a session stays valid without renewal."""
+"""The default session lease: how long the session of a mount, with its locks and leases, stays
+valid without contact with the leader."""
 SESSION_KEEPALIVE_MS = 4_000
 """The interval at which a client renews its session lease. A third of the session lease is used if
 that is shorter."""
@@ -121,7 +123,7 @@ APPEND_LOCK_HOLD_MS = 50
 
 LEASES_MAX = 1 << 19
 """The maximum number of leases of all sessions together. At the limit, the leader recalls the
-oldest leases."""
+oldest leases, and their holders must request those inodes again."""
 DOWNGRADE_LEASES_MIN = 256
 """Before a snapshot, a session with at least this many write leases is asked to downgrade them to
 read leases. A smaller number of write leases is recalled."""
@@ -165,10 +167,11 @@ REINTEGRATED_BYTES_MAX = 512 * KIB
 """The maximum amount of small-file data in one batch of a client's changes. A batch is one entry of
 the operation log."""
 WRITE_BACK_LOG_MAX_CHANGES = 4_096
-"""The maximum number of changes in the write-back log of a client. Further changes wait for the
-servers."""
+"""The maximum number of changes in the write-back log of a mount. At the limit, a call that makes a
+further change waits for the servers."""
 WRITE_BACK_LOG_MAX_BYTES = 8 * MIB
-"""The maximum size of the write-back log of a client. Further changes wait for the servers."""
+"""The maximum amount of file data that belongs to the changes in the write-back log of a mount. At
+the limit, a call that makes a further change waits for the servers."""
 BUFFERED_FILE_MAX_BYTES = 8 * MIB
 """The maximum size up to which a client buffers a new file that it has not reported to the
 servers."""
@@ -178,7 +181,8 @@ With less, writers wait for the servers."""
 WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""
 WRITE_BACK_MS = 1_000
-"""The longest time for which a change stays in the write-back log before the client sends it."""
+"""The longest time for which a change stays in the write-back log before the mount starts to send
+it."""
 WRITE_LEASE_BACKOFF_MS = 5_000
 """How long a client refrains from acquiring a write lease on an inode after another client's access
 has recalled the previous one."""
@@ -186,10 +190,12 @@ has recalled the previous one."""
 # --- Offline log ---
 
 OFFLINE_CHANGES_MAX = 1_000_000
-"""The maximum number of changes in the offline log. Unpacking the Linux source takes about
-250,000."""
+"""The maximum number of changes in the offline log; unpacking the Linux source takes about 250,000.
+At the limit, further changes fail with ENOSPC until the mount has reintegrated. Deletions can
+exceed the limit by a sixteenth."""
 OFFLINE_CHANGES_MAX_BYTES = 256 * MIB
-"""The maximum size of the offline log in memory, excluding file data."""
+"""The maximum size of the offline log in memory, excluding file data. At the limit, further changes
+fail with ENOSPC until the mount has reintegrated. Deletions can exceed the limit by a sixteenth."""
 OFFLINE_REMOVALS_PARTS = 16
 """Deletions free space, so they may exceed the limits of the offline log by one part in this
 number."""
@@ -228,7 +234,8 @@ CHUNKSERVER_DEAD_MS = 5_000
 TRASH_MS = 24 * 3_600_000
 """The default time for which deleted files are retained in the trash."""
 UPLOAD_RETENTION_MS = 24 * 3_600_000
-"""How long an interrupted upload of a file can be resumed."""
+"""How long the servers retain an interrupted upload from the offline log. After this time, the
+upload restarts from the beginning."""
 UPLOADS_RETAINED_MAX = 1_024
 """The maximum number of resumable uploads of one machine. The oldest upload is discarded first."""
 GARBAGE_GRACE_MS = 2 * SESSION_LEASE_MS
@@ -250,8 +257,8 @@ in one batch."""
 CHECKPOINT_ENTRIES = 100_000
 """The default number of entries of the operation log between two checkpoints."""
 FREE_SPACE_RESERVE_BYTES = 32 * MIB
-"""The space that a server leaves free on each disk, so that files can still be deleted. A small
-disk has a smaller reserve: see ``FREE_SPACE_RESERVE_PARTS``."""
+"""The reserve: the space that a server leaves free on each disk, so that files can still be
+deleted. A disk below 640 MiB reserves a twentieth of its size."""
 FREE_SPACE_RESERVE_PARTS = 20
 """The space that a server leaves free on a disk is at most one part in this number of the disk's
 size."""
@@ -261,9 +268,9 @@ size."""
 RAFT_HEARTBEAT_MS = 50
 """The default interval of the leader's Raft heartbeats. It is many times the duration of a message
 and a sync (Raft paper, section 9.3)."""
-RAFT_ELECTION_MIN_MS = 250
-"""The default minimum election timeout, which spans several heartbeats (Raft paper, section 9.3).
-Each timeout is chosen at random, up to twice this value."""
+RAFT_ELECTION_MIN_MS = 250  # spans several heartbeats (Raft paper, section 9.3)
+"""The default minimum time without a message from the leader after which a follower starts an
+election. The actual time is random, up to twice this value."""
 MEMBERS_MAX = 9
 """The maximum number of metaservers in a cluster."""
 APPEND_MAX_BYTES = 1 * MIB
@@ -333,9 +340,10 @@ sends several requests."""
 CACHE_BLOCK_BYTES = 128 * KIB
 """The size of a block in a client's memory cache of file data."""
 CACHE_BYTES = 256 * MIB
-"""The default capacity of a client's memory cache of file data."""
+"""The default capacity of a mount's memory cache of file data."""
 DIRTY_MAX_BYTES = 64 * MIB
-"""The maximum amount of written data that a mount buffers in memory."""
+"""The maximum amount of written file data that a mount buffers in memory, with or without a write
+lease. At the limit, write(2) waits until the mount has sent some of the data."""
 WRITE_BEHIND_BYTES = 1 * MIB
 """The unit in which a client sends buffered writes to the chunkservers in the background."""
 CLONE_MIN_BYTES = 1 * MIB
@@ -373,10 +381,12 @@ evicted first."""
 STATFS_CACHED_MAX = 1_024
 """The maximum number of statfs results that a client caches."""
 OFFLINE_INODES_MAX = 1 << 18
-"""The maximum number of inodes that a ``coda`` mount caches for offline use. Each takes about 1
-KB."""
+"""The maximum number of inodes whose metadata a ``coda`` mount caches for offline use, at about 1
+KB of memory each. Above the limit, the mount evicts directory listings that are not hoarded,
+changed offline or recently used."""
 HOARDED_INODES_MAX = OFFLINE_INODES_MAX * 3 // 4
-"""The maximum number of inodes in the hoard of a ``coda`` mount."""
+"""The maximum number of inodes in the hoard of a ``coda`` mount. ``tidefs hoard status`` reports
+further files as missing."""
 PREFETCHED_ENTRIES_MAX = 65_536
 """The maximum number of entries in a directory that a ``coda`` mount lists in the background for
 offline use."""
@@ -414,8 +424,8 @@ ASSEMBLED_PARTS_MAX = 4_096
 ASSEMBLED_SOURCES_MAX = 16
 """The maximum number of source chunks of one AssembleChunk request."""
 DATA_TIMEOUT_MS = 30_000
-"""How long a client retries when the replicas of a chunk are missing or damaged, before it returns
-EIO."""
+"""How long a mount retries when all replicas of a chunk are missing or damaged, before the call
+fails with EIO."""
 RELEASE_BATCH_MS = 200
 """How long a client collects closed files before it reports them to the leader in one batch."""
 ATIME_BATCH_MS = 5_000
@@ -433,7 +443,8 @@ RELEASES_MAX = 1_024
 SOFT_TIMEOUT_MS = 60_000
 """The default time after which an operation on a ``soft`` mount fails with ETIMEDOUT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
-"""The default read-ahead of the kernel for a mount."""
+"""The default read-ahead of the kernel for a mount by root. Mounts by other users have the kernel's
+own default, 128 KiB."""
 MOUNT_CONNECT_TIMEOUT_MS = 20_000
 """The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
 READ_HEDGE_MS = 500
@@ -448,9 +459,11 @@ STATFS_TTL_MS = 10_000
 """The time to live of a cached statfs result. A change by the same client invalidates the result
 earlier."""
 NFS_TTL_MIN_MS = 3_000
-"""The default minimum time to live of cached attributes in mode ``nfs``."""
+"""The shortest time for which mode ``nfs`` caches names and attributes. It applies to an inode that
+has just changed."""
 NFS_TTL_MAX_MS = 60_000
-"""The default maximum time to live of cached attributes in mode ``nfs``."""
+"""The longest time for which mode ``nfs`` caches names and attributes. It applies to an inode that
+has been unchanged for at least as long."""
 
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
 assert LARGE_FRAME_BYTES * 2 <= RECEIVE_BUFFER_BYTES, "a small frame always fits"

@@ -27,19 +27,19 @@ XATTR_NAME_MAX_BYTES = 255
 XATTR_VALUE_MAX_BYTES = 64 * _KIB
 """The maximum size of the value of an extended attribute."""
 XATTRS_PER_INODE_MAX_BYTES = 64 * _KIB
-"""The maximum total size of the extended attribute values of one inode. The same limit applies to
-their names."""
+"""The maximum total size of the values of all extended attributes of one inode. The total size of
+their names has a separate limit of the same value."""
 LINKS_MAX = 1_000_000
-"""The maximum link count of an inode. For a directory, it limits the number of subdirectories."""
+"""The maximum link count of an inode, which also limits the number of subdirectories of a
+directory."""
 INLINE_MAX_BYTES = 16 * _KIB
 """The largest file whose data is stored in its inode on the metaservers, not in chunks."""
 FILE_MAX_BYTES = 1 << 53
 """The maximum size of a file."""
 VOLUME_NAME_MAX = 64
 """The maximum number of characters in the name of a volume."""
-VOLUMES_MAX = 1_000
-"""The maximum number of volumes. A lookup by name scans all volumes, and one reply lists them
-all."""
+VOLUMES_MAX = 1_000  # a lookup by name scans all volumes, and one reply lists them all
+"""The maximum number of volumes."""
 
 # --- Background work ---
 
@@ -56,11 +56,11 @@ milliseconds of CPU."""
 # --- Snapshots ---
 
 INDEXED_SNAPSHOTS_MAX = 16_000
-"""The maximum number of snapshots once the migration to cluster version 3 has built the snapshot
-index."""
-SNAPSHOTS_MAX = 1_000
-"""The maximum number of snapshots before the migration to cluster version 3 has built the snapshot
-index. Without the index, a read from a snapshot visits each later snapshot."""
+"""The maximum number of snapshots in a cluster that release 0.3 created, or that has completed the
+migration to cluster version 3."""
+SNAPSHOTS_MAX = 1_000  # without the snapshot index, a read visits each later snapshot
+"""The maximum number of snapshots in a cluster from an earlier release, until its migration to
+cluster version 3 is complete."""
 VERSIONS_AT_ONCE = 250
 """The number of preserved versions that one log entry indexes, reassigns to another snapshot, or
 deletes."""
@@ -76,8 +76,8 @@ directory retains."""
 
 ACCESS_NAME_MAX = 64
 """The maximum number of characters in the name of an enrolled machine."""
-ACCESSES_MAX = 4_096
-"""The maximum number of enrolled machines. A lookup by name scans all of them."""
+ACCESSES_MAX = 4_096  # a lookup by name scans all machines
+"""The maximum number of enrolled machines."""
 
 # --- Chunks ---
 
@@ -94,19 +94,19 @@ each member."""
 LOCK_END = 1 << 63
 """The end offset of a lock that covers the file however far it grows."""
 LOCKS_PER_INODE_MAX = 8_192
-"""The maximum number of held locks of one kind (fcntl or flock) on an inode. A grant can split an
-existing lock, and so exceed the limit slightly."""
+"""The maximum number of held locks of one kind (fcntl or flock) on an inode. Further requests fail
+with ENOLCK, but a request that is already waiting is still granted."""
 LOCK_WAITS_PER_INODE_MAX = 1_024
-"""The maximum number of waiting lock requests of one kind (fcntl or flock) on an inode."""
+"""The maximum number of waiting lock requests of one kind (fcntl or flock) on an inode. Further
+requests that would wait fail with ENOLCK."""
 LOCKS_PER_SESSION_MAX = 32_768
-"""The maximum number of held and requested locks of one session. A grant can split an existing
-lock, and so exceed the limit slightly."""
+"""The maximum number of held locks and waiting lock requests of one mount. Further requests fail
+with ENOLCK, but a request that is already waiting is still granted."""
 
 # --- Quotas and budgets ---
 
-QUOTAS_MAX = 4_096
-"""The maximum number of user and group quotas in all volumes together. A status query reads the
-usage of each."""
+QUOTAS_MAX = 4_096  # a status query reads the usage of each quota
+"""The maximum number of user and group quotas in all volumes together."""
 BUDGETS_MAX = 64
 """The maximum number of quota budgets of one session."""
 BUDGET_PARTS = 4

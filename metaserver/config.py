@@ -44,7 +44,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The configuration of one metaserver. Keys with a default are optional."""
 
     cluster: str
-    """The id of the cluster. All servers of a cluster must have the same value."""
+    """The id of the cluster: a string of your choice, which must be the same on all its servers."""
     server: int
     """The id of this metaserver, from 1 to 2^63 - 1. It must be unique in the cluster, and the id
     of a removed member cannot be used again."""
@@ -54,12 +54,13 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The addresses on which the metaserver accepts connections: ``tcp:HOST:PORT`` or
     ``unix:PATH``. At least one is required."""
     host: str = ""
-    """The name of this machine. It appears in the status and in metrics, and identifies the members
-    that can be reached at ``unix:`` addresses."""
+    """The name of this machine, as shown in ``tidefs status`` and in metrics. The metaserver uses
+    the ``unix:`` addresses of another server only if both have the same ``host``."""
     members: list[MemberConfig] = msgspec.field(default_factory=list)
-    """The metaservers of the group. When the data directory is formatted, the list names the
-    founding members: an odd number, at most 9, including this server. Afterwards it supplies
-    addresses, which take precedence over those in the operation log. Empty: a group of one."""
+    """The metaservers of the group, one ``[[members]]`` table each. ``tidefs metaserver --format``
+    takes the founding members from this list: an odd number, at most 9, including this server; an
+    empty list founds a group of one. Afterwards the list only supplies addresses, which take
+    precedence over the addresses that the group has recorded."""
     raft_heartbeat: Duration = Duration(RAFT_HEARTBEAT_MS)
     """The interval at which the leader sends Raft heartbeats to the other metaservers."""
     election_timeout: Duration = Duration(RAFT_ELECTION_MIN_MS)
@@ -67,8 +68,8 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     actual wait is random, up to twice this value. Must be at least four times
     ``raft_heartbeat``."""
     replicas: int = REPLICAS_DEFAULT
-    """The initial replica count of a new cluster, from 1 to 9. It has no effect on an existing
-    cluster: use ``tidefs cluster set``."""
+    """The replica count with which a new cluster is created, from 1 to 9. To change the count of an
+    existing cluster, use ``tidefs cluster set``."""
     log_level: str = "info"
     """The lowest severity that is logged: ``debug``, ``info``, ``warning`` or ``error``."""
     metrics: str = ""
@@ -78,8 +79,9 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """The directory with this server's ``certificate.pem`` and ``key.pem``. If it is set, all TCP
     connections require mutual TLS."""
     access: str = ""
-    """The directory with the files of the certificate authority. Requires ``identity``. Empty: the
-    files are in the ``identity`` directory."""
+    """The directory with the certificate and the key of the certificate authority,
+    ``authority.pem`` and ``authority.key``. Requires the key ``identity``. Empty: the files are in
+    the ``identity`` directory."""
     ready_file: str = ""
     """A file to which the metaserver writes its process id and addresses, as JSON, once it listens.
     Empty: no file."""
@@ -96,35 +98,37 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """How long the session of a client stays valid without renewal. The locks and leases of an
     unreachable client block other clients for about this long. Must not be 0."""
     heartbeat: Duration = Duration(HEARTBEAT_MS)
-    """The interval at which chunkservers send heartbeats to the leader. They receive this value
-    when they register. Must not be 0."""
+    """The interval at which chunkservers send heartbeats to the leader. The chunkservers obtain
+    this value from the leader. Must not be 0."""
     chunkserver_dead: Duration = Duration(CHUNKSERVER_DEAD_MS)
-    """How long a chunkserver may be silent before it counts as down. A new leader also waits this
-    long for the chunkservers to register. Must not be 0."""
+    """The time without a heartbeat after which a chunkserver counts as down. A new leader also
+    waits this long for the chunkservers to register. Must not be 0."""
     repair_after: Duration = Duration(2 * CHUNKSERVER_DEAD_MS)
     """How long a chunkserver must be down before its replicas are re-replicated. A new leader also
     waits this long before it starts any re-replication."""
     domain_label: str = "rack"
-    """The chunkserver label that defines failure domains. Chunkservers with the same value of this
-    label can fail together, so the replicas of a chunk are placed in different domains where
-    possible."""
+    """Which key in the ``labels`` of the chunkservers defines the failure domains. With ``rack``,
+    all chunkservers labelled ``rack=a`` form one domain. The replicas of a chunk are placed in
+    different domains where possible."""
     move_rate: Size = Size(MOVE_BYTES_PER_S)
-    """The total number of bytes per second that are copied to drain chunkservers, spread replicas
-    and balance free space. 0 disables these moves. Re-replication is not limited by it."""
+    """The maximum number of bytes per second, in the whole cluster, that are copied to drain
+    chunkservers, to spread replicas over failure domains and hosts, and to balance free space. 0
+    disables these moves. The limit does not apply to re-replication."""
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
-    """How long a replica must belong to no file and no reservation before garbage collection
-    deletes it."""
+    """How long garbage collection waits before it deletes a replica that belongs to no file, and
+    that no mount is writing as a new chunk."""
     trash: Duration = Duration(TRASH_MS)
-    """How long deleted files stay in the trash, in volumes without a retention of their own. The
-    first leader stores this value in the cluster's metadata; later changes of the key have no
-    effect."""
+    """How long deleted files stay in the trash, in volumes without a retention of their own: at
+    most 60 days, or 0 for no trash. The cluster stores the first value other than 0 permanently,
+    and ignores later changes of the key: use ``tidefs volume set --trash``."""
     backup_max_age: Duration | None = None
-    """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If
-    set, the check also warns when no backup exists. 0 disables the check. Unset: 7 days, once the
-    cluster has had a backup."""
+    """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
+    key is set, the check also warns when no backup exists; 0 disables the check. Without the key,
+    the age is 7 days, and the check starts with the first backup."""
     replicas_min: int = REPLICAS_MIN_DURING_REPAIR
-    """The number of replicas that a write must reach, at least 1. With fewer available, writes
-    cannot proceed. A volume with a lower replica count needs only that count."""
+    """The number of replicas that a write must reach, at least 1. While fewer replicas are
+    available, writes wait. A volume with a lower replica count needs only as many replicas as its
+    count."""
     checkpoint_entries: int = CHECKPOINT_ENTRIES
     """The number of operation log entries between two checkpoints, at least 1."""
     log_segment: Size = Size(LOG_SEGMENT_BYTES)

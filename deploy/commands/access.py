@@ -149,13 +149,15 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     " expiry.",
 )
 @click.option(
-    "--volume", metavar="NAME", help="Restrict the machine to the volume NAME. Excludes --path."
+    "--volume",
+    metavar="NAME",
+    help="Restrict the machine to the volume NAME. Cannot be combined with --path.",
 )
 @click.option(
     "--path",
     metavar="DIR",
     help="Restrict the machine to the directory tree DIR, given as a path from the root of the"
-    " file system, not from a mount point. Excludes --volume.",
+    " file system, not from a mount point. Cannot be combined with --volume.",
 )
 @click.option("--read-only", is_flag=True, help="Restrict the machine to read-only access.")
 @click.option(
@@ -176,12 +178,12 @@ def add(
     """Grant a machine access to a secured cluster.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
-    name of your choice for the machine. If NAME already has access, that access is revoked. Its
-    limits are not inherited: repeat their options. A warning names each limit that is removed.
+    name of your choice for the machine. If NAME already has access, that access is revoked, and the
+    new access has only the limits that you give again. A warning names each limit that is removed.
 
     The command prints a `tidefs mount` command to run on the machine. The token in it is valid
     once; the machine exchanges it for an identity, which it stores. Without options, the machine
-    has full access and can act as any user.
+    has unlimited access and can act as any user.
     """
     if volume is not None and path is not None:
         raise click.UsageError("give either --volume or --path")

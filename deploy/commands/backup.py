@@ -111,8 +111,8 @@ def accept(source: str, yes: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    Chunks that belong to no file are then deleted. Until this command is run they are retained, so
-    that a newer backup can still be restored with all its files.
+    Garbage collection deletes the chunks that belong to no file. Until you run this command, these
+    chunks are retained, so that a newer backup can still be restored with all its files.
     """
     target = Target(source)
     status = run_with_client(

@@ -38,9 +38,10 @@ from ..exits import Exit, Failure
 def changes(source: str, since: str, until: str | None, as_json: bool, files0: bool) -> None:
     """List the paths that were created, changed, renamed or removed since a snapshot.
 
-    SOURCE is a directory in a mount that has snapshots. A cluster directory or metaserver addresses
-    (host:port, comma-separated) stand for the root of the file system. Paths are printed relative
-    to that directory. The tree is not walked, so the command is fast on large trees too.
+    SOURCE is the directory whose snapshots are compared, as a path in a mount. For the root of the
+    file system, SOURCE can also be the cluster directory or metaserver addresses (host:port,
+    comma-separated). Paths are printed relative to the compared directory. The tree is not walked,
+    so the command is fast on large trees too.
     """
     subject = snapshots.directory_of_source(source)
     if subject.is_relayed:

@@ -69,7 +69,7 @@ def _command(name: str, line: str) -> Callable[[Callable[..., Any]], click.Comma
 @click.option(
     "--verify",
     is_flag=True,
-    help="Also compare checksums of the replicated state of all members. Needs full access.",
+    help="Also compare checksums of the replicated state of all members. Needs unlimited access.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, verify: bool) -> None:
@@ -103,7 +103,7 @@ def status(context: click.Context, source: str, as_json: bool, verify: bool) -> 
     type=int,
     metavar="N",
     help="The number of new metaservers to start in the cluster directory SOURCE (default: 2)."
-    " Excludes --address.",
+    " Cannot be combined with --address.",
 )
 @click.option(
     "--address",
@@ -223,7 +223,7 @@ def readdress(
     without a port. If several machines have new addresses, give OLD=NEW for each of them, and run
     the same command on every machine.
 
-    Exit code 8: this machine is done, but there is no leader yet.
+    Exit code 8: the servers of this machine use the new address, but the cluster has no leader yet.
     """
     sentences, is_recorded = readdressing.readdress(Target(source), changes, timeout_ms)
     _print_lines(sentences)

@@ -44,8 +44,7 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     """Take a mount offline until `tidefs reconnect`.
 
     MOUNT is the mount point of a mount in mode coda, or any path below it. Changes are recorded in
-    the offline log on this machine. The setting also applies to later mounts on the same mount
-    point.
+    the offline log on this machine. A later mount on the same mount point starts in the same state.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
 
@@ -79,8 +78,8 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     newest refused changes; --json lists all of them.
 
     Exit code 0: all changes are on the servers, possibly with conflicts. 3: changes cannot be sent
-    now. 8: refused changes are unresolved, or an unmounted cache has unsent work for this file
-    system.
+    now. 8: the servers refused changes that you have not resolved yet, or the cache of another,
+    unmounted mount point holds unsent changes for this file system.
     """
     if only_plan:
         _print_plan(mount_point, with_mount(mount_point, _plan), as_json=as_json)

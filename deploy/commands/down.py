@@ -18,7 +18,7 @@ from ..local_cluster.supervisor_state import supervisor_of
     "--force",
     is_flag=True,
     help="Stop the cluster even if it is mounted: programs that use its files then block until"
-    " `tidefs up`. Also kill servers that do not stop in time.",
+    " `tidefs up`. Also kill servers that do not stop within 60 s.",
 )
 def down(directory: Path, force: bool) -> None:
     """Stop the servers of a cluster on this machine.

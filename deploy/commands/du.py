@@ -53,7 +53,7 @@ def du(paths: tuple[str, ...], depth: int, in_bytes: bool, as_json: bool) -> Non
     PATH is a file or directory in a mount. The metaservers maintain these totals, so the run time
     does not depend on the size of the tree. SPACE is what `du -s` shows, for one replica. SIZE is
     the sum of the file sizes, including holes. A file with hard links counts once, in the directory
-    of its primary link, usually the oldest directory.
+    with the lowest inode number, which is usually the oldest.
     """
     results = [result for path in paths for result in _measure(path, depth)]
     found = [one for one in results if isinstance(one, Usage)]

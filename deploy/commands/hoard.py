@@ -147,7 +147,8 @@ def status(mount_point: str, as_json: bool) -> None:
     """Show which hoarded files would be unavailable if the mount went offline now.
 
     MOUNT is the mount point of a mount in mode coda, or any path below it. A connected mount
-    revalidates its cache against the servers; any other mount reports when it last did so.
+    revalidates its cache against the servers; a mount that is not connected reports the time of its
+    last revalidation.
 
     Exit code 1: some hoarded files are missing.
     """

@@ -24,8 +24,9 @@ _volume = click.argument("volume", metavar="VOLUME")
 @click.group(
     "quota",
     help="Limit the bytes and files of users and groups in a volume.\n\nVOLUME is a name from"
-    " `tidefs volume list`; root is the volume with the root of the file system. `tidefs volume"
-    f" quota` limits a whole volume.\n\nSOURCE is {HELP}. The cluster must be running.",
+    " `tidefs volume list`; files outside the volumes that you created are in the volume `root`."
+    f" `tidefs volume quota` limits a whole volume.\n\nSOURCE is {HELP}. The cluster must be"
+    " running.",
 )
 def quota() -> None:
     """The command group. Its help text is in the decorator."""

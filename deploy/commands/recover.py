@@ -55,8 +55,8 @@ def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
     DIR is the cluster directory of the survivor. Give either DIR or --config.
 
     Use this command only if a majority of the metaservers have lost their disks. Changes that the
-    survivor has not received are lost, and the other members can never return. The command fails
-    while a majority is alive. If it is interrupted, run it again.
+    survivor has not received are lost, and the other metaservers can never rejoin with their old
+    data. The command fails while a majority is alive. If it is interrupted, run it again.
     """
     if directory is not None and config_path is None:
         lines = recovering.recover_directory(directory, yes=yes)
@@ -99,8 +99,8 @@ def reinvite(source: str, name: str, ids: tuple[str, ...], has_metaserver: bool)
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). NAME is a
     name for the machine, which keeps its cluster directory and its chunkservers. Each ID is the id
-    of one of these chunkservers (16 hexadecimal digits). On the refused machine, `tidefs cluster
-    rejoin` prints this command with the ids filled in.
+    of one of these chunkservers (16 hexadecimal digits). If the recovered group refuses a machine,
+    `tidefs cluster rejoin` on that machine prints this command with the ids filled in.
     """
     if name == "NAME":
         raise click.UsageError("replace NAME by a name for that machine, such as its host name")

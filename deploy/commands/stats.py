@@ -41,9 +41,9 @@ Statistics = dict[str, Any]
 def stats(mount_point: str, as_json: bool, watch: str | None) -> None:
     """Show the request counts and cache hit rates of a mount, since it was mounted.
 
-    MOUNT is a mount point, or any path below it. FROM MEMORY is the share of kernel requests that
-    needed no server. Requests that the kernel answers from its own cache are not counted. ROUND
-    TRIPS are requests to servers.
+    MOUNT is a mount point, or any path below it. The column FROM MEMORY is the share of kernel
+    requests that needed no server. Requests that the kernel answers from its own cache are not
+    counted. ROUND TRIPS are requests to servers.
     """
     if watch is not None:
         trio.run(_watch, lambda: read_json(mount_point, STATS), _every_s(watch), as_json)

@@ -43,7 +43,7 @@ from ..local_cluster.mount_refs import live_refs
     "as_metrics",
     is_flag=True,
     help="Print the metrics of the cluster and its metaservers in the Prometheus text format,"
-    " instead of the status. Needs full access.",
+    " instead of the status. Needs unlimited access.",
 )
 @click.pass_context
 def status(context: click.Context, source: str, as_json: bool, as_metrics: bool) -> None:

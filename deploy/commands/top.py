@@ -31,8 +31,9 @@ Rates = dict[str, Any]
 
 @click.command(
     help="Show operations, bytes and mean latency by client and by volume, until interrupted.\n\n"
-    "META: metadata operations on the leader. DATA: operations on chunks. Operations that a client"
-    " serves from its cache are not shown. The command needs unlimited access."
+    "The META columns show metadata operations on the leader, and the DATA columns show operations"
+    " on chunks. Operations that a client serves from its cache are not shown. The command needs"
+    " unlimited access."
     f"\n\nSOURCE is {HELP}."
 )
 @click.argument("source", metavar="SOURCE")

@@ -75,14 +75,14 @@ def list_(path: Path, as_json: bool) -> None:
     metavar="TIME",
     callback=_duration,
     help="Restore everything that any process deleted within TIME, such as 10m, before the last"
-    " deletion. Excludes --all.",
+    " deletion. Cannot be combined with --all.",
 )
 @click.option(
     "--all",
     "everything",
     is_flag=True,
     help="Restore the latest version of every deleted file and directory at or below PATH."
-    " Excludes --within.",
+    " Cannot be combined with --within.",
 )
 def restore(path: Path, target: Path | None, within_ms: int | None, everything: bool) -> None:
     """Undo the last deletion at PATH: restore the file or tree that one process removed.

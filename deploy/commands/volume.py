@@ -165,8 +165,8 @@ def list_(source: str, as_json: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    WHERE is `nowhere` for a detached volume, and `-` if the limited access of this machine hides
-    the location.
+    The column WHERE has the path of each volume. It shows `nowhere` for a detached volume, and `-`
+    if the limited access of this machine hides the path.
     """
     found = in_session(Target(source), volumes.reports)
     if as_json:
@@ -252,9 +252,9 @@ def remove(source: str, name: str, force: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    The volume must be empty, unless --force is given. Its files are then deleted in the background;
-    `tidefs volume list` shows how many remain. Volumes nested in it are preserved and become
-    detached.
+    The volume must be empty, unless --force is given. With --force, its files are deleted in the
+    background; `tidefs volume list` shows how many remain. Volumes nested in it are preserved and
+    become detached.
     """
     in_session(Target(source), lambda session: volumes.remove(session, name, force=force))
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))

@@ -32,12 +32,12 @@ class Group(NamedTuple):
 GROUPS = (
     Group(
         "Cluster",
-        "Only the leader reports these metrics. After a failover, the counts of chunks"
-        " without replicas are 0 until the new leader has received the reports of the"
-        " chunkservers and examined all chunks. Every volume has series. At most 1,000"
-        " quotas of users and groups have series; those of the oldest volumes come first."
-        " A disk has series while its chunkserver is up, if that chunkserver has or had"
-        " several disks. No label contains a file name or a session.",
+        "Only the leader reports these metrics. After a failover, `tidefs_chunks_unavailable` and"
+        " `tidefs_chunks_lost` are 0 until the new leader has received the reports of the"
+        " chunkservers and examined all chunks. The `tidefs_volume_*` metrics cover every volume."
+        " The `tidefs_quota_*` metrics cover at most 1,000 quotas, starting with the oldest"
+        " volume. The `tidefs_chunkserver_disk_*` metrics cover the chunkservers that are up and"
+        " that have, or had, several disks. No label contains a file name or a session id.",
         {
             "health_check": Description(
                 "Findings of a health check; absent while the check passes.", ("name", "severity")
@@ -151,8 +151,9 @@ GROUPS = (
     ),
     Group(
         "Metaservers",
-        "Each series also has the label `server`, the id of the server. Over HTTP,"
-        " `tidefs_up` is always 1; Prometheus records its own `up` for each target.",
+        "Each series also has the label `server`, the id of the server. `tidefs_up` can be 0 only"
+        " in the output of `tidefs status --metrics`. When Prometheus scrapes the metaservers"
+        " directly, use its own metric `up` to detect a metaserver that is down.",
         {
             "up": Description("1 if the metaserver answers, else 0."),
             "raft_term": Description("Current Raft term."),
@@ -197,10 +198,11 @@ GROUPS = (
     ),
     Group(
         "Mounts",
-        "`tidefs_mount_wait_duration_seconds` is absent with `driver=pyfuse3`. The label"
-        " value LocalRead of `request` counts direct reads of a replica on the same"
-        " machine. Files of up to 16 KiB are stored in the metadata, and do not count as"
-        " chunks.",
+        "A mount serves these metrics if it has the mount option `metrics`."
+        " `tidefs_mount_wait_duration_seconds` is absent with `driver=pyfuse3`. The label"
+        ' `request="LocalRead"` marks reads in which the mount accesses a replica on its own'
+        " machine directly. The metrics of chunks do not count files of up to 16 KiB, whose data"
+        " is stored on the metaservers.",
         {
             "mount_connected": Description("1 if the mount has a session on the leader, else 0."),
             "mount_operations_total": Description("Requests of the kernel.", ("operation",)),

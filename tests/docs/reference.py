@@ -6,10 +6,15 @@ from collections.abc import Callable, Iterator
 import msgspec
 from tidefs.chunkserver.config import ChunkserverConfig
 from tidefs.client.options import OPTIONS
+from tidefs.client.wholefile import store
 from tidefs.fs import health_catalog, limits, replicated_limits
+from tidefs.fs.access import guard
+from tidefs.fs.messages import disks, own_snapshots
 from tidefs.fs.metrics import catalog
 from tidefs.fs.process.config import Duration, Size
 from tidefs.metaserver.config import MemberConfig, MetaserverConfig
+from tidefs.metaserver.service import trash_purger
+from tidefs.metaserver.state.operations import trash
 from tidefs.tests.docs.command_reference import commands
 from tidefs.tests.docs.declarations import Declaration, declarations
 from tidefs.tests.docs.markdown_text import table
@@ -24,18 +29,63 @@ LIMITS = {
     " XATTR_NAME_MAX_BYTES XATTR_VALUE_MAX_BYTES XATTRS_PER_INODE_MAX_BYTES INLINE_MAX_BYTES",
     "Locks": "LOCKS_PER_INODE_MAX LOCKS_PER_SESSION_MAX LOCK_WAITS_PER_INODE_MAX",
     "Volumes and snapshots": "VOLUMES_MAX VOLUME_NAME_MAX QUOTAS_MAX INDEXED_SNAPSHOTS_MAX"
-    " SNAPSHOTS_MAX SCHEDULED_MAX TRASH_MS",
+    " SNAPSHOTS_MAX SNAPSHOTS_PER_USER_MAX SNAPSHOTS_PER_VOLUME_MAX SCHEDULED_MAX",
+    "Trash": "TRASH_MS TRASH_MAX_MS TRASH_INODES_MAX",
     "Cluster": "MEMBERS_MAX REPLICAS_MAX REPLICAS_DEFAULT CHUNK_BYTES CHECKSUM_BLOCK_BYTES"
-    " ACCESSES_MAX ACCESS_NAME_MAX LEASES_MAX FREE_SPACE_RESERVE_BYTES",
-    "Mounts": "CACHE_BYTES FILE_CACHE_BYTES DIRTY_MAX_BYTES WRITE_BACK_MS"
+    " DISKS_MAX ACCESSES_MAX ACCESS_NAME_MAX CONNECTIONS_MAX LEASES_MAX FREE_SPACE_RESERVE_BYTES",
+    "Mounts": "CACHE_BYTES FILE_CACHE_BYTES CACHED_FILES_MAX DIRTY_MAX_BYTES WRITE_BACK_MS"
     " WRITE_BACK_LOG_MAX_CHANGES WRITE_BACK_LOG_MAX_BYTES NFS_TTL_MIN_MS NFS_TTL_MAX_MS"
     " KERNEL_READ_AHEAD_BYTES",
     "Offline work": "OFFLINE_CHANGES_MAX OFFLINE_CHANGES_MAX_BYTES OFFLINE_INODES_MAX"
     " HOARDED_INODES_MAX HOARD_PRIORITY_MAX UPLOAD_RETENTION_MS",
     "Timeouts": "SESSION_LEASE_MS RAFT_ELECTION_MIN_MS CHUNKSERVER_DEAD_MS SOFT_TIMEOUT_MS"
-    " MOUNT_CONNECT_TIMEOUT_MS CALL_TIMEOUT_MS CONNECT_TIMEOUT_MS",
+    " MOUNT_CONNECT_TIMEOUT_MS CALL_TIMEOUT_MS CONNECT_TIMEOUT_MS DATA_TIMEOUT_MS",
 }
 """The constants that matter to users and administrators."""
+FURTHER_LIMITS = {
+    "SNAPSHOTS_PER_USER_MAX": (
+        "The maximum number of snapshots of all directories that one user owns. A schedule counts"
+        " as the number of snapshots that it retains. Root can exceed this limit.",
+        own_snapshots.SNAPSHOTS_PER_USER_MAX,
+    ),
+    "SNAPSHOTS_PER_VOLUME_MAX": (
+        "The maximum number of snapshots in one volume, for requests from a machine with limited"
+        " access that can act as root.",
+        own_snapshots.SNAPSHOTS_PER_VOLUME_MAX,
+    ),
+    "TRASH_MAX_MS": (
+        "The longest time for which a volume can retain deleted files in the trash.",
+        trash.RETENTION_MAX_S * 1000,
+    ),
+    "TRASH_INODES_MAX": (
+        "The number of files in the trash of all volumes above which the leader"
+        " [purges files early](../guides/trash.md).",
+        trash_purger.INODES_MAX,
+    ),
+    "DISKS_MAX": ("The maximum number of disks of one chunkserver.", disks.DISKS_MAX),
+    "CONNECTIONS_MAX": (
+        "The maximum number of connections from one enrolled machine to one server.",
+        guard.CONNECTIONS_MAX,
+    ),
+    "CACHED_FILES_MAX": (
+        "The maximum number of files in the file cache of modes `afs` and `coda`, not counting open"
+        " and hoarded files.",
+        store.COUNT_MAX,
+    ),
+}
+"""The meanings and values of limits that other modules define."""
+SETTINGS = {
+    "TRASH_MS": "key `trash`; `tidefs volume set --trash`",
+    "REPLICAS_DEFAULT": "key `replicas`; `tidefs cluster set --replicas`",
+    "CACHE_BYTES": "`-o cache`, except in modes `afs` and `coda`",
+    "FILE_CACHE_BYTES": "`-o cache`",
+    "KERNEL_READ_AHEAD_BYTES": "`-o read_ahead`",
+    "SESSION_LEASE_MS": "key `session_lease`",
+    "RAFT_ELECTION_MIN_MS": "key `election_timeout`",
+    "CHUNKSERVER_DEAD_MS": "key `chunkserver_dead`",
+    "SOFT_TIMEOUT_MS": "`-o timeout`",
+}
+"""How to change each value that is only a default."""
 
 
 def mount_options() -> Iterator[str]:
@@ -43,7 +93,9 @@ def mount_options() -> Iterator[str]:
     yield (
         "Give these options to `tidefs mount -o`, to `mount -t tidefs -o`, or in `/etc/fstab`,\n"
         "separated by commas. A value that contains a comma needs double quotes. See also\n"
-        "[Mount a file system](../guides/mount.md) and the [consistency modes](modes.md)."
+        "[how to mount](../guides/mount.md), the [consistency modes](modes.md), and the default\n"
+        "[sizes of the caches](limits.md#mounts). A size is written as `512MiB`, and a duration\n"
+        'as `30s`. "Root only" means that the option works only if root mounts the file system.'
     )
     rows = [
         (f"`{name}=VALUE`" if option.parse else f"`{name}`", option.help)
@@ -57,12 +109,13 @@ def configuration() -> Iterator[str]:
     yield (
         "A server reads one TOML file: `tidefs metaserver --config FILE` or\n"
         "`tidefs chunkserver --config FILE`. An unknown key is an error. In a cluster directory,\n"
-        "`tidefs up` writes these files; set optional keys in the tables `[metaserver]` and\n"
-        "`[chunkserver]` of `cluster.toml`, and restart the servers."
+        "do not edit these files, because `tidefs up` generates them. Instead, set optional keys\n"
+        "in the tables `[metaserver]` and `[chunkserver]` of `cluster.toml`, and restart the\n"
+        "servers."
     )
     yield (
         'A size is a number of bytes, or a string such as `"64 MiB"`. A duration is a string such\n'
-        'as `"250ms"`, `"5s"` or `"1h"`. In a path, a leading `~` is a home directory.'
+        'as `"250ms"`, `"5s"` or `"1h"`. In a path, a leading `~` is the home directory.'
     )
     for title, kind in (
         ("Metaserver", MetaserverConfig),
@@ -108,9 +161,10 @@ def _meaning(declaration: Declaration) -> str:
 def metrics() -> Iterator[str]:
     yield "# Metrics"
     yield (
-        "[Monitor a cluster](../guides/monitor.md) explains how to collect these metrics.\n"
-        "Counters restart with their process. The buckets of histograms range from 100 µs to\n"
-        "10 s. `promtool check metrics` objects to the abbreviated units in three released names:\n"
+        "The [monitoring guide](../guides/monitor.md) explains how to collect these metrics.\n"
+        "A counter restarts at 0 when its process restarts. The buckets of histograms range from\n"
+        "100 µs to 10 s. Names never change between releases, so `promtool check metrics`\n"
+        "reports three names for their abbreviated units:\n"
         "`tidefs_session_lease_told_ms`, `tidefs_recall_longest_ms` and `tidefs_checkpoint_age_s`."
     )
     for group in catalog.GROUPS:
@@ -130,9 +184,16 @@ def metrics() -> Iterator[str]:
 def health_checks() -> Iterator[str]:
     yield "# Health checks"
     yield (
-        "`tidefs status` reports the findings of these checks; see\n"
-        "[Check the health of a cluster](../guides/check-health.md). The names are stable. The\n"
-        "leader exports the findings of its checks as the metric `tidefs_health_check`."
+        "`tidefs status` prints a *finding* for each problem that one of these checks detects.\n"
+        "The [guide](../guides/check-health.md) explains the severities: error, warning and\n"
+        "notice. A warning that a server is down, behind or unreachable, or that its replicas\n"
+        "are missing, becomes a notice while that server is in\n"
+        "[maintenance](../guides/maintenance.md)."
+    )
+    yield (
+        "The names of the checks do not change between releases. The leader also exports its\n"
+        "findings as the metric `tidefs_health_check`. The remedies omit most arguments of the\n"
+        "[commands](commands.md)."
     )
     for group in health_catalog.GROUPS:
         rows = [(f"`{one.name}`", one.severity, one.cause, one.remedy) for one in group.checks]
@@ -143,19 +204,26 @@ def health_checks() -> Iterator[str]:
 def all_limits() -> Iterator[str]:
     yield "# Limits and defaults"
     yield (
-        "Only values with a [configuration key](configuration.md) or a\n"
-        "[mount option](mount-options.md) can be changed. `fs/limits.py` and\n"
-        "`fs/replicated_limits.py` also define the internal batch sizes and timeouts."
+        "A value is fixed unless the column *changed with* names a command, a\n"
+        "[configuration key](configuration.md) of the metaservers, or a\n"
+        "[mount option](mount-options.md) (`-o`). The [glossary](../glossary.md) defines the\n"
+        "terms. Internal batch sizes and timeouts are not listed: see `fs/limits.py` and\n"
+        "`fs/replicated_limits.py`."
     )
     constants = {
-        one.name: (_meaning(one), _value(one.name, getattr(module, one.name)))
+        one.name: (_meaning(one), getattr(module, one.name))
         for module in (replicated_limits, limits)
         for one in declarations(module)
         if one.docstring
-    }
+    } | FURTHER_LIMITS
     for title, names in LIMITS.items():
+        rows = [
+            (constants[name][0], _value(name, constants[name][1]), SETTINGS.get(name, ""))
+            for name in names.split()
+        ]
+        columns = 3 if any(setting for *_, setting in rows) else 2
         yield f"## {title}"
-        yield table(("limit", "value"), [constants[name] for name in names.split()])
+        yield table(("limit", "value", "changed with")[:columns], [row[:columns] for row in rows])
 
 
 def _value(name: str, value: int) -> str:
