@@ -35,7 +35,7 @@ async def widening_warning(session: Session, source: str, new: Access) -> str:
         return ""
     command = ["tidefs", "access", "add", source, new.name]
     command += [word for option, _ in limits for word in option]
-    result = "" if new.is_limited else "; the new token grants full access"
+    result = "" if new.is_limited else "; the new token grants unlimited access"
     return (
         f"warning: these limits of {new.name} were removed: {_shown(removed)}{result}\n"
         f"to retain the limits, and replace the new token:  {_shown(command)}"

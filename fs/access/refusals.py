@@ -1,8 +1,8 @@
 """The messages for a client whose access does not allow a request. Pure."""
 
 NEEDS_FULL_ACCESS = (
-    "this command needs full access, but the access of this machine is limited: use a machine that"
-    " was enrolled without --volume, --path, --user and --read-only"
+    "this command needs unlimited access, but the access of this machine is limited: use a machine"
+    " that was enrolled without --volume, --path, --user and --read-only"
 )
 NEEDS_OWNER = (
     "this command needs the access of an owner of the cluster: use a machine that has a metaserver"

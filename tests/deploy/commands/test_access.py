@@ -91,7 +91,7 @@ def test_removed_limits_are_named_with_the_command_that_restores_them(directory)
     limits = ["--volume", "root", "--user", "2002:7,9", "--read-only", "--for", "48h"]
     assert "warning" not in run("add", directory, "laptop", *limits)
     said = run("add", directory, "laptop")
-    assert f"were removed: {' '.join(limits)}; the new token grants full access" in said
+    assert f"were removed: {' '.join(limits)}; the new token grants unlimited access" in said
     restoring = shlex.split(re.search(r"replace the new token:  tidefs access (.*)", said)[1])
     assert restoring == ["add", str(directory), "laptop", *limits]
     assert "warning" not in run(*restoring)

@@ -590,7 +590,7 @@ class TestAccess:
             one.rules[kind] = lambda member, request: TideError(Code.WRONG_ROLE, text)
         result = CliRunner().invoke(tidefs, [*words, group.members[0].address])
         assert result.exit_code == Exit.FAILURE
-        assert result.output.startswith("tidefs: this command needs full access")
+        assert result.output.startswith("tidefs: this command needs unlimited access")
         assert name not in result.output
 
     @pytest.mark.parametrize(
