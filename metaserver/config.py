@@ -118,9 +118,10 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     """How long garbage collection waits before it deletes a replica that belongs to no file, and
     that no mount is writing as a new chunk."""
     trash: Duration = Duration(TRASH_MS)
-    """How long deleted files stay in the trash, in volumes without a retention of their own: at
-    most 60 days, or 0 for no trash. The cluster stores the first value other than 0 permanently,
-    and ignores later changes of the key: use ``tidefs volume set --trash``."""
+    """How long deleted files stay in the trash, in volumes without a retention of their own. 0
+    disables the trash, and more than 60 days counts as 60 days. The cluster stores the first value
+    other than 0 permanently, and ignores later changes of the key: use ``tidefs volume set
+    --trash``."""
     backup_max_age: Duration | None = None
     """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
     key is set, the check also warns when no backup exists; 0 disables the check. Without the key,

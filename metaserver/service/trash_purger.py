@@ -23,6 +23,7 @@ from ..replication.driver import Driver
 from ..state.entries import EmptyBin, Noop, PurgeHour
 from ..state.hour_names import HOUR_NS
 from ..state.machine import State
+from ..state.operations.trash import RETENTION_MAX_S
 from ..state.tables.trash import DEFAULT
 from ..state.tables.trash_bins import BINS_MAX
 from ..state.versions import SNAPSHOTS
@@ -69,7 +70,7 @@ class TrashPurger:
         self._driver = driver
         self._clock = clock
         self._chunks = chunks
-        self._retention_s = retention_s
+        self._retention_s = min(retention_s, RETENTION_MAX_S)
         self._purged = purged
         self._purged_s = -math.inf
         self._applied = (0, 0.0)

@@ -107,3 +107,17 @@ async def test_too_many_files_cost_only_the_volume_that_has_them(
         leading.delete(leading.other, files=5)
     await trio.sleep(10 * SETTLES_S)
     assert leading.files() == [1, 10]
+
+
+async def test_a_configured_retention_above_the_limit_is_shortened(
+    cluster, nursery, autojump_clock
+):
+    async def perform(request):
+        return cluster.do(request)
+
+    driver = SimpleNamespace(perform=perform, space=None)
+    clock = SimpleNamespace(wall_ns=lambda: cluster.now)
+    chunks = SimpleNamespace(servers=SimpleNamespace(up=list))
+    nursery.start_soon(TrashPurger(cluster.state, driver, clock, chunks, 90 * DAY_S, list).run)
+    await trio.sleep(2 * TICK_S)
+    assert cluster.state.tables.trash.retention_s(0) == 60 * DAY_S
