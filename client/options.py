@@ -191,7 +191,7 @@ OPTIONS: dict[str, _Option] = {
         "timeout_ms",
         None,
         SOFT_TIMEOUT_MS,
-        "fail calls with ETIMEDOUT if servers stay unreachable for the timeout",
+        "fail a call with ETIMEDOUT once it has waited timeout=VALUE for servers",
     ),
     "timeout": _Option(
         "timeout_ms", _positive_duration, None, "timeout of a soft mount, such as 30s (default 60s)"
@@ -212,7 +212,7 @@ OPTIONS: dict[str, _Option] = {
         "fsync_publishes",
         _fsync_named,
         None,
-        "afs, coda: fsync writes to the local disk (local, default) or servers (publish)",
+        "afs, coda: local (default) syncs to the local disk; publish also to the servers",
     ),
     "on_conflict": _Option(
         "on_conflict",
@@ -258,10 +258,10 @@ OPTIONS: dict[str, _Option] = {
     "nodev": _Option("devices", None, False, "refuse to open device files (default)"),
     "dev": _Option("devices", None, True, "allow device files to be opened (root only)"),
     "allow_suid": _Option(
-        "suid", None, True, "suid for mount(8) and /etc/fstab, which do not pass suid on"
+        "suid", None, True, "same as suid; for mount(8) and /etc/fstab, which drop suid"
     ),
     "allow_dev": _Option(
-        "devices", None, True, "dev for mount(8) and /etc/fstab, which do not pass dev on"
+        "devices", None, True, "same as dev; for mount(8) and /etc/fstab, which drop dev"
     ),
     "exec": _Option("programs", None, True, "allow programs to be executed (default)"),
     "noexec": _Option("programs", None, False, "refuse to execute programs"),
@@ -269,7 +269,7 @@ OPTIONS: dict[str, _Option] = {
         "access_times",
         None,
         AccessTimes.RELATIVE,
-        "update atime if it is older than mtime, ctime or one day (default)",
+        "update atime if it is before mtime or ctime, or over a day old (default)",
     ),
     "atime": _Option("access_times", None, AccessTimes.RELATIVE, "same as relatime"),
     "noatime": _Option("access_times", None, AccessTimes.NEVER, "never update atime on reads"),

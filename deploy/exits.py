@@ -28,7 +28,7 @@ MEANINGS: dict[Exit, str] = {
     Exit.OK: "success; for status: the cluster is healthy",
     Exit.FAILURE: "failure; for status: the cluster has a problem",
     Exit.USAGE: "the command line is invalid",
-    Exit.UNREACHABLE: "the cluster is unreachable",
+    Exit.UNREACHABLE: "the cluster is unreachable, or has no leader",
     Exit.BUSY: "a mount point, port, file system or server is in use",
     Exit.MISSING_PREREQUISITE: "this machine lacks /dev/fuse, a permission, space or a program",
     Exit.FOREIGN: "the directory is not a cluster directory, or is damaged",

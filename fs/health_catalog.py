@@ -143,8 +143,8 @@ GROUPS = (
                 "CHUNKS_LOST",
                 ERROR,
                 "Data is lost: all chunkservers are up, and none has a replica of certain chunks."
-                " Either machines lost power before a file was synced, or restored or recovered"
-                " metadata lists files or snapshots that had since been deleted or replaced",
+                " One cause is a power loss before a file was synced. The other is a restore or a"
+                " recovery that brought back a deleted or replaced file or snapshot",
                 "Rewrite or delete the files that `tidefs fsck` names. Then purge the old files"
                 " with `tidefs trash empty`, and remove the snapshots that `tidefs fsck` names",
             ),
@@ -248,8 +248,8 @@ GROUPS = (
                 "RECOVERY_HOLD",
                 WARNING,
                 "Garbage collection is suspended, because a recovery or a restore has not been"
-                " accepted. The finding counts the chunks that belong to no file, which accepting"
-                " deletes",
+                " accepted. The finding counts the chunks that belong to no file; they are deleted"
+                " after `tidefs backup accept`",
                 "Run `tidefs fsck --read`, then `tidefs backup accept`",
             ),
             Check(
@@ -269,9 +269,9 @@ GROUPS = (
             Check(
                 "AUTHORITY_EXPOSED",
                 NOTICE,
-                "A machine whose access was removed had a metaserver, and so still knows the"
-                " authority's key. Retiring the machine on which the cluster was secured causes no"
-                " finding, although that machine knows the key too",
+                "A machine with a metaserver has lost its access, but still knows the authority's"
+                " key. The machine on which the cluster was secured also knows the key, but this"
+                " check does not detect its retirement",
                 "Run `tidefs access replace-authority`",
             ),
             Check(
@@ -337,7 +337,7 @@ GROUPS = (
                 "SERVER_CRASH_LOOP",
                 WARNING,
                 "A supervised server has crashed or failed to start three times in a row",
-                "Remove the cause that the finding and the server's log name. `tidefs up DIR`"
+                "Remove the cause, which is in the finding or the server's log. `tidefs up DIR`"
                 " then starts the server without waiting for the supervisor's next attempt",
             ),
             Check(

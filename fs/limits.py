@@ -382,8 +382,8 @@ STATFS_CACHED_MAX = 1_024
 """The maximum number of statfs results that a client caches."""
 OFFLINE_INODES_MAX = 1 << 18
 """The maximum number of inodes whose metadata a ``coda`` mount caches for offline use, at about 1
-KB of memory each. Above the limit, the mount evicts directory listings that are not hoarded,
-changed offline or recently used."""
+KB of memory each. Above the limit, the mount evicts directory listings, except those that are
+hoarded, were changed offline or were used recently."""
 HOARDED_INODES_MAX = OFFLINE_INODES_MAX * 3 // 4
 """The maximum number of inodes in the hoard of a ``coda`` mount. ``tidefs hoard status`` reports
 further files as missing."""
@@ -463,7 +463,7 @@ NFS_TTL_MIN_MS = 3_000
 has just changed."""
 NFS_TTL_MAX_MS = 60_000
 """The longest time for which mode ``nfs`` caches names and attributes. It applies to an inode that
-has been unchanged for at least as long."""
+has been unchanged for at least this time."""
 
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
 assert LARGE_FRAME_BYTES * 2 <= RECEIVE_BUFFER_BYTES, "a small frame always fits"

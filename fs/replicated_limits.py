@@ -27,8 +27,8 @@ XATTR_NAME_MAX_BYTES = 255
 XATTR_VALUE_MAX_BYTES = 64 * _KIB
 """The maximum size of the value of an extended attribute."""
 XATTRS_PER_INODE_MAX_BYTES = 64 * _KIB
-"""The maximum total size of the values of all extended attributes of one inode. The total size of
-their names has a separate limit of the same value."""
+"""The maximum total size of the values of all extended attributes of one inode. Their names can
+occupy the same amount again."""
 LINKS_MAX = 1_000_000
 """The maximum link count of an inode, which also limits the number of subdirectories of a
 directory."""

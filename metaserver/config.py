@@ -115,13 +115,12 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     chunkservers, to spread replicas over failure domains and hosts, and to balance free space. 0
     disables these moves. The limit does not apply to re-replication."""
     garbage_grace: Duration = Duration(GARBAGE_GRACE_MS)
-    """How long garbage collection waits before it deletes a replica that belongs to no file, and
-    that no mount is writing as a new chunk."""
+    """How long garbage collection waits before it deletes a replica that belongs to no file. A new
+    chunk that a mount is still writing is not deleted."""
     trash: Duration = Duration(TRASH_MS)
     """How long deleted files stay in the trash, in volumes without a retention of their own. 0
-    disables the trash, and more than 60 days counts as 60 days. The cluster stores the first value
-    other than 0 permanently, and ignores later changes of the key: use ``tidefs volume set
-    --trash``."""
+    disables the trash, and more than 60 days counts as 60 days. Once the cluster has run with a
+    value other than 0, it ignores changes of this key: use ``tidefs volume set --trash``."""
     backup_max_age: Duration | None = None
     """The age of the last metadata backup above which the health check ``BACKUP_OLD`` warns. If the
     key is set, the check also warns when no backup exists; 0 disables the check. Without the key,

@@ -125,9 +125,9 @@ def issue(directory: Path, configs: tuple[str, ...]) -> None:
     """Issue identities for servers that are started from configuration files.
 
     Each CONFIG is the configuration file of a metaserver or chunkserver; all must belong to one
-    cluster. DIR receives one identity directory for each server, and the certificate authority of
-    the cluster unless it contains one already. The calling user becomes an owner of the cluster,
-    and can enrol other machines.
+    cluster. The command creates one identity directory in DIR for each server. It also creates a
+    certificate authority in DIR, unless one exists there. The calling user receives an identity
+    that can administer the cluster and enrol machines.
     """
     issued = issue_identities(directory, configs)
     click.echo("\n".join(table([[config, str(made)] for config, made in issued.items()])))

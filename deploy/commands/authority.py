@@ -25,10 +25,10 @@ def replace_authority(source: str, force: bool, yes: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    Use this command if the key has leaked, or after you retire a machine that had a metaserver. Run
-    it on a machine with a metaserver. Servers and mounts renew their certificates without a
-    restart. The command waits for machines that are offline. If it is interrupted, the replacement
-    continues; repeat the command to see the progress.
+    Use this command if the authority's key has leaked, or after you retire a machine that had a
+    metaserver. Run it on a machine with a metaserver. Servers and mounts renew their certificates
+    without a restart. The command waits for machines that are offline. If it is interrupted, the
+    replacement continues; repeat the command to see the progress.
     """
     target = Target(source)
     check_secured(target)
@@ -77,9 +77,10 @@ def readmit(source: str, code: str) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
-    CODE identifies a key, and appears in the error message or the log on the refused machine. Use
-    only a CODE that you know to come from that machine, because the holder of the key obtains the
-    machine's access. After this command, the machine renews its certificate automatically.
+    Run the command on a machine with a metaserver. CODE identifies the key of the refused machine,
+    and appears in that machine's error message or log. Use only a CODE that you know to come from
+    that machine, because the holder of the key obtains the machine's access. After this command,
+    the machine renews its certificate automatically.
     """
     parts = _CODE.fullmatch(code.strip())
     if parts is None:

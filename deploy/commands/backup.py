@@ -85,8 +85,10 @@ def restore(
     DIR is the cluster directory on a machine whose metaserver data is lost, or a new directory.
     Give either DIR or --config.
 
-    All changes since the backup are lost. The command fails while a metaserver of the cluster is
-    running. If it is interrupted, run it again.
+    The metadata, and files of up to 16 KiB, return to their state in the backup. A larger file that
+    was modified since then can have its old size and its newest data (see
+    docs/guides/restore-backup.md). The command fails if it reaches a running metaserver of the
+    cluster. If the command is interrupted, run it again.
     """
     options = restoration.Options(new_authority, yes)
     if directory is not None and config_path is None:

@@ -53,7 +53,8 @@ def evict(source: str, client: str, yes: bool) -> None:
     """End the session of a client, and release its locks and leases.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). CLIENT is
-    a session id; an access name, IP address or host name selects all sessions of that machine.
+    a session id from `tidefs clients list`. To evict all sessions of a machine, give its IP
+    address, its host name, or its name in `tidefs access list`.
 
     Writes that the client has not synced may be lost. A running mount opens a new session; to keep
     a machine out, use `tidefs access remove`.

@@ -201,7 +201,8 @@ def prepare(source: str) -> None:
     """Start a metaserver that waits to join the group, and print its address.
 
     DIR is the cluster directory of this machine. Use this command on a machine whose metaserver was
-    removed; on a new machine, use `tidefs join`.
+    removed; on a new machine, use `tidefs join`. A machine that was invited with only a chunkserver
+    refuses the command.
     """
     target = Target(source)
     if target.cluster is None:

@@ -170,13 +170,13 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
 
     `ours` is a synonym of `local`, and `theirs` of `remote`.
 
-    A conflict stays unresolved if one of its versions has changed since it arose; check with
-    `tidefs conflicts diff`, then use --force or `both`. For a change that the servers refused,
-    keeping the local version applies the change again.
+    The command refuses if either version has changed since the conflict arose: check with `tidefs
+    conflicts diff`, and then use --force or `both`. For a change that the servers refused, keeping
+    the local version applies the change again.
 
-    COMMAND receives three paths: the local version, the base (their common ancestor) and the remote
-    version. It must write the result to the first path and exit with 0; otherwise nothing is
-    changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
+    The COMMAND of --with receives three paths: the local version, the base (their common ancestor)
+    and the remote version. It must write the result to the first path and exit with 0; otherwise
+    nothing is changed. The base is empty if it was not preserved, as for files larger than 1 MiB.
     """
     numbers, choice = (which, "") if program is not None else (which[:-1], which[-1])
     choice = ALIASES.get(choice, choice)

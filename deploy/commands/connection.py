@@ -44,7 +44,8 @@ def disconnect(mount_point: str, weak: bool, as_json: bool) -> None:
     """Take a mount offline until `tidefs reconnect`.
 
     MOUNT is the mount point of a mount in mode coda, or any path below it. Changes are recorded in
-    the offline log on this machine. A later mount on the same mount point starts in the same state.
+    the offline log on this machine. The mount stays in this state even if you unmount it and mount
+    it again.
     """
     order = Order.WEAK if weak else Order.DISCONNECT
 
@@ -77,9 +78,9 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
     interrupted, the reintegration continues. It lists the 50 newest unresolved conflicts and the 50
     newest refused changes; --json lists all of them.
 
-    Exit code 0: all changes are on the servers, possibly with conflicts. 3: changes cannot be sent
-    now. 8: the servers refused changes that you have not resolved yet, or the cache of another,
-    unmounted mount point holds unsent changes for this file system.
+    Exit code 0: all changes are on the servers, possibly with conflicts. 3: the changes cannot be
+    sent now, and the mount keeps trying. 8: the servers refused changes that you have not resolved
+    yet, or the cache of another, unmounted mount point holds unsent changes for this file system.
     """
     if only_plan:
         _print_plan(mount_point, with_mount(mount_point, _plan), as_json=as_json)

@@ -132,8 +132,8 @@ def list_all(mount_point: str, as_json: bool) -> None:
 def walk(mount_point: str, as_json: bool) -> None:
     """Fetch all hoarded files that are missing from the cache or out of date.
 
-    MOUNT is the mount point of a mount in mode coda, or any path below it. The mount also does this
-    periodically.
+    MOUNT is the mount point of a mount in mode coda, or any path below it. The mount also fetches
+    these files by itself every 10 minutes.
 
     Exit code 1: some hoarded files are still missing.
     """

@@ -56,7 +56,8 @@ def recover(directory: Path | None, config_path: str | None, yes: bool) -> None:
 
     Use this command only if a majority of the metaservers have lost their disks. Changes that the
     survivor has not received are lost, and the other metaservers can never rejoin with their old
-    data. The command fails while a majority is alive. If it is interrupted, run it again.
+    data. The command fails if it finds a majority that still has its data. If the command is
+    interrupted, run it again.
     """
     if directory is not None and config_path is None:
         lines = recovering.recover_directory(directory, yes=yes)
@@ -78,7 +79,7 @@ def rejoin(directory: Path, source: str, yes: bool) -> None:
     the identity of this machine.
 
     The former metaservers in DIR are stopped, and their data directories are preserved under other
-    names. `tidefs cluster prepare` then starts a new metaserver.
+    names. To start a new metaserver, run `tidefs cluster prepare` afterwards.
     """
     token, addresses = split_token(source.strip())
     click.echo("\n".join(rejoining.rejoin(directory, parse_addresses(addresses), token, yes=yes)))

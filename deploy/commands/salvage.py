@@ -30,9 +30,9 @@ def salvage(cache: str | None, destination: Path | None, as_json: bool) -> None:
     """List the caches that hold unsent work, or export that work to DESTINATION.
 
     CACHE is a mount point, a cache directory, or a directory that was given as `-o cache_dir=`
-    (default: all caches of this user). DESTINATION is a new or empty directory. It receives the
-    unsent files under their paths in files/, and a list of all changes in changes.txt. Without
-    DESTINATION, the caches are only listed.
+    (default: all caches of this user). DESTINATION is a new or empty directory. The command copies
+    the unsent files to DESTINATION/files/, under their original paths, and lists all changes in
+    DESTINATION/changes.txt. Without DESTINATION, the caches are only listed.
 
     The command needs neither a server nor access to the cluster. The cache may be in use or
     damaged, and is not changed.

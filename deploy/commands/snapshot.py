@@ -64,7 +64,7 @@ def list_(source: str, as_json: bool) -> None:
     PATH is a directory in a mount. SOURCE is the cluster directory, or metaserver addresses
     (host:port, comma-separated).
 
-    The column SPACE is the size of the data in a snapshot that is in neither the live files nor a
+    The column SPACE is the amount of data that a snapshot shares with neither the live files nor a
     newer snapshot.
     """
     subject = snapshots.directory_of_source(source)
@@ -152,8 +152,8 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     """Schedule hourly and daily snapshots of a directory, and set how many are retained.
 
     PATH is a directory in a mount. The metaservers run the schedule, in UTC, and delete all but the
-    newest N snapshots of each kind. An omitted option is unchanged. Without any option, the
-    schedule is removed and the existing snapshots are retained.
+    newest N snapshots of each kind. If you give only one option, the other kind is unchanged. With
+    neither option, the schedule is removed and the existing snapshots are retained.
     """
     if hourly is None and daily is None:
         hourly = daily = 0

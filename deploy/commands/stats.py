@@ -35,8 +35,8 @@ Statistics = dict[str, Any]
     metavar="EVERY",
     is_flag=False,
     flag_value="1s",
-    help="Print one line of counts per interval EVERY, such as 5s (default: 1s), until"
-    " interrupted.",
+    help="Print one line of counts at the interval EVERY, such as 5s, until interrupted. If EVERY"
+    " is omitted, the interval is 1s.",
 )
 def stats(mount_point: str, as_json: bool, watch: str | None) -> None:
     """Show the request counts and cache hit rates of a mount, since it was mounted.

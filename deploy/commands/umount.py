@@ -21,7 +21,12 @@ from ..local_cluster.mount_refs import stop_if_unused
 
 @click.command()
 @click.argument("mount_point", metavar="MOUNTPOINT")
-@click.option("--lazy", is_flag=True, help="Detach the mount now, even if it is in use.")
+@click.option(
+    "--lazy",
+    is_flag=True,
+    help="Detach the mount even if it is in use, and do not wait. The client sends the remaining"
+    " data in the background.",
+)
 def umount(mount_point: str, lazy: bool) -> None:
     """Unmount the file system on MOUNTPOINT.
 

@@ -43,10 +43,8 @@ GROUPS = (
                 "Findings of a health check; absent while the check passes.", ("name", "severity")
             ),
             "health_findings": Description("Findings of all health checks.", ("severity",)),
-            "space_size_bytes": Description("Capacity of all chunkservers, before replication."),
-            "space_free_bytes": Description(
-                "Free space of the chunkservers that are up, before replication."
-            ),
+            "space_size_bytes": Description("Raw capacity of all chunkservers together."),
+            "space_free_bytes": Description("Raw free space of the chunkservers that are up."),
             "stored_bytes": Description("File data outside the trash, for one replica."),
             "inodes": Description("Files, directories and links outside the trash."),
             "sessions": Description("Client sessions."),
@@ -90,7 +88,7 @@ GROUPS = (
                 "Replicas on the disk; 0 if it has failed.", ("chunkserver", "host", "path")
             ),
             "maintenance_remaining_seconds": Description(
-                "Time left in maintenance mode; 0 for a server outside it.", ("id", "role", "host")
+                "Time left in maintenance; 0 if not in maintenance.", ("id", "role", "host")
             ),
             "last_backup_timestamp_seconds": Description(
                 "Unix time of the last metadata backup; 0 if there is none."
@@ -129,7 +127,7 @@ GROUPS = (
                 "Inode quota of a user or group.", ("volume", "kind", "id")
             ),
             "quotas_omitted": Description(
-                "Quotas of users and groups that exceed the limit of time series."
+                "User and group quotas that have no metrics, because only 1,000 are exported."
             ),
         },
     ),
@@ -172,7 +170,7 @@ GROUPS = (
             "log_last_index": Description("Last entry in the log."),
             "log_syncs_total": Description("Syncs of the log; one sync can cover many entries."),
             "entries_applied_total": Description("Log entries applied."),
-            "cluster_version": Description("Version of the rules by which the log is applied."),
+            "cluster_version": Description("Cluster version that the metaserver has applied."),
             "session_lease_told_ms": Description(
                 "Longest session lease that a live session may have been granted."
             ),
@@ -205,9 +203,9 @@ GROUPS = (
         " is stored on the metaservers.",
         {
             "mount_connected": Description("1 if the mount has a session on the leader, else 0."),
-            "mount_operations_total": Description("Requests of the kernel.", ("operation",)),
+            "mount_operations_total": Description("FUSE requests from the kernel.", ("operation",)),
             "mount_wait_duration_seconds": Description(
-                "Latency of the kernel's requests not answered from memory.", ("operation",)
+                "Latency of FUSE requests that were not answered from memory.", ("operation",)
             ),
             "mount_requests_total": Description(
                 "Requests sent to servers; each attempt counts.", ("request",)

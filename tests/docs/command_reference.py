@@ -20,10 +20,12 @@ SOURCE = f"SOURCE is {HELP}."
 def commands() -> Iterator[str]:
     yield "# Commands"
     yield (
-        "`tidefs COMMAND --help` shows the same text, and `tidefs --version` the release. See also"
-        " the [exit codes](exit-codes.md)."
+        "`tidefs COMMAND --help` shows the text of this page, and `tidefs --version` prints the"
+        " release. See also the [exit codes](exit-codes.md)."
     )
-    yield inline(SOURCE)
+    yield inline(
+        f"{SOURCE} Administrative commands also accept a mount point of the cluster as SOURCE."
+    )
     rows = [(f"[`{name}`](#tidefs-{name})", line) for name, (_, line) in COMMANDS.items()]
     yield table(("command", "purpose"), rows)
     for name in COMMANDS:

@@ -49,8 +49,8 @@ FURTHER_LIMITS = {
         own_snapshots.SNAPSHOTS_PER_USER_MAX,
     ),
     "SNAPSHOTS_PER_VOLUME_MAX": (
-        "The maximum number of snapshots in one volume, for requests from a machine with limited"
-        " access that can act as root.",
+        "The number of snapshots in one volume at which root on a machine with limited access can"
+        " create no more.",
         own_snapshots.SNAPSHOTS_PER_VOLUME_MAX,
     ),
     "TRASH_MAX_MS": (
@@ -109,7 +109,7 @@ def configuration() -> Iterator[str]:
     yield (
         "A server reads one TOML file: `tidefs metaserver --config FILE` or\n"
         "`tidefs chunkserver --config FILE`. An unknown key is an error. In a cluster directory,\n"
-        "do not edit these files, because `tidefs up` generates them. Instead, set optional keys\n"
+        "`tidefs up` generates these files, so do not edit them. Instead, set optional keys\n"
         "in the tables `[metaserver]` and `[chunkserver]` of `cluster.toml`, and restart the\n"
         "servers."
     )
@@ -162,9 +162,10 @@ def metrics() -> Iterator[str]:
     yield "# Metrics"
     yield (
         "The [monitoring guide](../guides/monitor.md) explains how to collect these metrics.\n"
+        'Sizes "for one replica" count the data once, and "raw" sizes count every replica.\n'
         "A counter restarts at 0 when its process restarts. The buckets of histograms range from\n"
-        "100 µs to 10 s. Names never change between releases, so `promtool check metrics`\n"
-        "reports three names for their abbreviated units:\n"
+        "100 µs to 10 s. Names never change between releases, although `promtool check metrics`\n"
+        "warns about the abbreviated units in three of them:\n"
         "`tidefs_session_lease_told_ms`, `tidefs_recall_longest_ms` and `tidefs_checkpoint_age_s`."
     )
     for group in catalog.GROUPS:
