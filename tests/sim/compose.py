@@ -36,11 +36,11 @@ from .client_host import MountLife
 from .cluster import Cluster, Lies, Server
 from .disconnection import note_states
 from .group_watch import GroupWatch
-from .kept_stores import Kept, KeptStores
 from .kernel_pages import paged
 from .limited_access import PlaceholderAuthority, identify_hosts
 from .trace import Trace
 from .user import MOUNT_ROOTS
+from .working_copies import Kept, KeptStores
 
 if TYPE_CHECKING:
     from .options import Options

@@ -43,7 +43,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.raft import AppendReply
 from tidefs.metaserver.raft.contract import Envelope, HardState, Ready, Record, Role
 
-from . import words
+from . import formatting
 from .fake_log import Checkpoint
 from .harness import MS, Server, World, founding
 from .monitor import Monitor, Seen
@@ -55,7 +55,7 @@ APPLIES = " applies "
 class TracingMonitor(Monitor):
     """A monitor that also records a trace."""
 
-    def __init__(self, say: Callable[[str], None], name: words.Name) -> None:
+    def __init__(self, say: Callable[[str], None], name: formatting.Name) -> None:
         super().__init__()
         self._say, self._name = say, name
         self.quiet = False
@@ -72,7 +72,7 @@ class TracingMonitor(Monitor):
         super().seen(server)
 
     def sent(self, server: Server, envelope: Envelope) -> None:
-        self._detail(words.envelope(envelope, self._name))
+        self._detail(formatting.envelope(envelope, self._name))
         super().sent(server, envelope)
 
     def hard_state(self, server: Server, wanted: HardState) -> None:
@@ -83,16 +83,16 @@ class TracingMonitor(Monitor):
     def writing(self, server: Server, records: Sequence[Record]) -> None:
         replaced = server.disk.last_index - records[0].index + 1
         instead = f", instead of {replaced}" if replaced > 0 else ""
-        what = words.records(records, self._name)
+        what = formatting.records(records, self._name)
         self._detail(f"{self._name(server.server)} logs {what}{instead}")
         super().writing(server, records)
 
     def applied(self, server: Server, record: Record) -> None:
-        self._say(f"{self._name(server.server)}{APPLIES}{words.record(record, self._name)}")
+        self._say(f"{self._name(server.server)}{APPLIES}{formatting.record(record, self._name)}")
         super().applied(server, record)
 
     def abandoned(self, server: Server, ready: Ready) -> None:
-        what = words.records(ready.records, self._name)
+        what = formatting.records(ready.records, self._name)
         self._say(f"{self._name(server.server)} has no room for {what}")
         super().abandoned(server, ready)
 
@@ -207,7 +207,7 @@ class Script:
 
     def do_flying(self) -> None:
         for packet in self.world.network.flying():
-            self.lines.append(words.envelope(packet.envelope, self.name))
+            self.lines.append(formatting.envelope(packet.envelope, self.name))
 
     def do_drop(self, link: str, count: str = "1000") -> None:
         for packet in self.world.network.flying(*self._link(link))[: int(count)]:
@@ -312,7 +312,7 @@ class Script:
     def do_state(self, *names: str) -> None:
         shown: dict[str, str] = {}
         for server in self._servers(names):
-            log = words.records(server.disk.records, self.name)
+            log = formatting.records(server.disk.records, self.name)
             first = server.disk.first_index
             log = log if first == 1 else f"from {first}: {log}"
             same = shown.setdefault(log, self.name(server.server))

@@ -1,6 +1,6 @@
 """Application latency during re-replication: a rack fails, and servers are added and drained.
 
-    python tests/bench/moving_copies.py
+    python tests/bench/rereplication_latency.py
 
 Uses a real mount of a cluster with six chunkservers in three racks. One program writes, syncs,
 reads and verifies every byte; the table shows the latency of its calls in each phase. Concurrently,
