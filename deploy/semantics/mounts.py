@@ -42,23 +42,27 @@ def mounted(source: str, mode: str, count: int, echo: Echo) -> Iterator[Mounts]:
 
     Failure if mounting or creating the directory fails.
     """
-    top = Path(tempfile.mkdtemp(prefix=f"{DIRECTORY_PREFIX}{mode}-"))
+    top: Path | None = None
     points: list[Path] = []
     clean = False
     try:
+        with interruption.held():  # or the directory would exist without being recorded
+            top = Path(tempfile.mkdtemp(prefix=f"{DIRECTORY_PREFIX}{mode}-"))
+        interruption.check()
         for name in NAMES[:count]:
             point = top / name
-            point.mkdir()
             points.append(point)
+            point.mkdir()
             _mount(source, mode, point, top / CACHE)
         with _directory(points[0], echo) as directory:
             yield Mounts(points, directory)
         clean = True
     finally:
         _unmount_all(points, echo, wait=clean)
-        shutil.rmtree(top / CACHE, ignore_errors=True)
-        with suppress(OSError):
-            top.rmdir()
+        if top is not None:
+            shutil.rmtree(top / CACHE, ignore_errors=True)
+            with suppress(OSError):
+                top.rmdir()
 
 
 def _mount(source: str, mode: str, point: Path, cache: Path) -> None:

@@ -2,9 +2,11 @@
 
 import os
 import signal
+import tempfile
 
 import pytest
-from tidefs.deploy.semantics.interruption import SIGNALS, Interruption
+from tidefs.deploy.semantics.interruption import SIGNALS, Interruption, interruption
+from tidefs.deploy.semantics.mounts import mounted
 
 
 def interrupt_in_a_destructor(number):
@@ -41,3 +43,17 @@ def test_an_interrupt_is_deferred_while_held():
     with pytest.raises(KeyboardInterrupt), interruption.caught():
         start_something()
     assert done == ["held", "after"]
+
+
+def test_an_interruption_while_the_directory_is_created_leaves_nothing(tmp_path, monkeypatch):
+    create = tempfile.mkdtemp
+
+    def create_and_interrupt(prefix):
+        path = create(prefix=prefix, dir=tmp_path)
+        signal.raise_signal(signal.SIGINT)
+        return path
+
+    monkeypatch.setattr(tempfile, "mkdtemp", create_and_interrupt)
+    with pytest.raises(KeyboardInterrupt), interruption.caught(), mounted("x", "nfs", 2, print):
+        pytest.fail("the interruption was ignored")
+    assert list(tmp_path.iterdir()) == []
