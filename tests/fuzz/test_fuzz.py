@@ -60,5 +60,5 @@ def test_a_truncated_message_is_refused_or_decoded_within_its_bounds(opcode):
 
 def test_a_message_with_a_wrong_length_is_refused():
     message = kernel_message(Opcode.LOOKUP, b"name\0")
-    with pytest.raises(MalformedRequestError, match="are 45"):
+    with pytest.raises(MalformedRequestError, match="declares 45"):
         decode(memoryview(message + b"x"), 46)
