@@ -75,7 +75,7 @@ COMMANDS = {
         ".commands.conflicts",
         "List and resolve conflicts between offline and remote changes",
     ),
-    "salvage": (".commands.salvage", "List and export unsent work, without servers or access"),
+    "salvage": (".commands.salvage", "List and export unsent work from the local cache"),
     "semantics": (
         ".commands.semantics",
         "Test what each consistency mode guarantees, on a running cluster",

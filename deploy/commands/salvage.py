@@ -1,4 +1,4 @@
-"""``tidefs salvage``: find and export unsent work, without servers and without access."""
+"""``tidefs salvage``: find and export unsent work from the local cache."""
 
 import json
 import os

@@ -109,7 +109,7 @@ def _directory(point: Path, echo: Echo) -> Iterator[str]:
 
 
 def _remove(directory: Path, echo: Echo) -> None:
-    """Remove the directory in a separate thread: without servers, the call blocks and ignores
+    """Remove the directory in a separate thread: during an outage, the call blocks and ignores
     Ctrl-C. Each entry has its own timeout, because many rounds leave many files."""
     lane = Lane("removal")
     removed = False
