@@ -19,6 +19,7 @@ from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import count, echo
 from ..exits import Exit, Failure
+from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
 from ..semantics import tables
@@ -26,7 +27,6 @@ from ..semantics.as_json import as_json
 from ..semantics.catalogue import CATALOGUE
 from ..semantics.formatting import observed
 from ..semantics.guarantees import MODES as LEASED
-from ..semantics.interruption import interruption
 from ..semantics.leader_kills import LeaderKills, NoKills
 from ..semantics.model import Litmus, Result
 from ..semantics.mounts import mounted

@@ -18,8 +18,8 @@ from ...client.mount.unmount import unmount
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ..exits import Exit, Failure
+from ..interruption import interruption
 from ..local_cluster.cluster_directory import Echo
-from .interruption import interruption
 from .lanes import Lane
 from .own_commands import command, failure_of
 from .runner import Mounts

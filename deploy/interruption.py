@@ -1,4 +1,4 @@
-"""Turns Ctrl-C, SIGTERM and SIGHUP into KeyboardInterrupt, so that ``tidefs semantics`` unmounts.
+"""Turns Ctrl-C, SIGTERM and SIGHUP into KeyboardInterrupt, so that a command can clean up.
 
 Python drops an exception that a signal handler raises in a destructor or a fork hook
 (``sys.unraisablehook``), so an interruption is also recorded, and ``check`` raises it.

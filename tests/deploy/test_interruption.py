@@ -5,7 +5,7 @@ import signal
 import tempfile
 
 import pytest
-from tidefs.deploy.semantics.interruption import SIGNALS, Interruption, interruption
+from tidefs.deploy.interruption import SIGNALS, Interruption, interruption
 from tidefs.deploy.semantics.mounts import mounted
 
 
