@@ -80,6 +80,7 @@ COMMANDS = {
         ".commands.semantics",
         "Test what each consistency mode guarantees, on a running cluster",
     ),
+    "bench": (".commands.bench", "Measure the speed of any file system, or compare two"),
     "install-helpers": (
         ".commands.install_helpers",
         "Install the helpers for mount(8) and /etc/fstab, or a systemd service",

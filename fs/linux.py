@@ -87,6 +87,11 @@ def rename_noreplace(source: os.PathLike[str], target: os.PathLike[str]) -> None
         raise
 
 
+def syncfs(descriptor: int) -> None:
+    """syncfs(2), which no CPython has."""
+    _call("syncfs", ctypes.c_int, descriptor)
+
+
 def _pread_nowait_by_os(descriptor: int, buffer: memoryview, offset: int) -> int:
     return os.preadv(descriptor, [buffer], offset, _RWF_NOWAIT)
 

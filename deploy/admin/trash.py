@@ -1,4 +1,4 @@
-"""Searches the trash at and below a path, through a mount and with the user's permissions."""
+"""Searches and purges the trash below a path, through a mount and with the user's permissions."""
 
 import errno
 import os
@@ -74,6 +74,20 @@ def search(path: Path, progress: Callable[[int], None]) -> Found:
         except PermissionError:
             found.denied.append(item.path)
     return found
+
+
+def purge(found: Found, progress: Callable[[int], None]) -> tuple[int, int]:
+    """Purge the entries of a search. Returns the numbers of purged and of remaining names."""
+    purged, kept = 0, 0
+    for item in reversed(found.items):
+        try:
+            (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
+        except OSError:
+            kept += item.entry.is_deleted and os.path.lexists(item.path)
+        else:
+            purged += item.entry.is_deleted
+        progress(purged)
+    return purged, kept
 
 
 def _top_above(path: Path) -> Path | None:

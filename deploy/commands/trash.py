@@ -13,7 +13,7 @@ import click
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
-from ..admin.trash import Found, Item, resolved, search
+from ..admin.trash import Found, Item, purge, resolved, search
 from ..admin.trash_restore import TreeRestore, create_real_trash, select
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
@@ -143,15 +143,7 @@ def empty(path: Path) -> None:
     """
     with _os_errors("the trash cannot be read"):
         found = _search(resolved(path))
-    purged, kept, progress = 0, 0, _progress("purged")
-    for item in reversed(found.items):
-        try:
-            (os.rmdir if item.entry.is_directory else os.unlink)(item.path)
-        except OSError:
-            kept += item.entry.is_deleted and os.path.lexists(item.path)
-        else:
-            purged += item.entry.is_deleted
-        progress(purged)
+    purged, kept = purge(found, _progress("purged"))
     click.echo(f"purged {count(purged, 'name')} from the trash")
     if kept or found.denied:
         raise Failure(

@@ -19,9 +19,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tidefs.tests.bench import disconnected_absence, disconnected_warm, disconnected_work
+from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.bench.disconnected_mount import TIDEFS, mounted, run
 from tidefs.tests.bench.disconnected_work import WORKLOADS, Size
-from tidefs.tests.bench.table import QUICK, Sizes, library_archive
 
 
 def tell(*cells: str) -> None:
@@ -49,7 +49,7 @@ def cluster(directory: Path) -> Iterator[Path]:
 
 def measure(asked: argparse.Namespace, top: Path) -> None:
     """Run the selected parts."""
-    archive = asked.tarball or library_archive(QUICK if asked.quick else Sizes())
+    archive = asked.tarball or library_archive(quick=asked.quick)
     if names := [name for name in WORKLOADS if name in asked.only]:
         begin(disconnected_work.HEADINGS, 2)
         with cluster(top / "work") as source:

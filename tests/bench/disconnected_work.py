@@ -9,8 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.bench.disconnected_mount import Mount, run, unpack
-from tidefs.tests.bench.table import QUICK, library_archive
 
 HEADINGS = "workload", "log", "elapsed s", "reintegration s", "records", "MiB", "round trips"
 
@@ -29,7 +29,7 @@ def untar(directory: Path, size: Size) -> None:
 
 def git(directory: Path, size: Size) -> None:
     """Some commits, a branch that is merged, and a repack."""
-    untar(directory, size._replace(archive=library_archive(QUICK)))
+    untar(directory, size._replace(archive=library_archive(quick=True)))
 
     def do(*words: str) -> None:
         run("git", "-c", "user.name=n", "-c", "user.email=e", *words, cwd=directory)

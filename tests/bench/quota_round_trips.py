@@ -14,7 +14,7 @@ import os
 import sys
 from pathlib import Path
 
-from tidefs.tests.bench.table import Sizes, library_archive
+from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.campaign.stage import Stage, stage, tidefs, unpack
 
 RATIO_MAX = 1.2
@@ -28,7 +28,7 @@ def main() -> None:
     parser.add_argument("archive", nargs="?", type=Path)
     parser.add_argument("--mode", action="append", choices=["strict", "afs", "coda"])
     options = parser.parse_args()
-    archive = options.archive or library_archive(Sizes())
+    archive = options.archive or library_archive()
     sys.stdout.write("| mode | volume | round trips | ratio |\n|---|---|---:|---:|\n")
     worst = 0.0
     with stage(1, 1) as cluster:

@@ -23,7 +23,8 @@ from operator import methodcaller
 from pathlib import Path
 
 from tidefs.deploy.admin import snapshots
-from tidefs.tests.bench.table import QUICK, Sizes, expect, library_archive
+from tidefs.deploy.bench.contents import expect
+from tidefs.tests.bench.archive import library_archive
 from tidefs.tests.campaign.stage import run, stage, tidefs
 
 FILES_EACH = 100
@@ -41,7 +42,7 @@ def main() -> None:
     with stage(3, 3) as cluster:
         work = cluster.mount() / "work"
         tree = _grow(work / "tree", options.files)
-        archive = library_archive(QUICK if options.files < 10_000 else Sizes())
+        archive = library_archive(quick=options.files < 10_000)
         own, times = zip(*_snapshots(work, archive, options.rounds), strict=True)
         last = f"round-{options.rounds - 1}"
         changed = _change(

@@ -1,0 +1,1 @@
+"""The workloads, timing and report of `tidefs bench`."""

@@ -1,0 +1,145 @@
+"""The cases of the benchmark: their rows, time limits, verification and reaction to errors."""
+
+import errno
+import math
+import os
+from dataclasses import replace
+
+import pytest
+from tidefs.deploy.bench import contents, of_data, of_names, of_processes, of_tree, report
+from tidefs.deploy.bench.caches import Caches, CacheState
+from tidefs.deploy.bench.cases import CASES
+from tidefs.deploy.bench.place import Place
+from tidefs.deploy.bench.rounds import Plan, run_case, run_rounds
+from tidefs.deploy.bench.sizes import QUICK, STANDARD
+from tidefs.deploy.bench.timer import Timer
+from tidefs.deploy.bench.trial import Missing, Sample
+from tidefs.deploy.exits import Exit, Failure
+from tidefs.fs.ports.clock import RealClock
+
+TINY = replace(QUICK, files=3, listed=3, tree_files=5, stream_mib=2, fsyncs=3, cycles=2)
+
+
+class SteppingClock:
+    """Advances at each reading, as if each operation were slow."""
+
+    def __init__(self, step_s):
+        self.step_s, self.now_s = step_s, 0.0
+
+    def monotonic_ns(self):
+        self.now_s += self.step_s
+        return int(self.now_s * 1e9)
+
+
+@pytest.fixture(autouse=True)
+def _no_sync(monkeypatch):
+    """Do not flush the disk, which other tests share."""
+    monkeypatch.setattr("tidefs.deploy.bench.caches.syncfs", lambda descriptor: None)
+
+
+@pytest.fixture
+def place(tmp_path):
+    yield Place(tmp_path, None, Caches())
+    assert not list(tmp_path.iterdir())
+
+
+def measure(place, case):
+    run_case(place, CASES[case], TINY, math.inf, RealClock())
+
+
+def failing(number):
+    def fail(*arguments):
+        raise OSError(number, os.strerror(number))
+
+    return fail
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_every_row_has_a_figure(case, place):
+    measure(place, case)
+    assert list(place.samples) == list(CASES[case].rows)
+    assert all(one.rate > 0 and not one.is_cut for (one,) in place.samples.values())
+
+
+@pytest.mark.parametrize(
+    ("case", "module"),
+    [("small", of_names), ("tree", of_tree), ("append", of_data), ("mixed", of_processes)],
+)
+def test_wrong_data_ends_the_run(case, module, place, monkeypatch):
+    monkeypatch.setattr(module, "read_whole", lambda path: b"something else")
+    with pytest.raises(Failure, match="returned wrong data"):
+        measure(place, case)
+
+
+def test_a_wrong_byte_in_the_stream_ends_the_run(place, monkeypatch):
+    def write(file, data):
+        contents.write_all(file, data[:-1] + bytes([data[-1] ^ 1]))
+
+    monkeypatch.setattr(of_data, "write_all", write)
+    with pytest.raises(Failure, match="wrong data: MiB 0"):
+        measure(place, "stream")
+
+
+def test_an_unsupported_row_is_reported_and_the_case_continues(place, monkeypatch):
+    monkeypatch.setattr(os, "rename", failing(errno.EOPNOTSUPP))
+    measure(place, "files")
+    assert place.missing == {"rename": Missing("not supported (Operation not supported)")}
+    assert "unlink_empty" in place.samples
+    assert "not supported" in report.as_text([place], report.rows_of([place], ["files"]), 1)
+
+
+def test_a_missing_program_is_reported(place, monkeypatch):
+    monkeypatch.setenv("PATH", "/nonexistent")
+    measure(place, "tree")
+    assert place.missing["untar"] == Missing("tar is not installed")
+
+
+def test_git_ignores_the_users_repository(place, monkeypatch, tmp_path):
+    monkeypatch.setenv("GIT_INDEX_FILE", str(tmp_path / "index"))
+    measure(place, "tree")
+    assert not place.missing
+
+
+def test_a_full_disk_in_a_worker_process_is_explained(place, monkeypatch):
+    monkeypatch.setattr(of_processes, "write_new", failing(errno.ENOSPC))
+    with pytest.raises(Failure, match="free some space") as raised:
+        measure(place, "mixed")
+    assert raised.value.exit_code == Exit.MISSING_PREREQUISITE
+
+
+@pytest.mark.parametrize("step_s", [0.002, 0.2])
+def test_fast_and_slow_file_systems_take_about_the_duration(step_s, place):
+    clock = SteppingClock(step_s)
+    sizes = replace(STANDARD, files=300, directories=100, listed=300)
+    rounds = run_rounds([place], Plan(["files", "directories", "listing"], sizes, 30, None), clock)
+    assert 15 < clock.now_s < 40
+    is_slow = step_s > 0.1
+    assert place.samples["create_empty"][0].is_cut == is_slow
+    assert (rounds == 1) == is_slow
+
+
+def test_batches_fit_the_time_limit():
+    clock = SteppingClock(0)
+    timer = Timer(clock, 10)
+    for batch in timer.batches(10_000):
+        clock.now_s += len(batch) / 8
+    assert (timer.done, timer.is_cut) == (80, True)
+
+
+def test_ratios_compare_medians_of_rows_with_like_caches(tmp_path):
+    places = [Place(tmp_path, label, Caches()) for label in "ab"]
+    places[0].samples = {
+        "mkdir": [Sample(50), Sample(50), Sample(900)],
+        "rmdir": [Sample(80)],
+        "ls_l_first": [Sample(1, caches=CacheState.REMOUNTED)],
+        "ls_l_again": [Sample(4, caches=CacheState.CACHED)],
+    }
+    places[1].samples = {
+        "mkdir": [Sample(100)],
+        "rmdir": [Sample(10)],
+        "ls_l_first": [Sample(1000, caches=CacheState.CACHED)],
+    }
+    places[1].missing = {"ls_l_again": Missing("not supported")}
+    rows = report.rows_of(places, ["directories", "listing"])
+    assert [row.ratio for row in rows] == [0.5, 8, None, None]
+    assert report.mean_ratio(rows) == pytest.approx(2)
