@@ -81,6 +81,10 @@ COMMANDS = {
         "Test what each consistency mode guarantees, on a running cluster",
     ),
     "bench": (".commands.bench", "Measure the speed of any file system, or compare two"),
+    "stress": (
+        ".commands.stress",
+        "Run workloads under injected faults, and check that all guarantees hold",
+    ),
     "install-helpers": (
         ".commands.install_helpers",
         "Install the helpers for mount(8) and /etc/fstab, or a systemd service",

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from .own_commands import command, failure_of
+from ..admin.own_commands import command, failure_of
 
 
 class MountLink:

@@ -17,11 +17,11 @@ from ...client.fuse.mountinfo import mount_at
 from ...client.mount.unmount import unmount
 from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
+from ..admin.own_commands import command, failure_of
 from ..exits import Exit, Failure
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import Echo
 from .lanes import Lane
-from .own_commands import command, failure_of
 from .runner import Mounts
 from .steps import NAMES
 

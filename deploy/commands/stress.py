@@ -1,0 +1,244 @@
+"""``tidefs stress``: run workloads under faults, and check the guarantees of a mode."""
+
+import json
+import os
+import tempfile
+from collections.abc import Callable, Collection
+from pathlib import Path
+
+import click
+import trio
+from msgspec.structs import replace
+
+from ...client.modes import DEFAULT_MODE, MODES
+from ...client.mount.point import check_machine
+from ...fs.errors import TideError
+from ...fs.ports.randomness import RealRandomness
+from ...fs.process.quantities import parse_duration
+from ..admin.sources import HELP
+from ..console import echo
+from ..exits import Exit, Failure
+from ..local_cluster.cluster_directory import write_safely
+from ..report_file import check_writable
+from ..stress import session
+from ..stress.model import Plan, Verdict
+from ..stress.outcome import Outcome
+from ..stress.report.as_json import as_json
+from ..stress.report.page import page
+from ..stress.report.text import lines
+from ..stress.testbed import faults
+from ..stress.workloads import catalogue
+
+ALL, NONE = "all", "none"
+MOUNTS = 3
+MOUNTS_MAX = 16
+DURATION_MIN_S = 1
+SEEDS = 1_000_000
+EXITS = {Verdict.PASSED: Exit.OK, Verdict.VIOLATED: Exit.FAILURE, Verdict.UNKNOWN: Exit.PARTIAL}
+
+
+def _listing(title: str, summaries: dict[str, str]) -> str:
+    return "\n".join(["\b", title, *(f"  {name:<12}{text}" for name, text in summaries.items())])
+
+
+@click.command(
+    help=f"""Run workloads on several mounts while faults are injected, and check that the results
+    agree with the guarantees of the mode.
+
+    Without SOURCE, the test runs on a temporary cluster of three metaservers and three
+    chunkservers, with all faults. With SOURCE, it works in directories of its own, and injects only
+    the faults that --fault names. SOURCE is {HELP}.
+
+    The exit code is 1 if a guarantee was violated, and 8 if a check could not finish.""",
+    epilog=_listing("Workloads:", {name: one.summary for name, one in catalogue.WORKLOADS.items()})
+    + "\n\n"
+    + _listing("Faults:", faults.FAULTS),
+)
+@click.argument("source", required=False)
+@click.option(
+    "--duration",
+    default="1m",
+    show_default=True,
+    help="How long to run, such as 90s, 5m or 1h. Set-up and the last checks take additional time.",
+)
+@click.option(
+    "--mode",
+    type=click.Choice(list(MODES)),
+    help=f"The consistency mode of the mounts. Default: {DEFAULT_MODE}.",
+)
+@click.option(
+    "--as-if",
+    type=click.Choice(list(MODES)),
+    help=f"Check the guarantees of this mode. Default: --mode; {DEFAULT_MODE} with --path.",
+)
+@click.option(
+    "--workload",
+    "workloads",
+    multiple=True,
+    metavar="NAME",
+    help="A workload (see below), or all. Repeat the option or use commas for several. Default:"
+    " all, but none with --run.",
+)
+@click.option(
+    "--fault",
+    "kinds",
+    multiple=True,
+    metavar="NAME",
+    help="A fault (see below), all or none. Repeat the option or use commas for several. Default:"
+    " all on a temporary cluster, otherwise none.",
+)
+@click.option(
+    "--run",
+    "commands",
+    multiple=True,
+    metavar="COMMAND",
+    help="Run this shell command repeatedly on each mount, in a new directory. It must exit with 0."
+    " Repeat the option for several commands.",
+)
+@click.option(
+    "--mounts",
+    type=click.IntRange(1, MOUNTS_MAX),
+    help=f"The number of mounts. Default: {MOUNTS}.",
+)
+@click.option(
+    "--path",
+    "paths",
+    multiple=True,
+    type=click.Path(exists=True, file_okay=False, writable=True, resolve_path=True),
+    metavar="DIRECTORY",
+    help="Test any mounted file system, without faults. Repeat the option for each mount of the"
+    " same directory.",
+)
+@click.option(
+    "--seed",
+    type=click.IntRange(0, 2**53),
+    help="The seed of operations and faults; their timing still varies. Default: random.",
+)
+@click.option(
+    "--report",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE.html",
+    help="Write an HTML page with the verdict, and latencies and faults over time.",
+)
+@click.option("--json", "in_json", is_flag=True, help="Print the results as JSON.")
+def stress(
+    source: str | None,
+    duration: str,
+    mode: str | None,
+    as_if: str | None,
+    workloads: tuple[str, ...],
+    kinds: tuple[str, ...],
+    commands: tuple[str, ...],
+    mounts: int | None,
+    paths: tuple[str, ...],
+    seed: int | None,
+    report: Path | None,
+    in_json: bool,
+) -> None:
+    """Run the test. Arguments are validated before anything is created."""
+    if paths and (source is not None or mode or mounts):
+        raise Failure(
+            Exit.USAGE,
+            "--path tests existing mounts, and excludes SOURCE, --mode and --mounts; --as-if"
+            " selects the guarantees",
+        )
+    _check_texts(source, commands, paths)
+    plan = Plan(
+        source=source or "",
+        paths=[*paths],
+        mode="" if paths else mode or DEFAULT_MODE,
+        guarantees=as_if or mode or DEFAULT_MODE,
+        mounts=len(paths) or mounts or MOUNTS,
+        workloads=[],
+        faults=[],
+        commands=[*commands],
+        duration_s=_seconds(duration),
+        seed=RealRandomness().below(SEEDS) if seed is None else seed,
+    )
+    plan, omitted = _completed(plan, workloads, kinds)
+    if not paths:
+        check_machine()
+    if report is not None:
+        check_writable(report)
+    _announce(plan, omitted)
+    _finish(trio.run(session.run, plan, omitted), report, in_json=in_json)
+
+
+def _check_texts(source: str | None, commands: Collection[str], paths: Collection[str]) -> None:
+    if source == "":
+        raise Failure(Exit.USAGE, f"SOURCE is empty: omit it, or give {HELP}")
+    if not all(command.strip() for command in commands):
+        raise Failure(Exit.USAGE, "--run: the command is empty")
+    for text in (source or "", *commands, *paths, tempfile.gettempdir()):
+        if os.fsencode(text).decode(errors="replace") != text:
+            raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+
+
+def _seconds(duration: str) -> float:
+    try:
+        seconds = parse_duration(duration) / 1000
+    except TideError as error:
+        raise Failure(Exit.USAGE, f"--duration: {error.detail}") from None
+    if seconds < DURATION_MIN_S:
+        raise Failure(Exit.USAGE, f"--duration: give at least {DURATION_MIN_S}s")
+    return seconds
+
+
+def _completed(
+    plan: Plan, workloads: Collection[str], kinds: Collection[str]
+) -> tuple[Plan, dict[str, str]]:
+    """Return the plan with its workloads and faults, and the reason for each omitted one."""
+    chosen, omitted = _select(
+        "workload",
+        workloads or [NONE if plan.commands else ALL],
+        catalogue.WORKLOADS,
+        lambda name: catalogue.obstacle(name, plan),
+    )
+    chosen += [catalogue.RUN] * bool(plan.commands)
+    if not chosen:
+        raise Failure(Exit.USAGE, "there is nothing to run: give --workload or --run")
+    injected, impossible = _select(
+        "fault",
+        kinds or [ALL if plan.is_temporary else NONE],
+        faults.FAULTS,
+        lambda name: faults.obstacle(name, plan),
+    )
+    return replace(plan, workloads=chosen, faults=injected), omitted | impossible
+
+
+def _select(
+    noun: str, words: Collection[str], known: Collection[str], obstacle: Callable[[str], str]
+) -> tuple[list[str], dict[str, str]]:
+    """Return the selected names, and why ``all`` omits the others. Failure if a name that the user
+    has given is unknown or unusable."""
+    names = {name.strip() for word in words for name in word.split(",")}
+    for name in sorted(names - {ALL, NONE}):
+        if name not in known:
+            choices = ", ".join([*known, ALL, NONE])
+            raise Failure(Exit.USAGE, f"there is no {noun} {name!r}; choose from {choices}")
+        if reason := obstacle(name):
+            raise Failure(Exit.MISSING_PREREQUISITE, f"--{noun} {name}: {reason}")
+    if NONE in names and len(names) > 1:
+        raise Failure(Exit.USAGE, f"--{noun} {NONE} excludes other values")
+    reasons = {name: obstacle(name) for name in known if names & {ALL, name}}
+    selected = [name for name, reason in reasons.items() if not reason]
+    return selected, {f"{noun} {name}": reason for name, reason in reasons.items() if reason}
+
+
+def _announce(plan: Plan, omitted: dict[str, str]) -> None:
+    echo(f"seed: {plan.seed}")
+    echo(f"workloads: {', '.join(plan.workloads)}")
+    echo(f"faults: {', '.join(plan.faults) or NONE}")
+    for name, reason in omitted.items():
+        echo(f"omitting the {name}: {reason}")
+
+
+def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:
+    """Show the results and exit. An interrupted test writes no report."""
+    click.echo(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
+    if outcome.is_interrupted and outcome.verdict is not Verdict.VIOLATED:
+        raise Failure(Exit.INTERRUPTED, "interrupted")
+    if report is not None:
+        write_safely(report.absolute(), page(outcome))
+        echo(f"the report is in {report}")
+    raise SystemExit(EXITS[outcome.verdict])

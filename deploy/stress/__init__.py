@@ -1,0 +1,1 @@
+"""``tidefs stress``: workloads on real mounts under faults, checkers, and a report."""

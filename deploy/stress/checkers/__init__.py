@@ -1,0 +1,1 @@
+"""Checkers of histories, shared by ``tidefs stress`` and the simulator. Pure."""

@@ -1,0 +1,53 @@
+"""The faults of one round, in a file that the injector appends to and the workloads read.
+
+A fault is recorded before it takes effect, and its end after it has been repaired. An operation
+that a fault has affected therefore always finds that fault in the log.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+
+from .model import Fault
+from .time_source import now_s
+
+
+class FaultLog:
+    """The log in the file ``path``, which is created if it does not exist. Thread-safe."""
+
+    def __init__(self, path: str) -> None:
+        self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+        self._cached: tuple[int, list[Fault]] = (0, [])
+
+    def close(self) -> None:
+        """Close the file."""
+        os.close(self._descriptor)
+
+    @contextmanager
+    def recorded(self, fault: Fault) -> Iterator[None]:
+        """Record the fault as lasting for the duration of the block."""
+        self._append(fault)
+        try:
+            yield
+        finally:
+            self._append(msgspec.structs.replace(fault, ended_s=now_s()))
+
+    def _append(self, fault: Fault) -> None:
+        os.write(self._descriptor, msgspec.json.encode(fault) + b"\n")
+
+    def faults(self) -> list[Fault]:
+        """All faults so far, in the order in which they began."""
+        size = os.fstat(self._descriptor).st_size
+        cached = self._cached
+        if size != cached[0]:
+            lines = os.pread(self._descriptor, size, 0).split(b"\n")[:-1]
+            records = [msgspec.json.decode(line, type=Fault) for line in lines]
+            latest = {(fault.began_s, fault.description): fault for fault in records}
+            cached = self._cached = size, [*latest.values()]
+        return cached[1]
+
+    def since(self, moment_s: float) -> list[Fault]:
+        """The faults that had not ended by ``moment_s``."""
+        return [one for one in self.faults() if one.ended_s is None or one.ended_s >= moment_s]

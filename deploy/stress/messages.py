@@ -1,0 +1,32 @@
+"""What the command and its worker processes say to each other, one line at a time. Pure."""
+
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from .latencies import Histogram
+from .model import Check, Step
+
+WORK, STOP, CHECK = b"work", b"stop", b"check"
+"""The orders to a workload process, which follow its ``Setting`` in this sequence."""
+
+
+class Done(Struct, tag=True):
+    """The process has prepared the round, or has stopped its workers."""
+
+
+class Progress(Struct, tag=True):
+    """The operations since the last message. ``pending``: the operations that have not returned."""
+
+    at_s: float
+    latencies: Histogram
+    pending: list[Step]
+
+
+class Checked(Struct, tag=True):
+    """The results. This is the last message, and it comes early after a violation."""
+
+    checks: list[Check]
+
+
+Message: TypeAlias = Done | Progress | Checked

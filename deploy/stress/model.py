@@ -1,0 +1,130 @@
+"""The records that the processes of a stress test exchange. Pure.
+
+All times are seconds of the monotonic clock, which the processes of one machine share.
+"""
+
+from collections.abc import Iterable
+from enum import Enum
+
+from msgspec import Struct
+
+
+class Plan(Struct, frozen=True):
+    """What the user has asked for.
+
+    ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
+    empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply.
+    """
+
+    source: str
+    paths: list[str]
+    mode: str
+    guarantees: str
+    mounts: int
+    workloads: list[str]
+    faults: list[str]
+    commands: list[str]
+    duration_s: float
+    seed: int
+
+    @property
+    def is_temporary(self) -> bool:
+        """Whether the test creates a cluster of its own."""
+        return not self.source and not self.paths
+
+
+class Mount(Struct, frozen=True):
+    """One view of the file system. ``mode``: empty if the test did not mount it."""
+
+    name: str
+    point: str
+    mode: str
+
+
+class Setting(Struct, frozen=True):
+    """What a workload process knows about one round.
+
+    ``laptop``: a further mount, in mode ``coda``, which the workload ``mixed`` takes offline.
+    ``directory``: the directory of the round, relative to each mount point; workloads create it.
+    ``source``: SOURCE for ``tidefs`` commands; empty with ``--path``. ``scratch``: a directory on
+    the local disk. ``fault_log``: the path of the round's ``FaultLog``.
+    """
+
+    plan: Plan
+    number: int
+    mounts: list[Mount]
+    laptop: Mount | None
+    directory: str
+    source: str
+    scratch: str
+    fault_log: str
+
+
+class Fault(Struct, frozen=True):
+    """One injected fault. ``kind``: a value of ``--fault``. ``ended_s``: None while it lasts.
+
+    ``restarts``: the mounts whose client is killed and mounted again. ``isolates``: the mounts that
+    lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
+    servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
+    """
+
+    kind: str
+    description: str
+    began_s: float
+    ended_s: float | None = None
+    restarts: tuple[str, ...] = ()
+    isolates: tuple[str, ...] = ()
+    loses_power: bool = False
+    fills_disk: bool = False
+
+
+class Step(Struct):
+    """One operation of a workload, for people to read. ``ended_s``: None if it never returned.
+    ``error``: the errno of an operation that failed."""
+
+    mount: str
+    what: str
+    began_s: float
+    ended_s: float | None = None
+    result: str = ""
+    error: int = 0
+
+
+class Verdict(Enum):
+    """The outcome of a check, from best to worst. The values appear in text and JSON output."""
+
+    PASSED = "passed"
+    UNKNOWN = "unknown"
+    VIOLATED = "violated"
+
+
+def worst(verdicts: Iterable[Verdict]) -> Verdict:
+    """Return the worst verdict; UNKNOWN if there is none."""
+    return max(verdicts, key=list(Verdict).index, default=Verdict.UNKNOWN)
+
+
+class Check(Struct, frozen=True):
+    """The outcome of checking one guarantee.
+
+    ``subject``: a workload, or "cluster". ``guarantee``: what must hold, as a short sentence
+    without a full stop; the same in every round. ``count``: how many results were checked.
+    ``detail``: what contradicts the guarantee, or why the check could not finish. ``steps``: the
+    few operations that show a violation, in order.
+    """
+
+    subject: str
+    guarantee: str
+    verdict: Verdict
+    count: int = 0
+    detail: str = ""
+    steps: tuple[Step, ...] = ()
+
+
+class ViolationError(Exception):
+    """A result contradicts a guarantee. See ``Check`` for the arguments."""
+
+    def __init__(self, guarantee: str, detail: str, steps: Iterable[Step] = ()) -> None:
+        super().__init__(detail)
+        self.guarantee = guarantee
+        self.detail = detail
+        self.steps = tuple(steps)

@@ -1,0 +1,1 @@
+"""The result of a stress test as text, JSON and HTML."""

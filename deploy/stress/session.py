@@ -1,0 +1,38 @@
+"""Runs a stress test from set-up to clean-up, and ends it early on a signal."""
+
+import trio
+
+from ..interruption import SIGNALS
+from .model import Plan
+from .outcome import Outcome
+from .report.progress import ProgressDisplay
+from .rounds import Rounds
+from .testbed.opening import open_testbed
+from .time_source import now_s, wall_s
+
+
+async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
+    """Run the test. A signal cancels it; further signals do not disturb the clean-up."""
+    outcome = Outcome(plan, omitted, now_s(), wall_s())
+    display = ProgressDisplay(outcome.began_s)
+    test = trio.CancelScope()
+
+    async def cancel_on_signal(task_status: trio.TaskStatus[None]) -> None:
+        with trio.open_signal_receiver(*SIGNALS) as signals:
+            task_status.started()
+            async for _ in signals:
+                display.say("interrupted: cleaning up")
+                outcome.is_interrupted = True
+                test.cancel()
+
+    async with trio.open_nursery() as nursery:
+        await nursery.start(cancel_on_signal)
+        nursery.start_soon(display.run)
+        with test:
+            async with open_testbed(plan, display.say) as testbed:
+                try:
+                    await Rounds(testbed, outcome, display).run()
+                finally:
+                    outcome.ended_s = now_s()
+        nursery.cancel_scope.cancel()
+    return outcome

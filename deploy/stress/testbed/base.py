@@ -1,0 +1,35 @@
+"""What the rounds of a stress test need from the file system under test."""
+
+import random
+from pathlib import Path
+from typing import Protocol
+
+import trio
+
+from ..fault_log import FaultLog
+from ..model import Check, Mount
+
+
+class Testbed(Protocol):
+    """Mounts, and the means to disturb them. See ``Setting`` for the attributes.
+
+    No method makes a call on a mount from the event loop, and each one can be cancelled.
+    """
+
+    mounts: list[Mount]
+    laptop: Mount | None
+    source: str
+    scratch: Path
+
+    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
+        """Inject the faults of the plan until ``until`` is set, and return when all of them have
+        been repaired. The result names a server or mount that did not start again."""
+        ...
+
+    async def settle(self) -> list[Check]:
+        """Wait until the cluster is healthy and every mount has reintegrated its offline log."""
+        ...
+
+    async def check(self) -> list[Check]:
+        """Check the servers' data, and that no process has crashed."""
+        ...

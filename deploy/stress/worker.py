@@ -1,0 +1,143 @@
+"""One application on one mount: records its operations, and recognises the effects of faults."""
+
+import errno
+import os
+import random
+import threading
+from collections import deque
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from .fault_log import FaultLog
+from .latencies import Histogram
+from .model import Fault, Mount, Setting, Step, ViolationError
+from .time_source import now_s
+
+NO_ERRORS = "calls fail only as the faults allow"
+"""The guarantee that every workload checks."""
+
+RECENT_STEPS = 12
+POLL_S = 0.05
+
+
+class InterruptedByFaultError(Exception):
+    """An operation was affected by a fault, and its outcome is unknown.
+
+    ``restarted``: the client was killed. All open files of the mount are then dead, and the changes
+    that were not durable may be lost. Otherwise ``step.error`` is the errno.
+    """
+
+    def __init__(self, step: Step, *, restarted: bool) -> None:
+        super().__init__(f"{step.what}: {step.result}")
+        self.step = step
+        self.restarted = restarted
+
+
+class Meter:
+    """The latencies of the operations since the last ``take``. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._histogram = Histogram()
+
+    def observe(self, seconds: float, *, failed: bool) -> None:
+        """Count one operation."""
+        with self._lock:
+            self._histogram.observe(seconds, failed=failed)
+
+    def take(self) -> Histogram:
+        """Return the latencies, and begin anew."""
+        with self._lock:
+            taken, self._histogram = self._histogram, Histogram()
+        return taken
+
+
+class Worker:
+    """The view of one thread of a workload.
+
+    ``directory``: the workload's directory on this mount, which all its workers share. ``dice``:
+    the worker's random numbers, from the seed. ``stopping`` is set at the end of the round.
+    """
+
+    def __init__(
+        self,
+        workload: str,
+        mount: Mount,
+        setting: Setting,
+        log: FaultLog,
+        meter: Meter,
+        stopping: threading.Event,
+    ) -> None:
+        self.mount = mount
+        self.directory = Path(mount.point, setting.directory, workload)
+        self.dice = random.Random(f"{setting.plan.seed} {setting.number} {workload} {mount.name}")
+        self.log = log
+        self.stopping = stopping
+        self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
+        self.succeeded = 0
+        self._meter = meter
+        self._mounted_since_s = now_s()
+
+    @contextmanager
+    def operation(self, what: str, expected: Collection[int] = ()) -> Iterator[Step]:
+        """Time and record the calls in the block, which may set the ``result`` of the step.
+
+        An OSError with an ``expected`` errno is raised again. An error that a fault explains raises
+        InterruptedByFaultError, as does any outcome after the client was killed. Every other
+        OSError raises ViolationError.
+        """
+        step = Step(self.mount.name, what, now_s())
+        self.recent.append(step)
+        try:
+            yield step
+        except OSError as error:
+            step.error = error.errno or errno.EIO
+            step.result = errno.errorcode.get(step.error, str(step.error))
+            self._end(step, failed=step.error not in expected)
+            if step.error in expected:
+                raise
+            if self.excuses(step.error):
+                raise InterruptedByFaultError(step, restarted=False) from None
+            detail = f"{what} on {step.mount} failed: {os.strerror(step.error)}"
+            raise ViolationError(NO_ERRORS, detail, self.recent) from None
+        except Exception:
+            self._end(step, failed=True)
+            raise
+        self._end(step, failed=False)
+
+    def _end(self, step: Step, *, failed: bool) -> None:
+        step.ended_s = now_s()
+        restarted = bool(self._restarts())
+        self._meter.observe(step.ended_s - step.began_s, failed=failed or restarted)
+        if restarted:
+            step.result = "the client was killed"
+            raise InterruptedByFaultError(step, restarted=True) from None
+        self.succeeded += not failed
+
+    def excuses(self, error: int) -> bool:
+        """Whether a fault of this round can cause the errno on this mount. The error of a buffered
+        change is reported at a later call, so the fault need not last until the call."""
+        faults = self.log.faults()
+        if error == errno.ENOSPC:
+            return any(fault.fills_disk for fault in faults)
+        if error == errno.EIO:
+            return any(self.mount.name in fault.isolates for fault in faults)
+        return error == errno.ENONET and self.mount.mode == "coda" and bool(faults)
+
+    def _restarts(self) -> list[Fault]:
+        faults = self.log.since(self._mounted_since_s)
+        return [fault for fault in faults if self.mount.name in fault.restarts]
+
+    def wait_until_mounted(self) -> None:
+        """Wait until a killed client runs again. Operations count as interrupted until then."""
+        while True:
+            checked_s = now_s()
+            if all(fault.ended_s is not None for fault in self._restarts()):
+                self._mounted_since_s = checked_s
+                return
+            threading.Event().wait(POLL_S)
+
+    def pause(self, seconds: float) -> None:
+        """Wait, but not beyond the end of the round."""
+        self.stopping.wait(seconds)

@@ -1,0 +1,130 @@
+"""The process of one workload in one round: ``python -m`` this module with the workload's name.
+
+The command itself never makes a call on a mount, so that a blocked mount cannot block it.
+"""
+
+import os
+import sys
+import threading
+import traceback
+from collections.abc import Callable
+from functools import partial
+
+from . import channel
+from .fault_log import FaultLog
+from .messages import CHECK, STOP, WORK, Done, Progress
+from .model import Check, Setting, Verdict, ViolationError
+from .time_source import now_s
+from .worker import NO_ERRORS, InterruptedByFaultError, Meter, Worker
+from .workloads.catalogue import load
+
+REPORT_S = 0.5
+AFTER_ERROR_S = 0.2
+COMPLETES = "the workload runs to its end"
+
+
+class Runner:
+    """Takes a workload through the phases of a round."""
+
+    def __init__(self, name: str, setting: Setting) -> None:
+        self._name = name
+        self._meter = Meter()
+        self._stopping = threading.Event()
+        kind, log = load(name), FaultLog(setting.fault_log)
+        self._workers = [
+            Worker(name, mount, setting, log, self._meter, self._stopping)
+            for mount in kind.mounts(setting)
+        ]
+        self._workload = kind(setting, self._workers)
+
+    def run(self) -> None:
+        """Obey the orders of the command, and end the process."""
+        threading.Thread(target=self._report_progress, daemon=True).start()
+        self._guarded(self._prepare)
+        channel.send(Done())
+        self._await(WORK)
+        threads = [
+            threading.Thread(target=self._guarded, args=[partial(self._work, worker)], daemon=True)
+            for worker in self._workers
+        ]
+        for thread in threads:
+            thread.start()
+        self._await(STOP)
+        self._stopping.set()
+        for thread in threads:
+            thread.join()
+        channel.send(Done())
+        self._await(CHECK)
+        self._guarded(self._check)
+
+    def _await(self, order: bytes) -> None:
+        received = channel.receive()
+        assert received == order, received
+
+    def _prepare(self) -> None:
+        first = self._workers[0]
+        with first.operation(f"mkdir {self._name}"):
+            first.directory.mkdir(parents=True)
+            descriptor = os.open(first.directory, os.O_RDONLY)
+            os.fsync(descriptor)
+            os.close(descriptor)
+        self._workload.prepare()
+
+    def _work(self, worker: Worker) -> None:
+        while not self._stopping.is_set():
+            due_s = now_s() + worker.dice.uniform(0.5, 1.5) / self._workload.STEPS_PER_S
+            self._attempt(worker, self._workload.step)
+            worker.pause(due_s - now_s())
+        self._attempt(worker, self._workload.finish)
+
+    def _attempt(self, worker: Worker, action: Callable[[Worker], None]) -> None:
+        try:
+            action(worker)
+        except InterruptedByFaultError as error:
+            self._workload.interrupted(worker, error)
+            worker.pause(AFTER_ERROR_S)
+            if error.restarted:
+                worker.wait_until_mounted()
+
+    def _check(self) -> None:
+        for worker in self._workers:
+            worker.wait_until_mounted()
+        checks = self._workload.check()
+        count = sum(worker.succeeded for worker in self._workers)
+        self._conclude([*checks, Check(self._name, NO_ERRORS, Verdict.PASSED, count)])
+
+    def _guarded(self, action: Callable[[], None]) -> None:
+        """Call ``action``; any exception ends the process with a result."""
+        try:
+            action()
+        except ViolationError as error:
+            found = Check(
+                self._name, error.guarantee, Verdict.VIOLATED, 1, error.detail, error.steps
+            )
+            self._conclude([found])
+        except InterruptedByFaultError as error:
+            detail = f"a call failed while no fault was active: {error}"
+            self._conclude(
+                [Check(self._name, NO_ERRORS, Verdict.VIOLATED, 1, detail, (error.step,))]
+            )
+        except Exception:
+            detail = f"the workload has a bug:\n{traceback.format_exc()}"
+            self._conclude([Check(self._name, COMPLETES, Verdict.UNKNOWN, 0, detail)])
+
+    def _conclude(self, checks: list[Check]) -> None:
+        self._send_progress()
+        channel.conclude(checks)
+
+    def _report_progress(self) -> None:
+        while True:
+            threading.Event().wait(REPORT_S)
+            self._send_progress()
+
+    def _send_progress(self) -> None:
+        latest = [worker.recent[-1] for worker in self._workers if worker.recent]
+        pending = [channel.printable(step) for step in latest if step.ended_s is None]
+        channel.send(Progress(now_s(), self._meter.take(), pending))
+
+
+if __name__ == "__main__":
+    Runner(sys.argv[1], channel.receive_setting()).run()

@@ -1,0 +1,61 @@
+"""The workloads by name. A workload's module is imported only in its own process."""
+
+import shutil
+from importlib import import_module
+from typing import NamedTuple
+
+from ..model import Plan
+from .base import Workload
+
+RUN = "run"
+"""The workload of ``--run``."""
+MIXED = "mixed"
+"""The workload that needs ``Setting.laptop``."""
+
+
+class Entry(NamedTuple):
+    """``implementation``: MODULE:CLASS. ``program``: a program that must be installed."""
+
+    summary: str
+    implementation: str
+    program: str = ""
+
+
+WORKLOADS = {
+    "data": Entry("random writes, truncations, mappings and holes, against a model", "data:Data"),
+    "namespace": Entry(
+        "random creates, renames, links and removals, against a model", "namespace:Namespace"
+    ),
+    "durability": Entry(
+        "synced files, which are read back on the other mounts", "durability:Durability"
+    ),
+    "registers": Entry("all mounts read and overwrite the same files", "registers:Registers"),
+    "appends": Entry("all mounts append to the same files", "appends:Appends"),
+    "counters": Entry("all mounts increment counters under locks", "counters:Counters"),
+    "sqlite": Entry("transfers between accounts in one SQLite database", "transfers:Transfers"),
+    MIXED: Entry("users, volumes, quotas, snapshots, the trash and offline periods", "mixed:Mixed"),
+    "fio": Entry("fio with verification, if installed", "programs:Fio", "fio"),
+    "stress-ng": Entry(
+        "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
+    ),
+}
+_OF_RUN = Entry("the commands of --run", "programs:Commands")
+
+
+def obstacle(name: str, plan: Plan) -> str:
+    """Why the workload cannot run; empty if it can."""
+    program = WORKLOADS[name].program
+    if program and shutil.which(program) is None:
+        return f"{program} is not installed"
+    if name == MIXED and plan.paths:
+        return "it needs a TideFS cluster, not --path"
+    return ""
+
+
+def load(name: str) -> type[Workload]:
+    """Import the implementation of a workload."""
+    module, _, attribute = (_OF_RUN if name == RUN else WORKLOADS[name]).implementation.partition(
+        ":"
+    )
+    found: type[Workload] = getattr(import_module(f".{module}", __package__), attribute)
+    return found
