@@ -1,6 +1,7 @@
 """A measured directory: the checks before a run, and the removal of the benchmark's files."""
 
 import errno
+import math
 import os
 import shutil
 import tempfile
@@ -27,8 +28,8 @@ _REMEDIES = {
     errno.EROFS: "the benchmark writes files, so give a writable directory",
     errno.EACCES: "give a directory in which you may create files",
     errno.EPERM: "give a directory in which you may create files",
-    errno.ENOSPC: "free some space, or use --quick",
-    errno.EDQUOT: "raise the quota, or use --quick",
+    errno.ENOSPC: "free some space (--quick needs the least)",
+    errno.EDQUOT: "raise the quota (--quick needs the least space)",
 }
 
 
@@ -39,6 +40,7 @@ class Place:
         self.name = on_one_line(str(path))
         self.label = on_one_line(label) if label else self.name
         self.caches = caches
+        self.removals_per_s = math.inf
         self.samples: dict[str, list[Sample]] = {}
         self.missing: dict[str, Missing] = {}
         self.leftovers: list[str] = []

@@ -118,6 +118,15 @@ def test_fast_and_slow_file_systems_take_about_the_duration(step_s, place):
     assert (rounds == 1) == is_slow
 
 
+def test_slow_removal_reduces_the_files_and_marks_the_rows(place, monkeypatch):
+    created = []
+    monkeypatch.setattr(of_names, "_create", lambda path: created.append(path.touch()))
+    place.removals_per_s = 0.1
+    run_case(place, CASES["files"], STANDARD, 50, SteppingClock(0))
+    assert len(created) == 20
+    assert place.samples["create_empty"][0].is_cut
+
+
 def test_batches_fit_the_time_limit():
     clock = SteppingClock(0)
     timer = Timer(clock, 10)

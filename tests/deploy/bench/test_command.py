@@ -128,7 +128,7 @@ def test_on_tidefs_only_the_benchmarks_files_leave_the_trash(make_cluster, tidef
         shlex.join([*TIDEFS, *map(str, words)])
         for words in (["umount", point], ["mount", cluster.directory, point])
     )
-    words = "--quick", "--only", "small,stream", "--remount", remount
+    words = "--quick", "--only", "small,durable", "--remount", remount
     assert "| remounted |" in tidefs_command("bench", point, *words).stdout
     assert not os.listdir(point)
     deleted = json.loads(tidefs_command("trash", "list", point, "--json").stdout)["deleted"]
