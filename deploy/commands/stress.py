@@ -154,6 +154,7 @@ def stress(
         commands=[*commands],
         duration_s=_seconds(duration),
         seed=RealRandomness().below(SEEDS) if seed is None else seed,
+        origin=_working_directory() if commands else "",
     )
     plan, omitted = _completed(plan, workloads, kinds)
     if not paths:
@@ -172,6 +173,14 @@ def _check_texts(source: str | None, commands: Collection[str], paths: Collectio
     for text in (source or "", *commands, *paths, tempfile.gettempdir()):
         if os.fsencode(text).decode(errors="replace") != text:
             raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+
+
+def _working_directory() -> str:
+    """Empty if the directory has been removed, or if its path is not UTF-8 text."""
+    try:
+        return os.getcwdb().decode()
+    except (OSError, UnicodeDecodeError):
+        return ""
 
 
 def _seconds(duration: str) -> float:

@@ -26,6 +26,8 @@ class Child:
         self.subject = subject
         self.checks: list[Check] = []
         self.pending: list[Step] = []
+        self.omitted: dict[str, str] = {}
+        self.needs_time = False
         self.concluded = trio.Event()
         self.advanced_s = now_s()
         """When an operation last returned."""
@@ -75,9 +77,11 @@ class Child:
     def _handle(self, message: Message) -> None:
         match message:
             case Done():
+                self.omitted |= message.omitted
                 self._done.set()
             case Progress():
                 self.pending = message.pending
+                self.needs_time = message.needs_time
                 if message.latencies.buckets:
                     self.advanced_s = message.at_s
                     self._on_progress(self.subject, message)

@@ -12,15 +12,20 @@ WORK, STOP, CHECK = b"work", b"stop", b"check"
 
 
 class Done(Struct, tag=True):
-    """The process has prepared the round, or has stopped its workers."""
+    """The process has prepared the round, or has stopped its workers. ``omitted``: see
+    ``Workload.omitted``."""
+
+    omitted: dict[str, str] = {}
 
 
 class Progress(Struct, tag=True):
-    """The operations since the last message. ``pending``: the operations that have not returned."""
+    """The operations since the last message. ``pending``: the operations that have not returned.
+    ``needs_time``: see ``Workload.needs_time``."""
 
     at_s: float
     latencies: Histogram
     pending: list[Step]
+    needs_time: bool = False
 
 
 class Checked(Struct, tag=True):

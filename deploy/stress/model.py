@@ -13,7 +13,8 @@ class Plan(Struct, frozen=True):
     """What the user has asked for.
 
     ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
-    empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply.
+    empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply. ``origin``:
+    the working directory of the user.
     """
 
     source: str
@@ -26,6 +27,7 @@ class Plan(Struct, frozen=True):
     commands: list[str]
     duration_s: float
     seed: int
+    origin: str = ""
 
     @property
     def is_temporary(self) -> bool:
@@ -109,7 +111,8 @@ class Check(Struct, frozen=True):
     ``subject``: a workload, or "cluster". ``guarantee``: what must hold, as a short sentence
     without a full stop; the same in every round. ``count``: how many results were checked.
     ``detail``: what contradicts the guarantee, or why the check could not finish. ``steps``: the
-    few operations that show a violation, in order.
+    few operations that show a violation, in order. ``if_unchecked``: the ``detail`` if ``count``
+    is 0 after all rounds.
     """
 
     subject: str
@@ -118,6 +121,7 @@ class Check(Struct, frozen=True):
     count: int = 0
     detail: str = ""
     steps: tuple[Step, ...] = ()
+    if_unchecked: str = "no result was available to check"
 
 
 class ViolationError(Exception):

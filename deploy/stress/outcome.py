@@ -45,7 +45,7 @@ class Outcome:
     def checks(self) -> list[Check]:
         """One result for each guarantee. A guarantee for which nothing was checked is unknown."""
         return [
-            replace(check, verdict=Verdict.UNKNOWN, detail="no result was available to check")
+            replace(check, verdict=Verdict.UNKNOWN, detail=check.if_unchecked)
             if check.verdict is Verdict.PASSED and not check.count
             else check
             for check in self._checks.values()

@@ -1,8 +1,6 @@
 """The process that removes what a round has created, including its entries in the trash."""
 
 import os
-import shutil
-import stat
 import subprocess
 from pathlib import Path
 
@@ -10,6 +8,7 @@ from ..admin.own_commands import command
 from . import channel
 from .agreement_process import SUBJECT
 from .model import Check, Setting, Verdict
+from .tree_removal import remove_tree
 from .workloads.catalogue import load
 
 REMOVED = "the files of the test can be removed"
@@ -23,7 +22,7 @@ def remove(setting: Setting) -> Check:
         for name in setting.plan.workloads:
             load(name).clean(setting)
         if os.path.lexists(top):
-            _remove_tree(top)
+            remove_tree(top)
     except OSError as error:
         detail = f"{error.filename or top}: {error.strerror}; remove {setting.directory} yourself"
         return Check(SUBJECT, REMOVED, Verdict.VIOLATED, 1, detail)
@@ -33,17 +32,6 @@ def remove(setting: Setting) -> Check:
         if done.returncode != 0:
             return Check(SUBJECT, REMOVED, Verdict.VIOLATED, 1, os.fsdecode(done.stderr).strip())
     return Check(SUBJECT, REMOVED, Verdict.PASSED, 1)
-
-
-def _remove_tree(top: Path) -> None:
-    try:
-        shutil.rmtree(top)
-    except PermissionError:  # a program has left a directory without write permission
-        for directory, names, _ in os.walk(top):
-            for path in (Path(directory, name) for name in names):
-                if not path.is_symlink():
-                    path.chmod(stat.S_IRWXU)
-        shutil.rmtree(top)
 
 
 if __name__ == "__main__":

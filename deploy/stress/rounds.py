@@ -45,14 +45,15 @@ class Rounds:
         self._plan = outcome.plan
         self._display = display
         self._name = DIRECTORY_PREFIX + RealRandomness().bytes(4).hex()
+        self._deadline_s = now_s() + self._plan.duration_s
 
     async def run(self) -> None:
         """Run rounds until the duration is over or a guarantee is violated."""
-        deadline_s, number = now_s() + self._plan.duration_s, 1
+        number = 1
         while True:
-            left_s = deadline_s - now_s()
+            left_s = self._deadline_s - now_s()
             await self._round(self._setting(number), min(left_s, LOAD_MAX_S))
-            if self._has_violation() or deadline_s - now_s() < LOAD_MIN_S:
+            if self._has_violation() or self._deadline_s - now_s() < LOAD_MIN_S:
                 return
             number += 1
 
@@ -106,6 +107,7 @@ class Rounds:
             ]
             try:
                 await self._wait_until_done(children)
+                self._note_omitted(children)
                 self._display.phase(setting.number, "load", log)
                 await self._apply_load(children, setting, log, load_s)
                 if _any_violation(children) or self._has_violation():
@@ -132,6 +134,9 @@ class Rounds:
         async def end_on_time() -> None:
             with trio.move_on_after(load_s):
                 while not _any_violation(children):  # noqa: ASYNC110
+                    await trio.sleep(POLL_S)
+            with trio.move_on_after(max(0.0, self._deadline_s - now_s())):
+                while _needs_time(children):  # noqa: ASYNC110
                     await trio.sleep(POLL_S)
             over.set()
 
@@ -164,6 +169,13 @@ class Rounds:
             child.abandon(Check(SUBJECT, COMPLETES, Verdict.UNKNOWN, 0, detail))
             self._outcome.add(child.checks)
 
+    def _note_omitted(self, children: list[Child]) -> None:
+        for child in children:
+            for name, reason in child.omitted.items():
+                if name not in self._outcome.omitted:
+                    self._outcome.omitted[name] = reason
+                    self._display.say(f"omitting the {name}: {reason}")
+
     def _note_progress(self, workload: str, progress: Progress) -> None:
         self._outcome.series.add(workload, progress.at_s, progress.latencies)
         self._display.count(progress.latencies)
@@ -171,6 +183,11 @@ class Rounds:
 
 def _any_violation(children: list[Child]) -> bool:
     return any(check.verdict is Verdict.VIOLATED for child in children for check in child.checks)
+
+
+def _needs_time(children: list[Child]) -> bool:
+    """Only a single workload can prolong the load: the histories of others would grow with it."""
+    return len(children) == 1 and children[0].needs_time and not children[0].concluded.is_set()
 
 
 def _stuck(child: Child) -> Check:

@@ -41,7 +41,7 @@ class Runner:
         """Obey the orders of the command, and end the process."""
         threading.Thread(target=self._report_progress, daemon=True).start()
         self._guarded(self._prepare)
-        channel.send(Done())
+        channel.send(Done(self._workload.omitted))
         self._await(WORK)
         threads = [
             threading.Thread(target=self._guarded, args=[partial(self._work, worker)], daemon=True)
@@ -123,7 +123,7 @@ class Runner:
     def _send_progress(self) -> None:
         latest = [worker.recent[-1] for worker in self._workers if worker.recent]
         pending = [channel.printable(step) for step in latest if step.ended_s is None]
-        channel.send(Progress(now_s(), self._meter.take(), pending))
+        channel.send(Progress(now_s(), self._meter.take(), pending, self._workload.needs_time()))
 
 
 if __name__ == "__main__":

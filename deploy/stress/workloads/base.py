@@ -19,6 +19,8 @@ class Workload:
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         self.setting = setting
         self.workers = workers
+        self.omitted: dict[str, str] = {}
+        """The parts that ``prepare`` has found impossible, with the reason."""
 
     @classmethod
     def mounts(cls, setting: Setting) -> list[Mount]:
@@ -32,6 +34,10 @@ class Workload:
     def step(self, worker: Worker) -> None:
         """Make a few calls. Called repeatedly, in the worker's thread."""
         raise NotImplementedError
+
+    def needs_time(self) -> bool:
+        """Whether the load should go on, if this is the only workload and the duration allows."""
+        return False
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Note that ``step`` or ``finish`` has raised ``error``. The mount may still be dead."""

@@ -1,0 +1,76 @@
+"""Runs a program whose processes all end with the block that started it, or with its caller."""
+
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+TAIL_BYTES = 8_192
+TERMINATE_S = 5
+DRAIN_S = 1
+_GUARD = ("sh", "-c", "trap '' TERM; read line; kill -KILL 0")
+"""The leader of the group. It kills the group when its input ends, as when the caller is killed."""
+_IN_DIRECTORY = ("sh", "-c", 'cd "$0" && exec "$@"')
+"""Popen's ``cwd`` would block the caller for as long as the mount blocks."""
+
+
+class Program:
+    """A running program. ``output``: the end of its standard output and standard error."""
+
+    def __init__(self, process: "subprocess.Popen[bytes]", group: int) -> None:
+        self.output = b""
+        self._process = process
+        self._group = group
+        self._ended = threading.Event()
+        self._reader = threading.Thread(target=self._read, daemon=True)
+        self._reader.start()
+        threading.Thread(target=self._reap, daemon=True).start()
+
+    def _read(self) -> None:
+        assert self._process.stdout is not None
+        with self._process.stdout as stream:
+            while data := os.read(stream.fileno(), 1 << 16):
+                self.output = (self.output + data)[-TAIL_BYTES:]
+
+    def _reap(self) -> None:
+        self._process.wait()
+        self._ended.set()
+
+    def wait(self, timeout_s: float) -> int | None:
+        """Return the exit code, which is negative after a signal; None if the program runs on."""
+        return self._process.returncode if self._ended.wait(timeout_s) else None
+
+    def end(self) -> None:
+        """End the program and the processes that it has left in the background."""
+        if not self._ended.is_set():
+            os.killpg(self._group, signal.SIGTERM)
+            self._ended.wait(TERMINATE_S)
+        os.killpg(self._group, signal.SIGKILL)
+        if not self._ended.wait(DRAIN_S):
+            self._process.kill()  # the program has left the group
+        self._ended.wait()
+        self._reader.join(DRAIN_S)  # a daemon can hold the pipe open
+
+
+@contextmanager
+def running(
+    line: Sequence[str], directory: Path, variables: Mapping[str, str]
+) -> Iterator[Program]:
+    """Start the program in ``directory``, without input, and with additional ``variables``."""
+    with subprocess.Popen(_GUARD, stdin=subprocess.PIPE, process_group=0) as guard:
+        process = subprocess.Popen(
+            [*_IN_DIRECTORY, directory, *line],
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            env={**os.environ, **variables},
+            process_group=guard.pid,
+        )
+        program = Program(process, guard.pid)
+        try:
+            yield program
+        finally:
+            program.end()

@@ -1,0 +1,281 @@
+"""Workloads that run other programs: the commands of ``--run``, fio and stress-ng."""
+
+import errno
+import os
+import re
+from collections import Counter
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import NamedTuple
+
+from ..model import Check, Fault, Mount, Setting, Step, Verdict, ViolationError
+from ..process_group import running
+from ..tree_removal import remove_tree
+from ..worker import POLL_S, InterruptedByFaultError, Worker
+from .base import Workload
+
+FINISH_S = 30
+"""The time that a running program gets after the end of the load."""
+AFTERMATH_S = 10
+"""A mount needs time after a fault to notice that its session has expired, or to reconnect."""
+LINES_SHOWN = 12
+LINE_CHARACTERS_MAX = 200
+ORIGIN = "TIDEFS_STRESS_ORIGIN"
+NOT_EXECUTABLE, NOT_FOUND = 126, 127
+"""The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
+
+
+class Job(NamedTuple):
+    """One run of a program. ``title``: its name in reports."""
+
+    guarantee: str
+    title: str
+    line: list[str]
+
+
+class Programs(Workload):
+    """Runs one job after another on each mount, each in a new directory."""
+
+    STEPS_PER_S = 5
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._numbers = {worker: count() for worker in workers}
+        self._leftovers: dict[Worker, list[Path]] = {worker: [] for worker in workers}
+        self._passed: dict[Worker, Counter[str]] = {worker: Counter() for worker in workers}
+
+    def guarantees(self) -> list[str]:
+        """The guarantees of all jobs."""
+        raise NotImplementedError
+
+    def job(self, worker: Worker, number: int) -> Job:
+        """The worker's run with this number, which counts from 0."""
+        raise NotImplementedError
+
+    def variables(self, worker: Worker) -> dict[str, str]:
+        """The additional environment of the next run."""
+        return {}
+
+    def is_corruption(self, output: str) -> bool:
+        """Whether the output reports a failure that no fault excuses."""
+        return False
+
+    def has_failed(self, status: int, output: str) -> bool:
+        """Whether a run has failed."""
+        return status != 0
+
+    def advice(self, job: Job, status: int) -> str:
+        """Sentences on the probable cause of a failure."""
+        return ""
+
+    def passed(self, guarantee: str) -> int:
+        """The number of successful runs in this round."""
+        return sum(counts[guarantee] for counts in self._passed.values())
+
+    def prepare(self) -> None:
+        for worker in self.workers:
+            with worker.operation(f"mkdir {worker.mount.name}"):
+                (worker.directory / worker.mount.name).mkdir()
+                descriptor = os.open(worker.directory, os.O_RDONLY)
+                os.fsync(descriptor)
+                os.close(descriptor)
+
+    def step(self, worker: Worker) -> None:
+        self._remove_leftovers(worker)
+        number = next(self._numbers[worker])
+        directory = worker.directory / worker.mount.name / f"run-{number + 1}"
+        self._leftovers[worker].append(directory)
+        with worker.operation(f"mkdir {directory.name}"):
+            directory.mkdir()
+        self._run(worker, self.job(worker, number), directory)
+
+    def finish(self, worker: Worker) -> None:
+        self._remove_leftovers(worker)
+
+    def check(self) -> list[Check]:
+        detail = (
+            f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
+            " after the end of the load; give a longer --duration, or fewer faults and workloads"
+        )
+        name = self.workers[0].directory.name
+        return [
+            Check(name, guarantee, Verdict.PASSED, self.passed(guarantee), if_unchecked=detail)
+            for guarantee in self.guarantees()
+        ]
+
+    def _run(self, worker: Worker, job: Job, directory: Path) -> None:
+        output = ""
+        try:
+            with worker.operation(f"run {job.title}") as step:
+                status, output = self._execute(worker, job, directory)
+                step.result = _ending(status)
+                if status is None:
+                    return
+                if self.has_failed(status, output):
+                    faults = worker.log.since(step.began_s - AFTERMATH_S)
+                    if any(can_cause_errors(fault, worker.mount) for fault in faults):
+                        raise InterruptedByFaultError(step, restarted=False)
+                    raise _violation(job, step, output, self.advice(job, status))
+        except InterruptedByFaultError as error:
+            if self.is_corruption(output):
+                raise _violation(job, error.step, output, "") from None
+            raise
+        self._passed[worker][job.guarantee] += status == 0
+
+    def _execute(self, worker: Worker, job: Job, directory: Path) -> tuple[int | None, str]:
+        """Return the exit code, or None if the program had to be terminated, and the output."""
+        with running(job.line, directory, self.variables(worker)) as program:
+            while (status := program.wait(POLL_S)) is None:
+                if worker.stopping.is_set():
+                    status = program.wait(FINISH_S)
+                    break
+        return status, program.output.decode(errors="replace")
+
+    def _remove_leftovers(self, worker: Worker) -> None:
+        """A killed background process can still change the directory; the next call retries."""
+        for directory in [*self._leftovers[worker]]:
+            races = errno.ENOENT, errno.ENOTEMPTY
+            with suppress(OSError), worker.operation(f"rm -r {directory.name}", races):
+                if os.path.lexists(directory):
+                    remove_tree(directory)
+                self._leftovers[worker].remove(directory)
+
+
+def can_cause_errors(fault: Fault, mount: Mount) -> bool:
+    """Whether a correct program on the mount can fail because of the fault. A power loss can undo
+    unsynced writes, and any fault can take a ``coda`` mount offline."""
+    is_affected = mount.name in (*fault.restarts, *fault.isolates)
+    return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
+
+
+def _ending(status: int | None) -> str:
+    if status is None:
+        return "terminated at the end of the round"
+    return f"exit code {status}" if status >= 0 else f"killed by signal {-status}"
+
+
+def _violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
+    heading = "Its output ends with:" if lines else "It printed nothing."
+    sentences = f"{job.title} failed on {step.mount} ({step.result}).", advice, heading
+    return ViolationError(
+        job.guarantee, "\n".join([" ".join(filter(None, sentences)), *lines]), [step]
+    )
+
+
+class Commands(Programs):
+    """The commands of ``--run``. Each mount runs them in turn, and starts with another one."""
+
+    def guarantees(self) -> list[str]:
+        return [*dict.fromkeys(map(_exits_with_0, self.setting.plan.commands))]
+
+    def prepare(self) -> None:
+        with self.workers[0].operation("mkdir shared"):
+            (self.workers[0].directory / "shared").mkdir()
+        super().prepare()
+
+    def needs_time(self) -> bool:
+        return not all(map(self.passed, self.guarantees()))
+
+    def job(self, worker: Worker, number: int) -> Job:
+        plan = self.setting.plan
+        turn = self.setting.number - 1 + self.workers.index(worker) + number
+        command = plan.commands[turn % len(plan.commands)]
+        line = ["sh", "-c", anchored(command, plan.origin)]
+        return Job(_exits_with_0(command), f"`{command}`", line)
+
+    def variables(self, worker: Worker) -> dict[str, str]:
+        return {
+            "TIDEFS_STRESS_SHARED": str(worker.directory / "shared"),
+            "TIDEFS_STRESS_MOUNT": worker.mount.point,
+            "TIDEFS_STRESS_SEED": str(worker.dice.randrange(1, 1 << 31)),
+            ORIGIN: self.setting.plan.origin,
+        }
+
+    def advice(self, job: Job, status: int) -> str:
+        if self.passed(job.guarantee):
+            return ""
+        cause = {
+            NOT_FOUND: "The mistake is in the command: the shell did not find a program.",
+            NOT_EXECUTABLE: "The mistake is in the command: a program is not executable.",
+        }.get(status, "No run has succeeded in this round, so check the command itself.")
+        return (
+            f"{cause} The command runs in an empty directory: write a path relative to your"
+            f' working directory as "${ORIGIN}"/PATH, within single quotes.'
+        )
+
+
+def _exits_with_0(command: str) -> str:
+    return f"`{command}` exits with 0"
+
+
+def anchored(command: str, origin: str) -> str:
+    """Make a command that begins with the relative path of a program in ``origin`` run that
+    program. The path could not be valid in the empty directory of a run."""
+    first = re.match(r"\s*([\w.][\w.+-]*/[\w./+-]+)(?=$|[\s;&|<>])", command)
+    if first and origin and os.path.isfile(os.path.join(origin, first[1])):
+        return f'"${ORIGIN}"/{command.lstrip()}'
+    return command
+
+
+class Fio(Programs):
+    """Random reads and writes. fio syncs the file, and then verifies each written block."""
+
+    STEPS_PER_S = 1 / 8
+    VERIFIES = "fio reads back what it has written"
+    _MISMATCH = re.compile(r"verify: bad|verify failed|bad magic header")
+
+    def guarantees(self) -> list[str]:
+        return [self.VERIFIES]
+
+    def job(self, worker: Worker, number: int) -> Job:
+        line = [
+            *("fio", "--name=verify", "--filename=data", "--size=512k", "--rate_iops=20"),
+            *("--rw=randrw", "--bsrange=4k-64k", "--ioengine=psync", "--fallocate=none"),
+            *("--end_fsync=1", "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0"),
+            "--thread",  # a job's process would leave the process group
+            *("--clocksource=clock_gettime", "--eta=never", "--output=/dev/null"),
+            f"--randseed={worker.dice.randrange(1 << 31)}",
+        ]
+        return Job(self.VERIFIES, "fio", line)
+
+    def is_corruption(self, output: str) -> bool:
+        return self._MISMATCH.search(output) is not None and "fsync failed" not in output
+
+
+class StressNg(Programs):
+    """The file system stressors of stress-ng, one at a time, on another mount in each round."""
+
+    STEPS_PER_S = 1 / 3
+    SUCCEEDS = "the stressors of stress-ng find no error"
+    SKIPPED = 3, 4
+    """The exit codes for a lack of resources and for a missing feature (stress-ng(1))."""
+    STRESSORS = (
+        "dir --dir-ops 32 --dir-dirs 64",
+        "dentry --dentry-ops 32 --dentries 32",
+        "rename --rename-ops 32",
+        "link --link-ops 1",
+        "symlink --symlink-ops 1",
+        "xattr --xattr-ops 1",
+        "hdd --hdd-ops 32 --hdd-bytes 1m --hdd-write-size 16k",
+    )
+
+    @classmethod
+    def mounts(cls, setting: Setting) -> list[Mount]:
+        return [setting.mounts[(setting.number - 1) % len(setting.mounts)]]
+
+    def guarantees(self) -> list[str]:
+        return [self.SUCCEEDS]
+
+    def job(self, worker: Worker, number: int) -> Job:
+        turn = self.setting.plan.seed + self.setting.number + number
+        name, *options = self.STRESSORS[turn % len(self.STRESSORS)].split()
+        line = [
+            *("stress-ng", f"--{name}", "1", *options),
+            *("--verify", "--timeout", "1s", "--temp-path", "."),
+        ]
+        return Job(self.SUCCEEDS, f"stress-ng --{name}", line)
+
+    def has_failed(self, status: int, output: str) -> bool:
+        return status not in (0, *self.SKIPPED) or "stress-ng: fail:" in output
