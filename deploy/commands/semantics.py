@@ -1,10 +1,12 @@
 """``tidefs semantics``: test on a running cluster what each consistency mode guarantees."""
 
+import itertools
 import json
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import nullcontext
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,9 +32,12 @@ from ..semantics.guarantees import MODES as LEASED
 from ..semantics.leader_kills import LeaderKills, NoKills
 from ..semantics.model import Litmus, Result
 from ..semantics.mounts import mounted
+from ..semantics.overview import overview
 from ..semantics.page import Heading, page
+from ..semantics.plan import plan_of
 from ..semantics.run import Faults
 from ..semantics.runner import Runner
+from ..semantics.schedule import Schedule
 
 ROUNDS = 3
 NAME = "tidefs-semantics"
@@ -60,9 +65,10 @@ class Selection(NamedTuple):
 @click.command(
     help="Test the guarantees of each consistency mode on a running cluster.\n\nThe command"
     " mounts the cluster several times in a temporary directory and runs litmus tests: small"
-    " experiments that show when one mount sees the changes of another. For each test it prints"
-    " the outcomes and their frequencies, how long stale data was visible, and how many requests"
-    " to the servers each step needed. The tests use a new directory in the root of the file"
+    " experiments that show when one mount sees the changes of another. The output begins with a"
+    " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
+    " long stale data was visible, and how many requests to the servers the steps needed. Tests"
+    " run concurrently on separate mounts. They use a new directory in the root of the file"
     " system, which is removed afterwards.\n\nExit code 1: an outcome occurred that the mode"
     f" forbids.\n\nSOURCE is {HELP}.",
     epilog="\b\nTests for --only:\n"
@@ -99,8 +105,8 @@ class Selection(NamedTuple):
 @click.option(
     "--kill-leader",
     is_flag=True,
-    help="Periodically kill the leader (SIGKILL) between two steps, and restart it. SOURCE must be"
-    " a cluster directory.",
+    help="Periodically kill the leader (SIGKILL) between two steps, and restart it. The tests then"
+    " run one at a time. SOURCE must be a cluster directory.",
 )
 @click.option(
     "--as-if",
@@ -215,25 +221,23 @@ def run_all(target: Target, wanted: Selection, *, kill_leader: bool) -> list[Res
 def _in_all_modes(
     target: Target, wanted: Selection, faults: Faults, *, kills: bool
 ) -> list[Result]:
-    done = [one for mode in wanted.modes for one in _in_mode(target, mode, wanted, faults, kills)]
+    """With kills, one test runs at a time: a kill must fall between two steps, and appear in the
+    timeline of each test that it affects."""
+    plans = [plan_of(mode, wanted.tests_in(mode), overlap=not kills) for mode in wanted.modes]
+    total = sum(len(wanted.tests_in(mode)) for mode in wanted.modes)
+    numbers = itertools.count(1)
+
+    def report(result: Result) -> None:
+        outcomes = result.skipped or observed(result)
+        wrong = " FORBIDDEN" if result.forbidden else ""
+        echo(f"{next(numbers)}/{total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
+
+    echo(f"mounting {target.name} {count(sum(plan.mounts for plan in plans), 'time')} ...")
+    with mounted(_source_of(target), plans, echo) as site:
+        trial = partial(_tried, wanted=wanted, kills=kills)
+        done = Schedule(site, _clock, faults, trial, overlap=not kills).run(plans, report)
+    done.sort(key=lambda result: wanted.modes.index(result.mode))
     return [result for test in wanted.tests for result in done if result.test is test]
-
-
-def _in_mode(
-    target: Target, mode: str, wanted: Selection, faults: Faults, kills: bool
-) -> Iterator[Result]:
-    tests = wanted.tests_in(mode)
-    mounts_needed = max(test.mounts for test in tests)
-    echo(f"{mode}: mounting {target.name} {count(mounts_needed, 'time')} ...")
-    with mounted(_source_of(target), mode, mounts_needed, echo) as mounts:
-        runner = Runner(mounts, _clock, faults)
-        for number, test in enumerate(tests, 1):
-            result = _tried(runner, test, mode, wanted, kills)
-            outcomes = result.skipped or observed(result)
-            wrong = " FORBIDDEN" if result.forbidden else ""
-            echo(f"{mode}: {number}/{len(tests)} {test.name}: {outcomes}{wrong}")
-            yield result
-        runner.close()
 
 
 def _source_of(target: Target) -> str:
@@ -245,10 +249,7 @@ def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bo
     if test.kills and not kills:
         return Result(test, mode, judge, [], "not tried: give --kill-leader")
     times = wanted.rounds * test.repeats
-    runs = []
-    for number in range(times):
-        interruption.check()
-        runs.append(runner.run(test, number, measure=number == 0))
+    runs = [runner.run(test, number, measure=number == 0) for number in range(times)]
     return Result(test, mode, judge, runs)
 
 
@@ -256,6 +257,7 @@ def _show(results: Sequence[Result], *, in_json: bool, steps: bool) -> None:
     if in_json:
         click.echo(json.dumps({"results": as_json(results)}, indent=2))
         return
+    click.echo("\n".join(overview(results)) + "\n")
     if steps:
         for result in results:
             click.echo("\n".join(tables.steps(result)) + "\n")

@@ -1,33 +1,38 @@
-"""Disconnects and reconnects a mount with the ordinary ``tidefs`` commands."""
+"""Disconnects and reconnects a mount, with the requests of ``tidefs disconnect`` and ``tidefs
+reconnect``."""
 
-import subprocess
 from pathlib import Path
 
-from ..admin.own_commands import command, failure_of
+from ...client.coda.disconnected.connectivity import Order
+from ...fs.messages.mount import OrderConnection
+from ..admin.mount_client import MountClient, with_mount
+from ..admin.reintegration import send_all
+from ..console import count
+from ..exits import Exit, Failure
 
 
 class MountLink:
-    """Implements ``Link`` for the mount on ``point``. The methods raise Failure if the command
+    """Implements ``Link`` for the mount on ``point``. The methods raise Failure if the request
     fails."""
 
     def __init__(self, point: Path) -> None:
         self._point = str(point)
 
     def cut(self, *, weak: bool) -> None:
-        """``tidefs disconnect``."""
-        self._run("disconnect", self._point, *(["--weak"] if weak else []))
+        """Take the mount offline, or make it weakly connected."""
+        order = Order.WEAK if weak else Order.DISCONNECT
+        with_mount(self._point, lambda mount: mount.call(OrderConnection(order.value)))
 
     def join(self) -> None:
-        """``tidefs reconnect``."""
-        self._run("reconnect", self._point)
+        """Reconnect the mount, and wait until its offline log is empty."""
 
-    def _run(self, *arguments: str) -> None:
-        done = subprocess.run(
-            command(*arguments),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if done.returncode != 0:
-            raise failure_of(done.returncode, done.stderr)
+        async def reconnect(mount: MountClient) -> int:
+            await mount.call(OrderConnection(Order.NONE.value))
+            return (await send_all(mount, lambda text: None)).refused
+
+        if refused := with_mount(self._point, reconnect):
+            raise Failure(
+                Exit.PARTIAL,
+                f"the servers refused {count(refused, 'offline change')} of a test: check the free"
+                " space with `tidefs status`, and the quotas",
+            )

@@ -1,151 +1,162 @@
-"""Mounts one cluster temporarily, several times in one mode.
+"""Mounts one cluster temporarily, several times in each mode.
 
 On exit, the test files are removed and the mounts are always unmounted.
 """
 
 import os
 import shutil
-import signal
-import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
-from ...client.fuse.mountinfo import mount_at
-from ...client.mount.unmount import unmount
-from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
-from ..admin.own_commands import command, failure_of
 from ..exits import Exit, Failure
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import Echo
+from .clients import ClientProcess
 from .lanes import Lane
-from .runner import Mounts
+from .plan import Plan
 from .steps import NAMES
 
 DIRECTORY_PREFIX = "tidefs-semantics-"
 """The name prefix of the test directory in the root of the file system."""
 
 CACHE = "cache"
-"""The directory for cached files, beside the mount points."""
+"""The cache home of all clients, beside the mount points."""
 
 REMOVAL_MAX_S = 30
+STARTS_PER_CPU = 3
+"""The number of clients that start concurrently. With more, a connection attempt could time out on
+a slow machine."""
 
 _randomness = RealRandomness()
 
 
-@contextmanager
-def mounted(source: str, mode: str, count: int, echo: Echo) -> Iterator[Mounts]:
-    """Yield ``count`` mounts of SOURCE, with a new directory in the root of the file system.
+class Site(NamedTuple):
+    """The mount points of each mode, and the name of the test directory in the root."""
 
-    Failure if mounting or creating the directory fails.
+    points: Mapping[str, Sequence[Path]]
+    directory: str
+
+
+@contextmanager
+def mounted(source: str, plans: Sequence[Plan], echo: Echo) -> Iterator[Site]:
+    """Yield the mounts of SOURCE that the plans need, with a new directory in the root of the file
+    system and a subdirectory for each share.
+
+    The root and the new directory do not change until the end. A change would recall the leases of
+    all mounts, and add round trips to their steps. Failure if mounting or creating a directory
+    fails.
     """
-    top: Path | None = None
-    points: list[Path] = []
-    clean = False
+    resources = _Resources(echo)
     try:
-        with interruption.held():  # or the directory would exist without being recorded
-            top = Path(tempfile.mkdtemp(prefix=f"{DIRECTORY_PREFIX}{mode}-"))
-        interruption.check()
-        for name in NAMES[:count]:
-            point = top / name
-            points.append(point)
-            point.mkdir()
-            _mount(source, mode, point, top / CACHE)
-        with _directory(points[0], echo) as directory:
-            yield Mounts(points, directory)
-        clean = True
-    finally:
-        _unmount_all(points, echo, wait=clean)
-        if top is not None:
-            shutil.rmtree(top / CACHE, ignore_errors=True)
-            with suppress(OSError):
-                top.rmdir()
-
-
-def _mount(source: str, mode: str, point: Path, cache: Path) -> None:
-    """Run ``tidefs mount`` in its own process session, so that an interruption leaves no partial
-    mount."""
-    line = command("mount", source, str(point), "--mode", mode, f"-ocache_dir={cache}")
-    process: subprocess.Popen[str] | None = None
-    try:
-        with interruption.held():  # or an untracked process could mount later
-            process = subprocess.Popen(
-                line,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
-                text=True,
-                start_new_session=True,
-            )
-        interruption.check()
-        _, stderr = process.communicate()
-    except KeyboardInterrupt:
-        if process is not None:
-            process.send_signal(signal.SIGINT)  # it stops the client that it started
-            process.wait()
-        raise
-    if process.returncode != 0:
-        raise failure_of(process.returncode, stderr, f"{source} cannot be mounted")
-
-
-@contextmanager
-def _directory(point: Path, echo: Echo) -> Iterator[str]:
-    """The name of a new directory in the root, which is removed at the end."""
-    name = f"{DIRECTORY_PREFIX}{_randomness.bytes(4).hex()}"
-    try:
-        (point / name).mkdir(mode=0o700)
-    except OSError as error:
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"cannot create a directory in the root of the file system ({error.strerror}): run the"
-            " command as a user who may write there",
-        ) from None
-    try:
-        yield name
-    finally:
-        _remove(point / name, echo)
-
-
-def _remove(directory: Path, echo: Echo) -> None:
-    """Remove the directory in a separate thread: during an outage, the call blocks and ignores
-    Ctrl-C. Each entry has its own timeout, because many rounds leave many files."""
-    lane = Lane("removal")
-    removed = False
-    with suppress(TimeoutError, OSError):
-        for path in lane.start(lambda: [*directory.iterdir(), directory]).result(REMOVAL_MAX_S):
-            lane.start(partial(shutil.rmtree, path, ignore_errors=True)).result(REMOVAL_MAX_S)
-        removed = lane.start(lambda: not os.path.lexists(directory)).result(REMOVAL_MAX_S)
-    lane.close()
-    if not removed:
-        echo(
-            f"{directory.name} in the root of the file system could not be removed: remove it"
-            " yourself"
-        )
-
-
-def _unmount_all(points: list[Path], echo: Echo, *, wait: bool) -> None:
-    """Unmount all mounts. ``wait``: wait for unwritten data, unless the user interrupts."""
-    interrupted = False
-    for point in points:
         try:
-            _unmount(str(point), echo, wait=wait and not interrupted)
-        except KeyboardInterrupt:
-            interrupted = True
-            _unmount(str(point), echo, wait=False)
-        with suppress(OSError):
-            point.rmdir()
-    if interrupted:
-        raise KeyboardInterrupt
+            yield resources.set_up(source, plans)
+        finally:
+            try:
+                resources.release()
+            except KeyboardInterrupt:
+                echo("removing the test files and unmounting; interrupt again to skip the wait")
+                resources.release()
+                raise
+    finally:
+        with interruption.held():
+            resources.discard()
 
 
-def _unmount(point: str, echo: Echo, *, wait: bool) -> None:
-    if mount_at(point) is None:
-        return
+class _Resources:
+    """Everything that must be removed at the end, recorded before it is created."""
+
+    def __init__(self, echo: Echo) -> None:
+        self._echo = echo
+        self._top: Path | None = None
+        self._clients: list[ClientProcess] = []
+        self._directory: Path | None = None
+        """The test directory on the first mount, which never goes offline."""
+
+    def set_up(self, source: str, plans: Sequence[Plan]) -> Site:
+        with interruption.held():  # or the directory would exist without being recorded
+            top = self._top = Path(tempfile.mkdtemp(prefix=DIRECTORY_PREFIX))
+        interruption.check()
+        points = {
+            plan.mode: [top / f"{plan.mode}-{name}" for name in NAMES[: plan.mounts]]
+            for plan in plans
+        }
+        self._clients = [
+            ClientProcess(source, mode, point, top / CACHE)
+            for mode in points
+            for point in points[mode]
+        ]
+        self._mount_all()
+        name = f"{DIRECTORY_PREFIX}{_randomness.bytes(4).hex()}"
+        directory = self._directory = self._clients[0].point / name
+        try:
+            directory.mkdir(mode=0o700)
+            for share in (share for plan in plans for share in plan.shares):
+                (directory / share.directory).mkdir()
+        except OSError as error:
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"cannot create a directory in the root of the file system ({error.strerror}): run"
+                " the command as a user who may write there",
+            ) from None
+        return Site(points, name)
+
+    def _mount_all(self) -> None:
+        starting: list[ClientProcess] = []
+        for client in self._clients:
+            if len(starting) >= STARTS_PER_CPU * len(os.sched_getaffinity(0)):
+                starting.pop(0).wait_mounted()
+            client.start()
+            starting.append(client)
+        for client in starting:
+            client.wait_mounted()
+
+    def release(self) -> None:
+        """Remove the test directory and end the clients; a repeated call continues the work. The
+        first mount ends last, so that no other mount changes the directory during the removal."""
+        if self._directory is not None:
+            _end(self._clients[1:])
+            if _remove(self._directory):
+                self._directory = None
+        _end(self._clients)
+
+    def discard(self) -> None:
+        """Remove what is left on this machine, without waiting for the servers."""
+        for client in self._clients:
+            client.discard(self._echo)
+        if self._top is not None:
+            shutil.rmtree(self._top / CACHE, ignore_errors=True)
+            with suppress(OSError):
+                self._top.rmdir()
+        if self._directory is not None:
+            self._echo(
+                f"{self._directory.name} in the root of the file system could not be removed:"
+                " remove it yourself"
+            )
+
+
+def _end(clients: Sequence[ClientProcess]) -> None:
+    """End the clients concurrently. The wait ends with the first client that does not exit."""
+    for client in clients:
+        client.request_end()
+    all(client.wait_ended() for client in clients)
+
+
+def _remove(directory: Path) -> bool:
+    """Remove the directory, and return whether it is gone. A separate thread does the work: during
+    an outage, the call blocks and ignores Ctrl-C. The directory of each run has its own timeout,
+    because many rounds leave many files."""
+    lane = Lane("removal")
     try:
-        unmount(point, lazy=not wait)
-    except TideError as error:
-        echo(error.detail)
-        if wait and mount_at(point) is not None:
-            _unmount(point, echo, wait=False)
+        runs = lane.start(lambda: list(directory.glob("*/*"))).result(REMOVAL_MAX_S)
+        for path in (*runs, directory):
+            lane.start(partial(shutil.rmtree, path, ignore_errors=True)).result(REMOVAL_MAX_S)
+        return lane.start(lambda: not os.path.lexists(directory)).result(REMOVAL_MAX_S)
+    except (TimeoutError, OSError):
+        return False
+    finally:
+        lane.close()

@@ -18,9 +18,16 @@ from .steps import KillLeader, Race, Step, Until
 UNTIL_MAX_MS = 10_000
 """The maximum time that a run waits for the new state to become visible."""
 POLL_MS = 5
+POLL_SHARE = 0.02
+"""The pause between two attempts grows to this share of the time waited, which is therefore the
+precision of a measured staleness."""
 HEAD_STARTS_MS = (0, 1, 2, 5, 10, 20, 40)
 """The delays of one mount in a race. Each mount is delayed in turn."""
 LEADER_DIES = "the leader is killed"
+
+
+class StoppedError(Exception):
+    """The run was abandoned, because of an interruption or the failure of another run."""
 
 
 class Faults(Protocol):
@@ -43,6 +50,7 @@ class Stage(NamedTuple):
     points: Sequence[Path]
     clock: Clock
     faults: Faults
+    stop: threading.Event
 
 
 class _Observation(NamedTuple):
@@ -70,6 +78,7 @@ class OneRun:
         ``measure``."""
         self._make_ready()
         for part in self._test.program:
+            pause(self._stage.stop, 0)
             if self._stage.faults.maybe_inject():
                 self._note_death(self._now_us())
             match part:
@@ -167,11 +176,18 @@ class OneRun:
     def _poll_until(self, until: Until) -> list[_Observation]:
         attempts = [self._execute(until)]
         while attempts[-1].seen != until.wanted:
-            if attempts[-1].ended_us - attempts[0].began_us > UNTIL_MAX_MS * 1_000:
+            waited_ms = (attempts[-1].ended_us - attempts[0].began_us) / 1_000
+            if waited_ms > UNTIL_MAX_MS:
                 break
-            threading.Event().wait(POLL_MS / 1000)
+            pause(self._stage.stop, max(POLL_MS, waited_ms * POLL_SHARE))
             attempts.append(self._execute(until))
         return attempts
+
+
+def pause(stop: threading.Event, duration_ms: float) -> None:
+    """Wait for the duration; StoppedError as soon as ``stop`` is set."""
+    if stop.wait(duration_ms / 1000):
+        raise StoppedError
 
 
 def head_start_ms(who: int, mounts: int, number: int) -> int:

@@ -7,7 +7,7 @@ from pathlib import Path
 from .model import Trips
 
 ATTRIBUTE = "user.tidefs.stats"
-BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings"})
+BACKGROUND = frozenset({"KeepAlive", "GetMember", "Release", "NoteReadings", "ListVolumes"})
 """Background and deferred requests, which are not attributed to a step."""
 
 

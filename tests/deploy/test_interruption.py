@@ -7,6 +7,8 @@ import tempfile
 import pytest
 from tidefs.deploy.interruption import SIGNALS, Interruption, interruption
 from tidefs.deploy.semantics.mounts import mounted
+from tidefs.deploy.semantics.of_data import OWN_WRITE
+from tidefs.deploy.semantics.plan import plan_of
 
 
 def interrupt_in_a_destructor(number):
@@ -54,6 +56,7 @@ def test_an_interruption_while_the_directory_is_created_leaves_nothing(tmp_path,
         return path
 
     monkeypatch.setattr(tempfile, "mkdtemp", create_and_interrupt)
-    with pytest.raises(KeyboardInterrupt), interruption.caught(), mounted("x", "nfs", 2, print):
+    plans = [plan_of("nfs", [OWN_WRITE], overlap=True)]
+    with pytest.raises(KeyboardInterrupt), interruption.caught(), mounted("x", plans, print):
         pytest.fail("the interruption was ignored")
     assert list(tmp_path.iterdir()) == []

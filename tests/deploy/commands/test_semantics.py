@@ -5,11 +5,14 @@ import os
 import re
 import signal
 import subprocess
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 from tidefs.client.fuse.mountinfo import mounts
 from tidefs.client.mount import point as point_module
+from tidefs.client.wholefile.cache_dir import ELSEWHERE
 from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
@@ -34,12 +37,24 @@ def refused(exit_code, *arguments):
     return sentence
 
 
+def processes_that_name(text):
+    """The command lines that contain the text."""
+    lines = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with suppress(OSError):
+            lines.append(os.fsdecode(path.read_bytes()))
+    return [line for line in lines if text in line]
+
+
 @pytest.fixture
 def nothing_is_left(tmp_path, monkeypatch):
     """Put the mount points below the test's directory; return a check that all were removed."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "own-cache"))
 
     def check(cluster):
+        assert not processes_that_name(f"{tmp_path}/{DIRECTORY_PREFIX}")
+        assert not list(tmp_path.glob(f"own-cache/tidefs/{ELSEWHERE}/*"))
         assert not [
             mount for mount in mounts() if mount.point.startswith(f"{tmp_path}/{DIRECTORY_PREFIX}")
         ]
@@ -105,6 +120,11 @@ def test_an_outcome_allowed_in_one_mode_is_forbidden_in_another(make_cluster, ti
     assert done.returncode == Exit.FAILURE
     for name in ("already-open", "store-buffering"):
         assert f"FORBIDDEN: nfs, {name}: " in done.stdout
+    assert [line.split() for line in done.stdout.splitlines()[:3]] == [
+        ["TEST", "nfs"],
+        ["already-open", "NO"],
+        ["store-buffering", "NO"],
+    ]
     assert "Guaranteed by strict" in " ".join(done.stdout.split())
     assert max(map(len, done.stdout.splitlines())) <= 100
 
@@ -160,13 +180,36 @@ def test_interrupted(lines, number, make_cluster, nothing_is_left):
     with subprocess.Popen(
         [*TIDEFS, *words], stderr=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
     ) as running:
-        assert running.stderr.readline().startswith("uncached: mounting")
+        assert running.stderr.readline().startswith("mounting")
         assert lines == 1 or "own-write" in running.stderr.readline()
         running.send_signal(number)
         said = running.stderr.read()
     assert running.returncode == Exit.INTERRUPTED
     assert "interrupted" in said
     assert "Traceback" not in said
+    nothing_is_left(cluster)
+
+
+@pytest.mark.mount
+def test_waits_overlap_and_an_interruption_ends_them(make_cluster, nothing_is_left):
+    """In mode `afs`, read-after-write waits in vain. Meanwhile the other pair of mounts and the
+    other mode finish their tests."""
+    cluster = make_cluster()
+    chosen = [*only("read-after-write", "create-seen"), "--modes", "afs,coda", "--rounds", "1"]
+    with subprocess.Popen(
+        [*TIDEFS, "semantics", str(cluster.directory), *chosen],
+        stderr=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        text=True,
+    ) as running:
+        _, *first = (running.stderr.readline() for _ in range(3))
+        running.send_signal(signal.SIGINT)
+        said = running.stderr.read()
+    assert {line.split(" ", 1)[1] for line in first} == {
+        f"{mode}, create-seen: there x1\n" for mode in ("afs", "coda")
+    }
+    assert running.returncode == Exit.INTERRUPTED
+    assert said == "tidefs: interrupted\n"
     nothing_is_left(cluster)
 
 

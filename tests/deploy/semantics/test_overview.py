@@ -1,0 +1,35 @@
+"""The table of tests by modes."""
+
+from tidefs.deploy.semantics.catalogue import CATALOGUE
+from tidefs.deploy.semantics.guarantees import MODES
+from tidefs.deploy.semantics.model import Result, Run
+from tidefs.deploy.semantics.overview import overview
+from tidefs.tests.client.litmus.results import ALL
+
+
+def test_the_signs():
+    assert list(overview(ALL))[:5] == [
+        "TEST            uncached nfs",
+        "already-open    ok       NO",
+        "store-buffering ok       ~",
+        "leader-dies     -        -",
+        "",
+    ]
+
+
+def test_all_tests_in_all_modes_fit_one_screen():
+    results = [
+        Result(test, mode, mode, [Run(min(test.guarantees[mode].allowed), {}, [])])
+        for test in CATALOGUE.values()
+        for mode in MODES
+        if mode in test.guarantees
+    ]
+    lines = list(overview(results))
+    assert len(lines) < 24
+    assert max(map(len, lines)) <= 80
+    halves = (half.split() for line in lines[: lines.index("")] for half in line.split("|"))
+    rows = {name: signs for name, *signs in halves}
+    assert rows.keys() == {"TEST", *CATALOGUE}
+    assert len(set(rows["TEST"])) == len(MODES), "the abbreviations differ"
+    assert rows["already-open"] == ["ok", "ok", "ok", "~", "~"]
+    assert rows["slow-link"] == ["-", "-", "-", "-", "~"]

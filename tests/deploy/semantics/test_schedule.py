@@ -1,0 +1,80 @@
+"""The concurrent execution of plans, on a local disk."""
+
+import threading
+
+import pytest
+from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.semantics import run
+from tidefs.deploy.semantics.catalogue import CATALOGUE
+from tidefs.deploy.semantics.leader_kills import NoKills
+from tidefs.deploy.semantics.model import Result
+from tidefs.deploy.semantics.mounts import Site
+from tidefs.deploy.semantics.plan import plan_of
+from tidefs.deploy.semantics.run import StoppedError
+from tidefs.deploy.semantics.schedule import Schedule
+from tidefs.deploy.semantics.steps import A, B, Lookup, Step, Until
+from tidefs.fs.ports.clock import RealClock
+
+MODES = ("nfs", "afs")
+TESTS = [CATALOGUE[name] for name in ("create-seen", "delete-seen", "iriw")]
+
+
+def execute(directory, trial, *, overlap=True):
+    plans = [plan_of(mode, TESTS, overlap=overlap) for mode in MODES]
+    for share in (share for plan in plans for share in plan.shares):
+        (directory / "here" / share.directory).mkdir(parents=True)
+    site = Site({mode: [directory] * 4 for mode in MODES}, "here")
+    schedule = Schedule(site, RealClock(), NoKills(), trial, overlap=overlap)
+    return schedule.run(plans, lambda result: None)
+
+
+def once(runner, test, mode):
+    return Result(test, mode, mode, [runner.run(test, 0, measure=True)])
+
+
+def test_all_pairs_run_concurrently_and_wide_tests_run_after_them(tmp_path):
+    meeting = threading.Barrier(2 * len(MODES), timeout=30)
+
+    def trial(runner, test, mode):
+        if test.mounts == 2:
+            meeting.wait()
+        return once(runner, test, mode)
+
+    results = execute(tmp_path, trial)
+    for mode in MODES:
+        assert [one.test.mounts for one in results if one.mode == mode] == [2, 2, 4]
+    assert not list(tmp_path.glob("here/*/*")), "each mode removes its files"
+
+
+def test_without_overlap_the_tests_run_in_sequence(tmp_path):
+    log = []
+
+    def trial(runner, test, mode):
+        log.append((mode, test.name))
+        result = once(runner, test, mode)
+        log.append((mode, test.name))
+        return result
+
+    execute(tmp_path, trial, overlap=False)
+    assert log == [(mode, test.name) for mode in MODES for test in TESTS for _ in range(2)]
+
+
+def test_a_failure_is_raised_and_ends_the_waits_of_other_tests(tmp_path, monkeypatch):
+    monkeypatch.setattr(run, "UNTIL_MAX_MS", 100_000)
+    endless = TESTS[0]._replace(program=(Step(A, Lookup("x")), Until(B, Lookup("x"), "there")))
+    meeting = threading.Barrier(2 * len(MODES), timeout=30)
+    stopped = threading.Semaphore(0)
+
+    def trial(runner, test, mode):
+        if test.mounts > 2:
+            raise StoppedError
+        if meeting.wait() == 0:
+            raise Failure(Exit.FAILURE, "the first failure")
+        with pytest.raises(StoppedError):
+            once(runner, endless, mode)
+        stopped.release()
+        raise StoppedError
+
+    with pytest.raises(Failure, match="the first failure"):
+        execute(tmp_path, trial)
+    assert all(stopped.acquire(timeout=30) for _ in range(3))
