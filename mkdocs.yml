@@ -82,6 +82,7 @@ nav:
       - reference/metrics.md
       - reference/limits.md
       - reference/exit-codes.md
+      - reference/stress-results.md
       - reference/access-control.md
       - reference/releases.md
       - reference/protocol.md

@@ -5,6 +5,7 @@ from html import escape
 from itertools import groupby
 from typing import NamedTuple
 
+from ..pages.document import document, sign
 from .formatting import (
     ALLOWED,
     FORBIDDEN,
@@ -58,19 +59,15 @@ def page(heading: Heading, results: Sequence[Result]) -> str:
     """Render the page. ``results`` must be grouped by test, in test order."""
     tests = [list(group) for _, group in groupby(results, key=lambda one: one.test.name)]
     modes = list(dict.fromkeys(result.mode for result in results))
-    return "\n".join(
+    return document(
+        "TideFS consistency report",
+        SHEET,
         (
-            "<!doctype html>",
-            '<html lang="en"><head><meta charset="utf-8">',
-            '<meta name="viewport" content="width=device-width, initial-scale=1">',
-            "<title>TideFS consistency report</title>",
-            f"<style>{SHEET}</style></head><body>",
             *_front(heading, results, modes),
             *_overview(tests, modes),
             *_legend(),
             *(part for one in tests for part in _section(one)),
-            "</body></html>\n",
-        )
+        ),
     )
 
 
@@ -95,8 +92,7 @@ def _front(heading: Heading, results: Sequence[Result], modes: Iterable[str]) ->
 
 
 def _sign(kind: str) -> str:
-    sign = SIGNS.get(kind, "")
-    return f'<span class="sign" role="img" aria-label="{escape(kind)}">{sign}</span>'
+    return sign(SIGNS.get(kind, ""), kind)
 
 
 def _overview(tests: Sequence[Sequence[Result]], modes: Sequence[str]) -> Iterator[str]:

@@ -1,10 +1,99 @@
-"""The result of a stress test as JSON."""
+"""The result of a stress test as JSON. `docs/reference/stress-results.md` lists the keys.
 
+The keys are stable, so they are spelled out here and not derived from the names of fields.
+"""
+
+import errno
 from typing import Any
 
+from ..latencies import Histogram
+from ..model import Check, Plan, Step
 from ..outcome import Outcome
+from . import summary
+from .invocation import command_line
+
+DIGITS = 6
 
 
 def as_json(outcome: Outcome) -> dict[str, Any]:
-    """The results."""
-    return {"verdict": outcome.verdict.value}
+    """The results. Times are seconds since the start of the test."""
+    series = outcome.series
+    return {
+        "verdict": outcome.verdict.value,
+        "interrupted": outcome.is_interrupted,
+        "started_at": outcome.started_at,
+        "elapsed_s": _since_start(outcome, outcome.ended_s),
+        "command": command_line(outcome),
+        "plan": _plan(outcome.plan),
+        "omitted": [{"name": name, "reason": reason} for name, reason in outcome.omitted.items()],
+        "checks": [_check(outcome, check) for check in outcome.checks],
+        "rounds": [_period(outcome, *period) for period in outcome.rounds],
+        "faults": [
+            {"kind": fault.kind, "description": fault.description}
+            | _period(outcome, fault.began_s, fault.ended_s)
+            for fault in outcome.faults
+        ],
+        "workloads": {name: _operations(total) for name, total in summary.totals(outcome).items()},
+        "series": {
+            "interval_s": series.interval_s,
+            "workloads": {
+                name: [
+                    {"began_s": index * series.interval_s} | _operations(histogram)
+                    for index, histogram in sorted(series.workloads.get(name, {}).items())
+                    if histogram.count
+                ]
+                for name in outcome.plan.workloads
+            },
+        },
+    }
+
+
+def _since_start(outcome: Outcome, moment_s: float | None) -> float | None:
+    return None if moment_s is None else round(moment_s - outcome.began_s, DIGITS)
+
+
+def _period(outcome: Outcome, began_s: float, ended_s: float | None) -> dict[str, Any]:
+    return {"began_s": _since_start(outcome, began_s), "ended_s": _since_start(outcome, ended_s)}
+
+
+def _plan(plan: Plan) -> dict[str, Any]:
+    return {
+        "source": plan.source or None,
+        "paths": plan.paths,
+        "mode": plan.mode or None,
+        "guarantees": plan.guarantees,
+        "mounts": plan.mounts,
+        "workloads": plan.workloads,
+        "faults": plan.faults,
+        "commands": plan.commands,
+        "duration_s": plan.duration_s,
+        "seed": plan.seed,
+    }
+
+
+def _check(outcome: Outcome, check: Check) -> dict[str, Any]:
+    return {
+        "subject": check.subject,
+        "guarantee": check.guarantee,
+        "verdict": check.verdict.value,
+        "checked": check.count,
+        "detail": check.detail,
+        "steps": [_step(outcome, step) for step in check.steps],
+    }
+
+
+def _step(outcome: Outcome, step: Step) -> dict[str, Any]:
+    return {
+        "mount": step.mount,
+        "operation": step.what,
+        **_period(outcome, step.began_s, step.ended_s),
+        "result": step.result,
+        "error": errno.errorcode.get(step.error, str(step.error)) if step.error else None,
+    }
+
+
+def _operations(histogram: Histogram) -> dict[str, Any]:
+    latencies = zip(("median_s", "p99_s", "longest_s"), summary.latencies_s(histogram), strict=True)
+    return {"operations": histogram.count, "interrupted": histogram.failed} | {
+        key: round(value, DIGITS) if histogram.count else None for key, value in latencies
+    }

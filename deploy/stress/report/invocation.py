@@ -1,0 +1,54 @@
+"""The command line that repeats a stress test."""
+
+import shlex
+from collections.abc import Collection
+
+from ..outcome import Outcome
+from ..testbed.faults import FAULTS
+from ..workloads.catalogue import RUN, WORKLOADS
+
+
+def command_line(outcome: Outcome) -> str:
+    """The command with the same plan and seed, on one line and quoted for a shell."""
+    plan = outcome.plan
+    words = [word for path in plan.paths for word in ("--path", path)]
+    if not plan.paths:
+        words += ["--mode", plan.mode, "--mounts", str(plan.mounts)]
+    if plan.guarantees != plan.mode:
+        words += ["--as-if", plan.guarantees]
+    workloads = _selection("workload", plan.workloads, WORKLOADS, outcome.omitted)
+    if workloads != ("none" if plan.commands else "all"):
+        words += ["--workload", workloads]
+    faults = _selection("fault", plan.faults, FAULTS, outcome.omitted)
+    if faults != ("all" if plan.is_temporary else "none"):
+        words += ["--fault", faults]
+    words += [word for command in plan.commands for word in ("--run", command)]
+    milliseconds = round(plan.duration_s * 1000)
+    duration = f"{milliseconds}ms" if milliseconds % 1000 else f"{milliseconds // 1000}s"
+    words += ["--duration", duration, "--seed", str(plan.seed)]
+    if plan.source:
+        words = [*words, "--", plan.source] if plan.source[0] == "-" else [plan.source, *words]
+    return " ".join(["tidefs", "stress", *map(_quoted, words)])
+
+
+def _selection(
+    noun: str, chosen: Collection[str], known: Collection[str], omitted: Collection[str]
+) -> str:
+    names = [name for name in chosen if name != RUN]
+    if not names:
+        return "none"
+    usable = {name for name in known if f"{noun} {name}" not in omitted}
+    return "all" if usable == set(names) else ",".join(names)
+
+
+def _quoted(word: str) -> str:
+    """Control characters need the quotes ``$'...'`` (bash(1), "QUOTING")."""
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + "".join(map(_escaped, word)) + "'"
+
+
+def _escaped(character: str) -> str:
+    if character.isprintable() and character not in "'\\":
+        return character
+    return "".join(f"\\{byte:03o}" for byte in character.encode(errors="surrogateescape"))
