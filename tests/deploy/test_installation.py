@@ -11,9 +11,9 @@ import sys
 
 import pytest
 from tidefs import __version__
+from tidefs.tests.deploy.builds import build_wheel, copy_product
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.tidy.packages import ROOT
-from tidefs.tests.tidy.test_source import product
 
 pytestmark = [pytest.mark.mount, needs_fuse, pytest.mark.timeout(400)]
 
@@ -25,10 +25,7 @@ ON_PATH = ["git", "fusermount3"]
 @pytest.fixture(scope="module")
 def repository(tmp_path_factory):
     """A git repository with the product as it is in the work tree."""
-    copy = tmp_path_factory.mktemp("repository")
-    for name in [*product(), "setup.cfg", "pyproject.toml", "README.md"]:
-        (copy / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, copy / name)
+    copy = copy_product(tmp_path_factory.mktemp("repository"))
     author = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     for words in (["init", "-q"], ["add", "."], [*author, "commit", "-q", "-m", "All"]):
         subprocess.run(["git", *words], cwd=copy, check=True)
@@ -37,11 +34,7 @@ def repository(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def wheel(repository, tmp_path_factory):
-    directory = tmp_path_factory.mktemp("wheel")
-    pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation"]
-    subprocess.run([*pip, "-w", directory, repository], check=True)
-    (found,) = directory.glob("*.whl")
-    return found
+    return build_wheel(repository, tmp_path_factory.mktemp("wheel"))
 
 
 def lowest_versions():
