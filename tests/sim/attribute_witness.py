@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, Clear, Read, Write
 from tidefs.fs.attributes import Attributes
 from tidefs.fs.messages.meta import XattrFlags
 
 from .attribute_objects import SetAttributes, Show, Shown
 from .model import Path
-from .objects import EXISTS, NO_ATTRIBUTE, Clear, Read, Write
 from .user import User
 from .witness import Witness, is_done, make
 

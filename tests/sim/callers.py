@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import trio
+from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK, Clear, Read, Write
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import meta
@@ -23,19 +24,7 @@ from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests
 from .cluster import Cluster, Process
 from .conditions import ViolationError
 from .history import History
-from .objects import (
-    EXISTS,
-    NO_ATTRIBUTE,
-    OK,
-    Clear,
-    Create,
-    List,
-    Look,
-    Read,
-    Rename,
-    Unlink,
-    Write,
-)
+from .objects import Create, List, Look, Rename, Unlink
 
 DIRECTORIES = ("f", "g")
 NAMES = ("a", "b", "c")

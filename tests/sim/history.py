@@ -2,8 +2,9 @@
 
 from typing import Any
 
+from tidefs.deploy.stress.checkers.linearizability import NEVER, Operation
+
 from .byte_objects import needs_chunks
-from .linearizability import NEVER, Operation
 from .lives import Lives
 from .objects import only_looks
 

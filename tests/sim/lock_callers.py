@@ -5,6 +5,7 @@ These callers never block; ``lockers.py`` covers blocking requests.
 
 from typing import Any
 
+from tidefs.deploy.stress.checkers.register import Read
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks
@@ -12,7 +13,6 @@ from tidefs.fs.messages.base import Request
 
 from .callers import REGISTERS, Caller
 from .lock_objects import BLOCKED, OK, Ended, Free, Holder, Holders, TryLock
-from .objects import Read
 
 LOCKS = REGISTERS
 """The locks use the two register files, so that runs without locks are unaffected."""

@@ -2,7 +2,7 @@
 
 A file is a sequence of small units, each of which is a register: every store or write fills some of
 them. Adjacent units in one page are written by both methods concurrently. All programs record their
-observations in the book of ``close_to_open.py``: programs on one mount never miss each other's
+observations in the history of ``close_to_open.py``: programs on one mount never miss each other's
 writes, and other mounts see published data.
 
 The kernel writes back whole pages, so only programs of one mount write to each page. In modes where
@@ -16,10 +16,10 @@ from mmap import PAGESIZE
 from typing import NamedTuple, TypeVar
 
 from tidefs.client.modes import Mode
+from tidefs.deploy.stress.checkers.close_to_open import RecordedWrite
 from tidefs.fs.limits import CHUNK_BYTES
 
 from .byte_witness import SharedFile
-from .close_to_open import Written
 from .cluster import Cluster
 from .kernel_pages import Descriptor, kernel_of
 from .model import Path
@@ -212,7 +212,7 @@ class Mapper(Sharer):
         units: Sequence[int],
         word: str,
         change: Callable[[int, bytes], Awaitable[None]],
-    ) -> list[Written]:
+    ) -> list[RecordedWrite]:
         shared, tag, called = visit.shared, self._tag(), self._ledger.now()
         written = [
             self._ledger.write(self._mount, f"{shared.name}/{unit}", tag, called) for unit in units

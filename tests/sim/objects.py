@@ -1,7 +1,8 @@
 """The sequential specifications of the objects in a history. Pure.
 
-This module has directory entries and registers. ``lock_objects.py``, ``byte_objects.py`` and
-``attribute_objects.py`` have the locks, data and attributes of files.
+This module has directory entries. ``lock_objects.py``, ``byte_objects.py`` and
+``attribute_objects.py`` have the locks, data and attributes of files. Extended attributes are the
+registers of ``deploy/stress/checkers/register.py``.
 
 Each file is identified by a unique tag (its owner id), so that a result identifies the file
 regardless of its inode number.
@@ -9,19 +10,18 @@ regardless of its inode number.
 
 from typing import Any, NamedTuple, TypeAlias
 
+from tidefs.deploy.stress.checkers import register
+from tidefs.deploy.stress.checkers.linearizability import NEVER, Model
+from tidefs.deploy.stress.checkers.register import EXISTS, OK, Read
 from tidefs.fs.errors import Code
 
 from . import attribute_objects, byte_objects, lock_objects
 from .attribute_objects import ON_ATTRIBUTES
 from .byte_objects import ON_BYTES
-from .linearizability import NEVER, Model
 from .lock_objects import ON_LOCKS
 
-OK = "ok"
-EXISTS, NO_ENTRY, NO_ATTRIBUTE = (
-    code.name for code in (Code.EXISTS, Code.NO_ENTRY, Code.NO_ATTRIBUTE)
-)
-"""Error results, by name: their numbers could be mistaken for tags."""
+NO_ENTRY = Code.NO_ENTRY.name
+"""An error result, by name: its number could be mistaken for a tag."""
 
 Files: TypeAlias = tuple[tuple[str, int], ...]
 """The entries of all directories, sorted: (directory/name, tag)."""
@@ -68,27 +68,6 @@ class List(NamedTuple):
     """All names in one directory, with tags, sorted."""
 
     directory: str
-
-
-class Write(NamedTuple):
-    """setxattr(2). ``only``: fail with EXISTS if there is a value (CREATE), or with NO_ATTRIBUTE if
-    there is none (REPLACE)."""
-
-    register: str
-    value: int
-    only: str | None = None
-
-
-class Clear(NamedTuple):
-    """removexattr(2)."""
-
-    register: str
-
-
-class Read(NamedTuple):
-    """getxattr(2)."""
-
-    register: str
 
 
 ON_NAMES = (Create, Unlink, Rename, Link, Look, Stat, List)
@@ -139,7 +118,7 @@ def do(state: Any, what: object) -> tuple[Any, object]:
         return attribute_objects.do(state, what)
     if isinstance(what, ON_NAMES):
         return _do_with_names(dict(state), what)
-    return _do_with_register(state, what)
+    return register.apply(state, what)
 
 
 def _do_with_names(files: dict[str, int], what: object) -> tuple[Files, object]:
@@ -192,19 +171,3 @@ def _link(files: dict[str, int], tag: int, new_name: str) -> object:
         return EXISTS
     files[new_name] = tag
     return OK
-
-
-def _do_with_register(state: Files, what: object) -> tuple[Files, object]:
-    """A register's state is () or ((its name, its value),)."""
-    match what:
-        case Read():
-            return state, state[0][1] if state else NO_ATTRIBUTE
-        case Clear():
-            return (), OK if state else NO_ATTRIBUTE
-        case Write(register, value, only):
-            if only is EXISTS and state:
-                return state, EXISTS
-            if only is NO_ATTRIBUTE and not state:
-                return state, NO_ATTRIBUTE
-            return ((register, value),), OK
-    raise AssertionError(what)

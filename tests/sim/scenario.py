@@ -15,6 +15,8 @@ from typing import Any
 
 import trio
 from tidefs.client.modes import mode_named
+from tidefs.deploy.stress.checkers.counterexample import explain
+from tidefs.deploy.stress.checkers.linearizability import Known, Operation, Verdict, check
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.meta import MakeDirectory
@@ -31,7 +33,6 @@ from .group_watch import GroupWatch
 from .history import History
 from .housekeeper import Housekeeper, new_volume
 from .inside import check_state, orphans, what_is_left
-from .linearizability import Known, Operation, Verdict, check, explain
 from .lock_callers import LockCaller
 from .nemesis import Nemesis
 from .objects import tree
@@ -378,8 +379,8 @@ class Scenario:
         may_lose = self._options.writes_back
         verdict = lives.judge(operations, judge) if may_lose else judge(operations)
         self._trace.note("check", f"{len(operations)} operations: {verdict.value}")
-        if self._ledger.wrong:
-            raise ViolationError("\n".join(self._ledger.wrong))
+        if self._ledger.missed:
+            raise ViolationError("\n".join(each.text for each in self._ledger.missed))
         if verdict is Verdict.VIOLATION:
             least = lives.least(operations) if may_lose else operations
             shown = least if judge(least) is Verdict.VIOLATION else operations

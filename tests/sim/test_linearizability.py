@@ -6,24 +6,11 @@ from itertools import permutations
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tidefs.deploy.stress.checkers.counterexample import explain
+from tidefs.deploy.stress.checkers.linearizability import NEVER, PERHAPS, Operation, Verdict, check
+from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK, Clear, Read, Write
 from tidefs.tests.depth import deep
-from tidefs.tests.sim.linearizability import NEVER, PERHAPS, Operation, Verdict, check, explain
-from tidefs.tests.sim.objects import (
-    EXISTS,
-    NO_ATTRIBUTE,
-    NO_ENTRY,
-    OK,
-    Clear,
-    Create,
-    List,
-    Look,
-    Read,
-    Rename,
-    Unlink,
-    Write,
-    do,
-    tree,
-)
+from tidefs.tests.sim.objects import NO_ENTRY, Create, List, Look, Rename, Unlink, do, tree
 
 
 def verdict(*operations, steps_max=100_000):

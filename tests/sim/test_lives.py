@@ -1,8 +1,9 @@
 """A client that died may have lost a suffix of its changes, and nothing else."""
 
-from tidefs.tests.sim.linearizability import Operation, Verdict, check
+from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.stress.checkers.register import NO_ATTRIBUTE, OK, Read, Write
 from tidefs.tests.sim.lives import Lives
-from tidefs.tests.sim.objects import NO_ATTRIBUTE, OK, Read, Write, only_looks, tree
+from tidefs.tests.sim.objects import only_looks, tree
 
 DIED = 30
 

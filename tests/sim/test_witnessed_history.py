@@ -5,23 +5,13 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.stress.checkers.register import EXISTS, OK
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.attribute_objects import SetAttributes, Show, Shown
 from tidefs.tests.sim.byte_objects import Append, Cut, Get, Put, Size, do, sent_twice, unit_by_unit
 from tidefs.tests.sim.byte_witness import SharedFile
-from tidefs.tests.sim.linearizability import Operation, Verdict, check
-from tidefs.tests.sim.objects import (
-    EXISTS,
-    NO_ENTRY,
-    OK,
-    Create,
-    Link,
-    List,
-    Rename,
-    Stat,
-    Unlink,
-    tree,
-)
+from tidefs.tests.sim.objects import NO_ENTRY, Create, Link, List, Rename, Stat, Unlink, tree
 
 UNITS = 4
 

@@ -14,10 +14,10 @@ from typing import TypeVar
 
 import trio
 from tidefs.client.vfs.interface import FileSystem, NewAttributes
+from tidefs.deploy.stress.checkers.close_to_open import CloseToOpenHistory
 from tidefs.fs.errors import Code, TideError
 
 from .byte_witness import SharedFile, shared_files
-from .close_to_open import Book
 from .cluster import Cluster
 from .model import Path
 from .sharers import LostError, Sharer
@@ -41,8 +41,8 @@ DOINGS = (
 )
 
 
-class Ledger(Book):
-    """The book of one run. Mounts are numbered in order of appearance."""
+class Ledger(CloseToOpenHistory):
+    """The history of one run. Mounts are numbered in order of appearance."""
 
     def __init__(self, *, clocks_jump: bool) -> None:
         super().__init__(clocks_jump=clocks_jump)
@@ -52,7 +52,7 @@ class Ledger(Book):
         return self._mounts.setdefault(vfs, len(self._mounts) + 1)
 
     def now(self) -> float:
-        return self.moment(trio.current_time())
+        return self.timestamp(trio.current_time())
 
 
 class Visitor(Sharer):
@@ -155,7 +155,7 @@ class Visitor(Sharer):
         cut = partial(file.truncate, units * shared.unit_bytes)
         await self._of_file(shared, f"cut {shared.name} {units}", cut)
         returned = self._ledger.now()
-        self._ledger.cut(f"{shared.name}/", called, returned)
+        self._ledger.truncate(f"{shared.name}/", called, returned)
         for each in gone:
             each.returned = each.published = returned
 
@@ -185,7 +185,7 @@ class Visitor(Sharer):
     async def _see_time(self) -> None:
         called = self._ledger.now()
         found = await self._ask("see time", partial(self.user.look, TIME_OF))
-        since = self._ledger.trusted_since("time", called)
+        since = self._ledger.cached_since("time", called)
         tag = found.mtime_ns // S_IN_NS
         self._ledger.read(self._mount, "time", tag, since, called, self._ledger.now())
 
@@ -207,7 +207,7 @@ class Visitor(Sharer):
     async def _see_name(self) -> None:
         name, called = self._random.choice(SOME_NAMES), self._ledger.now()
         tag = await self._ask(f"see {name}", partial(self._owner_of, name))
-        since = self._ledger.trusted_since("names/", called)
+        since = self._ledger.cached_since("names/", called)
         self._ledger.read(self._mount, f"names/{name}", tag, since, called, self._ledger.now())
 
     async def _owner_of(self, name: str) -> int:

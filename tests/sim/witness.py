@@ -14,6 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from tidefs.deploy.stress.checkers.register import EXISTS, NO_ATTRIBUTE, OK
 from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
@@ -21,7 +22,7 @@ from .conditions import ViolationError
 from .history import History
 from .lives import Life
 from .model import Path
-from .objects import EXISTS, NO_ATTRIBUTE, NO_ENTRY, OK, only_looks
+from .objects import NO_ENTRY, only_looks
 from .sharers import LOST, LostError, Sharer
 from .user import OpenFile, User
 

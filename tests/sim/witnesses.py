@@ -4,6 +4,7 @@ history."""
 from collections.abc import Iterable, Iterator
 
 from tidefs.client.modes import mode_named
+from tidefs.deploy.stress.checkers.linearizability import Operation
 
 from .attribute_witness import AttributeWitness
 from .byte_objects import sent_twice, unit_by_unit
@@ -11,7 +12,6 @@ from .byte_witness import ByteWitness, SharedFile, shared_files
 from .cluster import Cluster
 from .history import History
 from .home_witness import HomeWitness
-from .linearizability import Operation
 from .mappers import Mapper, Place
 from .name_witness import NameWitness
 from .options import Options

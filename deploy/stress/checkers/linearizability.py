@@ -19,10 +19,6 @@ from enum import Enum
 from typing import Any, NamedTuple, TypeAlias
 
 STEPS_MAX = 300_000
-SHRINK_STEPS_MAX = 20_000
-"""The budget for testing whether a counterexample needs a result; a redundant result is
-harmless."""
-MAYBE_SHOWN = 12
 
 
 class _Never:
@@ -46,13 +42,15 @@ PERHAPS: Any = _Perhaps()
 
 
 class Operation(NamedTuple):
-    """A client's call and its result. All timestamps are distinct."""
+    """A client's call and its result. All timestamps are distinct. ``tag`` lets the caller find its
+    own record of an operation in a counterexample."""
 
     client: str
     what: Any
     called: float
     returned: float | None = None
     answer: Any = NEVER
+    tag: int = 0
 
     def __str__(self) -> str:
         until = "never returned" if self.returned is None else f"returned {self.returned}"
@@ -69,11 +67,18 @@ class Model(NamedTuple):
     NEVER stands for any lost answer, and always yields the next state."""
     object_of: Callable[[Any], Hashable] = lambda what: 0
     """The object that an operation accesses."""
-    only_looks: Callable[[Any], bool] = lambda what: False
+    is_read_only: Callable[[Any], bool] = lambda what: False
     """Whether an operation is read-only, and so can be omitted from a counterexample."""
+    simplified: Callable[[list[Operation]], list[Operation]] = lambda operations: operations
+    """A history of one object that has the same verdict, and is cheaper to search."""
+    reads_first: bool = False
+    """Whether to execute a read as soon as the state gives its result, without trying other orders.
+    No valid order is missed, and the search becomes much shorter if many reads overlap."""
 
 
 class Verdict(Enum):
+    """The outcome of a search."""
+
     OK = "linearizable"
     VIOLATION = "not linearizable"
     UNKNOWN = "not decided: the budget ran out"
@@ -92,10 +97,10 @@ def check(
     ``known``: a cache of verdicts, for callers that check many similar histories."""
     known = {} if known is None else known
     found = set()
-    for operations in _by_object(history, model).values():
+    for operations in by_object(history, model).values():
         key = tuple(operations)
         if key not in known:
-            known[key] = _search(operations, model, steps_max).verdict
+            known[key] = _verdict(operations, model, steps_max)
         found.add(known[key])
     for verdict in (Verdict.VIOLATION, Verdict.UNKNOWN):
         if verdict in found:
@@ -103,25 +108,24 @@ def check(
     return Verdict.OK
 
 
-def explain(history: Iterable[Operation], model: Model, steps_max: int = STEPS_MAX) -> str:
-    """Describe the contradiction in a history that is not linearizable."""
-    for operations in _by_object(history, model).values():
-        if _search(operations, model, steps_max).verdict is Verdict.VIOLATION:
-            return _witness(operations, model, steps_max)
-    return ""
-
-
-def _by_object(history: Iterable[Operation], model: Model) -> dict[Hashable, list[Operation]]:
+def by_object(history: Iterable[Operation], model: Model) -> dict[Hashable, list[Operation]]:
+    """The operations on each object."""
     objects: dict[Hashable, list[Operation]] = {}
     for operation in history:
         objects.setdefault(model.object_of(operation.what), []).append(operation)
     return objects
 
 
+def _verdict(operations: list[Operation], model: Model, steps_max: int) -> Verdict:
+    return search(model.simplified(operations), model, steps_max).verdict
+
+
 # --- the search ------------------------------------------------------------------------------
 
 
-class _Found(NamedTuple):
+class Found(NamedTuple):
+    """The result of ``search``."""
+
     verdict: Verdict
     order: Sequence[int] = ()  # the longest order that was found
     state: Any = None  # the state after that order
@@ -167,7 +171,8 @@ class _Events:
         self.previous[after] = before
 
 
-def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _Found:
+def search(operations: Sequence[Operation], model: Model, steps_max: int) -> Found:
+    """Search for an order of the operations on one object."""
     events = _Events(operations)
     returned = [each.returned is not None for each in operations]
     perhaps = [each.answer is PERHAPS for each in operations]
@@ -176,11 +181,25 @@ def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _F
     state, done = model.initial, 0
     seen: set[tuple[int, Hashable]] = {(0, state)}
     path: list[tuple[int, Any]] = []  # operations done, and the state before each
-    longest = _Found(Verdict.VIOLATION, (), state)
-    event = events.following[events.head]
+    longest = Found(Verdict.VIOLATION, (), state)
+    eager = [
+        model.reads_first and owed[i] and model.is_read_only(each.what)
+        for i, each in enumerate(operations)
+    ]
+
+    def first_choice() -> int:
+        first = event = events.following[events.head]
+        while model.reads_first and event != events.end and not event & 1:
+            each = operations[event >> 1]
+            if eager[event >> 1] and model.step(state, each.what, each.answer) is not None:
+                return event
+            event = events.following[event]
+        return first
+
+    event = first_choice()
     for _ in range(steps_max):
         if not left:
-            return _Found(Verdict.OK, [i for i, _ in path], state)
+            return Found(Verdict.OK, [i for i, _ in path], state)
         i = event >> 1
         returns = event == events.end or bool(event & 1)  # of an operation not linearized yet
         never_was = returns and event != events.end and perhaps[i]
@@ -191,92 +210,21 @@ def _search(operations: Sequence[Operation], model: Model, steps_max: int) -> _F
             done ^= 1 << i
             left += owed[i]
             events.put_back(2 * i, returned=returned[i])
-            event = events.following[2 * i]
+            event = events.end if eager[i] else events.following[2 * i]
             continue
         answer = NEVER if perhaps[i] else operations[i].answer
         after = state if never_was else model.step(state, operations[i].what, answer)
         way = (done | 1 << i, after)
         idle = after == state and not returned[i]  # its execution would be unobservable
         if after is None or idle or way in seen:
-            event = events.following[event]
+            event = events.end if eager[i] and after is not None else events.following[event]
             continue
         seen.add(way)
         path.append((i, state))
         state, done = after, way[0]
         left -= owed[i]
         events.lift(2 * i, returned=returned[i])
-        event = events.following[events.head]
+        event = first_choice()
         if len(path) > len(longest.order):
-            longest = _Found(Verdict.VIOLATION, [i for i, _ in path], state)
-    return _Found(Verdict.UNKNOWN)
-
-
-# --- explaining a violation --------------------------------------------------------------------
-
-
-def _witness(operations: list[Operation], model: Model, steps_max: int) -> str:
-    """Describe a minimal set of contradictory results, and the longest order that fits them.
-
-    A result is omitted by weakening the history, as if the operation had never returned. (Omitting
-    the operation would strengthen the history: it would assert that the operation had no effect.)
-    """
-
-    def wrong(fewer: list[Operation], most: int = steps_max) -> bool:
-        return _search(fewer, model, most).verdict is Verdict.VIOLATION
-
-    kept = _shortest_wrong_beginning(operations, wrong)
-    most = min(steps_max, SHRINK_STEPS_MAX)
-    for at in reversed(range(len(kept))):
-        fewer = [*kept]
-        fewer[at] = fewer[at]._replace(returned=None, answer=NEVER)
-        if kept[at].returned is not None and wrong(fewer, most):
-            kept = fewer
-    for at in reversed(range(len(kept))):
-        fewer = kept[:at] + kept[at + 1 :]
-        if kept[at].returned is None and model.only_looks(kept[at].what):
-            kept = fewer
-    return _tell(kept, _search(kept, model, steps_max))
-
-
-def _shortest_wrong_beginning(
-    operations: list[Operation], wrong: Callable[[list[Operation]], bool]
-) -> list[Operation]:
-    """The prefix of the history up to the first return that no order explains."""
-    moments = sorted(each.returned for each in operations if each.returned is not None)
-
-    def until(moment: float) -> list[Operation]:
-        return [
-            each
-            if each.returned is not None and each.returned <= moment
-            else each._replace(returned=None, answer=NEVER)
-            for each in operations
-            if each.called <= moment
-        ]
-
-    low, high = 0, len(moments) - 1
-    while low < high:
-        middle = (low + high) // 2
-        if wrong(until(moments[middle])):
-            high = middle
-        else:
-            low = middle + 1
-    return until(moments[low])
-
-
-def _tell(kept: list[Operation], longest: _Found) -> str:
-    answered = [each for each in kept if each.returned is not None]
-    maybe = [each for each in kept if each.returned is None]
-    lines = [f"no order of these {len(answered)} operations explains their answers:"]
-    lines += [f"  {each}" for each in sorted(answered, key=lambda each: each.called)]
-    if maybe:
-        lines.append("even if each of these may have been done at any time after its call:")
-        lines += [
-            f"  {each}" for each in sorted(maybe, key=lambda each: each.called)[-MAYBE_SHOWN:]
-        ]
-        if len(maybe) > MAYBE_SHOWN:
-            lines.append(f"  (and {len(maybe) - MAYBE_SHOWN} earlier ones)")
-    order = [kept[i] for i in longest.order]
-    ended = f"the longest order ends in the state {longest.state!r}"
-    lines.append(f"{ended}, after" if order else f"{ended}, at the beginning")
-    lines += [f"  {each.client}: {each.what}" for each in order[-MAYBE_SHOWN:]]
-    return "\n".join(lines)
+            longest = Found(Verdict.VIOLATION, [i for i, _ in path], state)
+    return Found(Verdict.UNKNOWN)
