@@ -22,6 +22,7 @@ WIDTH, HEIGHT = 2000, 200
 BAND_WIDTH_MIN = 3
 TIME_TICKS_MAX, LATENCY_TICKS_MAX = 10, 5
 TICK_STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800)
+ROUND_NUMBERS = (2, 3, 4, 5, 6, 8, 10, 12, 16)
 DENSE_INTERVALS = 200
 """With more intervals, lines are thinner and bands are paler."""
 LATENCY_LINES = {"median": "median", "tail": "99th percentile", "longest": "longest"}
@@ -218,6 +219,6 @@ def _decade(exponent: int) -> str:
 
 
 def _round_ceiling(value: float) -> int:
-    """The lowest even number with one significant digit that is at least ``value``."""
-    numbers = (digit * 10**exponent for exponent in counting() for digit in range(1, 10))
+    """The lowest round and even number that is at least ``value``."""
+    numbers = (one * 10**exponent for exponent in counting() for one in ROUND_NUMBERS)
     return next(int(number) for number in numbers if number >= value and number % 2 == 0)

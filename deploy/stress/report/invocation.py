@@ -3,6 +3,7 @@
 import shlex
 from collections.abc import Collection
 
+from ....fs.process.quantities import DURATION_UNITS_MS
 from ..outcome import Outcome
 from ..testbed.faults import FAULTS
 from ..workloads.catalogue import RUN, WORKLOADS
@@ -23,12 +24,16 @@ def command_line(outcome: Outcome) -> str:
     if faults != ("all" if plan.is_temporary else "none"):
         words += ["--fault", faults]
     words += [word for command in plan.commands for word in ("--run", command)]
-    milliseconds = round(plan.duration_s * 1000)
-    duration = f"{milliseconds}ms" if milliseconds % 1000 else f"{milliseconds // 1000}s"
-    words += ["--duration", duration, "--seed", str(plan.seed)]
+    words += ["--duration", _duration(plan.duration_s), "--seed", str(plan.seed)]
     if plan.source:
         words = [*words, "--", plan.source] if plan.source[0] == "-" else [plan.source, *words]
     return " ".join(["tidefs", "stress", *map(_quoted, words)])
+
+
+def _duration(seconds: float) -> str:
+    total_ms = round(seconds * 1000)
+    unit = next(unit for unit in ("h", "m", "s", "ms") if total_ms % DURATION_UNITS_MS[unit] == 0)
+    return f"{total_ms // DURATION_UNITS_MS[unit]}{unit}"
 
 
 def _selection(

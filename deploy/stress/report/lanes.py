@@ -73,11 +73,12 @@ def _lane(label: str, tracks: Sequence[str]) -> str:
 
 
 def _step_bar(axis: _Axis, number: int, step: Step) -> str:
-    text = as_text(step.what + f" \N{RIGHTWARDS ARROW} {step.result}" * bool(step.result))
+    what = as_text(step.what)
+    result = f" \N{RIGHTWARDS ARROW} {as_text(step.result)}" * bool(step.result)
     kind = "bar" + " open" * (step.ended_s is None) + " failed" * bool(step.error)
     return (
-        f'<div class="{kind}" style="{axis.placement(step)}" title="{text}">'
-        f"<div><b>{number}</b><span> {text}</span></div></div>"
+        f'<div class="{kind}" style="{axis.placement(step)}" title="{what}{result}">'
+        f"<b>{number}</b><span>{what}</span><span>{result}</span></div>"
     )
 
 

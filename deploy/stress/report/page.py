@@ -76,7 +76,7 @@ def _finding(outcome: Outcome, check: Check) -> Iterator[str]:
 
 def _over_time(outcome: Outcome) -> Iterator[str]:
     yield (
-        f"<p><small>Each point covers the operations that returned within"
+        f"<p><small>Each point covers the operations that returned in one interval of"
         f" {outcome.series.interval_s} s. A gap in a latency line means that none returned. The"
         " latency scale is logarithmic.</small></p>"
     )

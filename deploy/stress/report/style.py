@@ -85,13 +85,16 @@ path.dots { stroke: var(--line); stroke-width: calc(var(--width) + 2px) }
   background: linear-gradient(var(--rule), var(--rule)) center / 100% 1px no-repeat }
 .bar { position: absolute; top: .25rem; height: 1.4rem; min-width: 3px; overflow: hidden;
   border-radius: 4px; background: var(--new); color: var(--paper); line-height: 1.4rem;
-  white-space: nowrap; text-align: center; container-type: inline-size }
-.bar div { overflow: hidden; text-overflow: ellipsis }
+  white-space: nowrap; display: flex; justify-content: center; container-type: inline-size }
+.bar span { overflow: hidden; text-overflow: ellipsis; padding-right: .3rem }
+.bar span:last-child { flex: none; max-width: 50%; font-weight: 600 }
+.bar span:empty { display: none }
+@container (min-width: 4.5rem) { .bar b { padding: 0 .35rem } }
 .bar.failed { background: var(--bad) }
 .bar.fault { top: .65rem; height: .6rem }
 .bar.open { border-radius: 4px 0 0 4px;
   clip-path: polygon(0 0, calc(100% - .6rem) 0, 100% 50%, calc(100% - .6rem) 100%, 0 100%) }
-@container (max-width: 4.5rem) { .bar span { display: none } }
+@container (width < 4.5rem) { .bar span { display: none } }
 @media (max-width: 40rem) {
   body { padding: 1.5rem .9rem; --margin: 5.8rem }
   h1 { font-size: 1.5rem }
