@@ -129,7 +129,7 @@ class Commands(click.Group):
             raise failure_of(error) from error
         except BaseExceptionGroup as group:
             if found := first_error(group):
-                raise failure_of(found) from group
+                raise (found if isinstance(found, Failure) else failure_of(found)) from group
             raise
         except KeyboardInterrupt:
             raise Failure(Exit.INTERRUPTED, "interrupted") from None

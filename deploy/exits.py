@@ -96,12 +96,12 @@ def failure_of(error: TideError) -> Failure:
     return Failure(_OF_CODE.get(error.code, Exit.FAILURE), str(error) if named else error.detail)
 
 
-def first_error(group: BaseExceptionGroup[BaseException]) -> TideError | None:
-    """Return the first TideError of an exception group; None if the group has any other error."""
-    found: TideError | None = None
+def first_error(group: BaseExceptionGroup[BaseException]) -> TideError | Failure | None:
+    """Return the first error of an exception group; None if any of its errors is unexpected."""
+    found: TideError | Failure | None = None
     for error in group.exceptions:
         inner = first_error(error) if isinstance(error, BaseExceptionGroup) else error
-        if not isinstance(inner, TideError):
+        if not isinstance(inner, TideError | Failure):
             return None
         found = found or inner
     return found

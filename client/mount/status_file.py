@@ -12,6 +12,7 @@ import contextlib
 import os
 import stat
 import tempfile
+from collections.abc import Collection, Iterator
 from pathlib import Path
 
 import msgspec
@@ -118,6 +119,19 @@ def _remove_socket_of_killed(path: Path) -> None:
             path.with_name(status.socket).unlink()
 
 
+def remove_orphans(top: Path, pids: Collection[int]) -> None:
+    """Remove the files of killed clients: those that served mounts below ``top``, and ``pids``."""
+    for path in _runtime_path().glob("mount-*"):
+        with contextlib.suppress(FileNotFoundError):
+            if path.suffix == ".json":
+                status = _read(path.read_bytes())
+                if status is not None and Path(status.point).is_relative_to(top):
+                    _remove_socket_of_killed(path)
+                    path.unlink()
+            elif any(f".{pid}" in path.suffixes for pid in pids):
+                path.unlink()
+
+
 def status_of(mount: Mount) -> Status | None:
     """The status of a mount; None unless its process is running."""
     file = _open(mount)
@@ -218,13 +232,7 @@ def began(pid: int) -> int | None:
 
 def runtime_directory() -> Path:
     """This user's private directory for status files, which is created if necessary."""
-    uid = os.geteuid()
-    if uid == 0:
-        directory = Path("/run/tidefs")
-    elif given := os.environ.get("XDG_RUNTIME_DIR"):
-        directory = Path(given) / "tidefs"
-    else:
-        directory = _temporary(uid)
+    uid, directory = os.geteuid(), _runtime_path()
     try:
         directory.mkdir(mode=0o700, exist_ok=True)
         found = directory.lstat()
@@ -236,6 +244,26 @@ def runtime_directory() -> Path:
             f"{directory} must be a directory that only user {uid} may write to: remove it",
         )
     return directory
+
+
+@contextlib.contextmanager
+def runtime_directory_restored() -> Iterator[None]:
+    """Remove the runtime directory after the block if it is new and empty."""
+    existed = _runtime_path().exists()
+    try:
+        yield
+    finally:
+        if not existed:
+            with contextlib.suppress(OSError):
+                _runtime_path().rmdir()
+
+
+def _runtime_path() -> Path:
+    if os.geteuid() == 0:
+        return Path("/run/tidefs")
+    if given := os.environ.get("XDG_RUNTIME_DIR"):
+        return Path(given) / "tidefs"
+    return _temporary(os.geteuid())
 
 
 def _temporary(uid: int) -> Path:

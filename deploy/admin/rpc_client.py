@@ -91,14 +91,15 @@ def run_with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Aw
     TideErrors and KeyboardInterrupt are raised as they are, not in a group.
     """
     try:
-        return trio.run(_run, settings, work)
+        return trio.run(with_client, settings, work)
     except BaseExceptionGroup as group:
         if group.subgroup(KeyboardInterrupt):
             raise KeyboardInterrupt from None
         raise
 
 
-async def _run(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+async def with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
+    """Like ``run_with_client``, within a running event loop."""
     outcome: T | TideError
     async with trio.open_nursery() as nursery:
         try:

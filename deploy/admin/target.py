@@ -49,6 +49,11 @@ class Target:
         return self.cluster
 
     @property
+    def source(self) -> str:
+        """SOURCE for other commands, which is valid in any working directory."""
+        return ",".join(self.addresses) if self.cluster is None else str(self.cluster.directory)
+
+    @property
     def connection_settings(self) -> ConnectionSettings:
         """The parameters for connecting to the cluster."""
         return (

@@ -18,7 +18,8 @@ from ...fs.process.quantities import parse_duration
 from ..admin.sources import HELP
 from ..console import echo
 from ..exits import Exit, Failure
-from ..local_cluster.cluster_directory import write_safely
+from ..local_cluster.cluster import resolved
+from ..local_cluster.cluster_directory import os_failures, write_safely
 from ..report_file import check_writable
 from ..stress import session
 from ..stress.model import Plan, Verdict
@@ -120,6 +121,12 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     metavar="FILE.html",
     help="Write an HTML page with the verdict, and latencies and faults over time.",
 )
+@click.option(
+    "--logs",
+    type=click.Path(file_okay=False, writable=True, path_type=Path),
+    metavar="DIRECTORY",
+    help="At the end, copy the logs of the mounts and of a temporary cluster to this directory.",
+)
 @click.option("--json", "in_json", is_flag=True, help="Print the results as JSON.")
 def stress(
     source: str | None,
@@ -133,6 +140,7 @@ def stress(
     paths: tuple[str, ...],
     seed: int | None,
     report: Path | None,
+    logs: Path | None,
     in_json: bool,
 ) -> None:
     """Run the test. Arguments are validated before anything is created."""
@@ -161,6 +169,10 @@ def stress(
         check_machine()
     if report is not None:
         check_writable(report)
+    if logs is not None:
+        with os_failures(logs):
+            logs.mkdir(exist_ok=True)
+        plan = replace(plan, logs=str(resolved(logs)))
     _announce(plan, omitted)
     _finish(trio.run(session.run, plan, omitted), report, in_json=in_json)
 

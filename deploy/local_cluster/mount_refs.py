@@ -44,6 +44,14 @@ def live_refs(directory: Path) -> list[MountRef]:
     return found
 
 
+def remove_stale_refs(directory: Path) -> None:
+    """Remove the files of processes that were killed."""
+    with os_failures(directory):
+        for record in (directory / REFS_DIRECTORY).glob("*.json"):
+            if began(int(record.stem)) is None:
+                record.unlink(missing_ok=True)
+
+
 def keep_running(directory: Path) -> None:
     """Mark the cluster to keep running while it is unused."""
     write_safely(directory / KEEP_FILE, "started by `tidefs up`: runs until `tidefs down`\n")
@@ -115,8 +123,6 @@ def _register(record: Path, mount_point: Path) -> None:
     assert moment is not None, "this process is running"
     with os_failures(record.parent):
         record.parent.mkdir(mode=0o700, exist_ok=True)
-        for other in record.parent.glob("*.json"):
-            if began(int(other.stem)) is None:
-                other.unlink(missing_ok=True)
+    remove_stale_refs(record.parent.parent)
     ref = MountRef(pid=pid, began=moment, mount_point=str(mount_point))
     write_safely(record, msgspec.json.encode(ref).decode())

@@ -15,6 +15,7 @@ class Plan(Struct, frozen=True):
     ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
     empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply. ``origin``:
     the working directory of the user.
+    ``logs``: the directory that receives the logs of servers and clients; empty: none.
     """
 
     source: str
@@ -28,6 +29,7 @@ class Plan(Struct, frozen=True):
     duration_s: float
     seed: int
     origin: str = ""
+    logs: str = ""
 
     @property
     def is_temporary(self) -> bool:

@@ -52,7 +52,12 @@ class Rounds:
         number = 1
         while True:
             left_s = self._deadline_s - now_s()
-            await self._round(self._setting(number), min(left_s, LOAD_MAX_S))
+            setting = self._setting(number)
+            self._testbed.note_files(setting)
+            try:
+                await self._round(setting, min(left_s, LOAD_MAX_S))
+            finally:
+                self._testbed.note_files(None)
             if self._has_violation() or self._deadline_s - now_s() < LOAD_MIN_S:
                 return
             number += 1

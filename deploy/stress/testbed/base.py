@@ -7,7 +7,7 @@ from typing import Protocol
 import trio
 
 from ..fault_log import FaultLog
-from ..model import Check, Mount
+from ..model import Check, Mount, Setting
 
 
 class Testbed(Protocol):
@@ -20,6 +20,10 @@ class Testbed(Protocol):
     laptop: Mount | None
     source: str
     scratch: Path
+
+    def note_files(self, setting: Setting | None) -> None:
+        """Name the round whose files must be removed if the command is killed; None: no round."""
+        ...
 
     async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
         """Inject the faults of the plan until ``until`` is set, and return when all of them have

@@ -1,40 +1,34 @@
 """Creates the testbed of a plan, and removes it."""
 
-import random
-import tempfile
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
-from pathlib import Path
+from contextlib import ExitStack, asynccontextmanager
 
 import trio
 
-from ..fault_log import FaultLog
-from ..model import Check, Mount, Plan
+from ...admin.target import Target
+from ..model import Plan
 from .base import Testbed
-
-
-class GivenPaths:
-    """The testbed of ``--path``: mounts that exist already, and no faults."""
-
-    def __init__(self, plan: Plan, scratch: Path) -> None:
-        self.mounts = [Mount(f"path-{at}", path, "") for at, path in enumerate(plan.paths, 1)]
-        self.laptop: Mount | None = None
-        self.source = ""
-        self.scratch = scratch
-
-    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
-        await until.wait()
-        return []
-
-    async def settle(self) -> list[Check]:
-        return []
-
-    async def check(self) -> list[Check]:
-        return []
+from .cluster_bed import ClusterBed
+from .given_paths import GivenPaths
+from .janitor import employed
 
 
 @asynccontextmanager
 async def open_testbed(plan: Plan, say: Callable[[str], None]) -> AsyncIterator[Testbed]:
-    """Yield the testbed. Nothing of it remains after the block, however the block ends."""
-    with tempfile.TemporaryDirectory(prefix="tidefs-stress-") as scratch:
-        yield GivenPaths(plan, Path(scratch))
+    """Yield the testbed. Nothing of it remains after the block, however the block ends.
+
+    Failure or TideError if the testbed cannot be set up.
+    """
+    target = await trio.to_thread.run_sync(Target, plan.source) if plan.source else None
+    directory = target.cluster.directory if target and target.cluster else None
+    with ExitStack() as after_clean_up:
+        async with employed(directory, plan.logs, say) as janitor:
+            if plan.paths:
+                paths = GivenPaths(plan, janitor)
+                await paths.start()
+                yield paths
+            else:
+                cluster = ClusterBed(plan, janitor, target)
+                after_clean_up.callback(cluster.close)
+                await cluster.start(say)
+                yield cluster

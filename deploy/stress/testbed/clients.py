@@ -1,0 +1,58 @@
+"""Starts the client process of a mount, and reconnects a ``coda`` mount."""
+
+import os
+
+import trio
+
+from ....client.coda.disconnected.connectivity import Order
+from ....fs.messages.mount import OrderConnection
+from ...admin.mount_client import MountClient, with_mount
+from ...admin.reintegration import send_all
+from ...exits import Failure
+from ...local_cluster.processes import exit_code_of, last_log_line, spawn
+from ..model import Mount
+from .layout import Layout
+from .process import Process
+
+
+class Client(Process):
+    """The client of one mount of ``source``. Its cache survives a restart."""
+
+    def __init__(self, name: str, mode: str, source: str, layout: Layout) -> None:
+        super().__init__(name, layout.clients / name)
+        self.mount = Mount(name, str(layout.point(name)), mode)
+        self._source = source
+        self.directory.mkdir(mode=0o700, parents=True)
+        layout.point(name).mkdir()
+
+    async def start(self) -> None:
+        """Mount, in place of the mount of a killed client. Failure with the client's reason."""
+        words = ["mount", self._source, self.mount.point, "--mode", self.mount.mode]
+        words += [f"-ocache_dir={self.directory / 'cache'}", "--foreground"]
+        reader, writer = os.pipe()
+        try:
+            try:
+                words += ["--ready-descriptor", str(writer)]
+                child = spawn(words, self.directory, self.log, keep=[writer])
+            finally:
+                os.close(writer)
+            await trio.lowlevel.wait_readable(reader)
+            is_mounted = bool(os.read(reader, 1))
+        finally:
+            os.close(reader)
+        if not is_mounted:
+            code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
+            reason = last_log_line(self.log, 0)
+            raise Failure(exit_code_of(code), f"{self.name} cannot be mounted: {reason}")
+        self.follow(child.pid, child)
+
+    async def reintegrate(self) -> None:
+        """Connect a ``coda`` mount, and wait until its offline log is empty. Failure, TideError."""
+
+        async def reconnect(mount: MountClient) -> None:
+            await mount.call(OrderConnection(Order.NONE.value))
+            await send_all(mount, report=lambda text: None)
+
+        await trio.to_thread.run_sync(
+            with_mount, self.mount.point, reconnect, abandon_on_cancel=True
+        )

@@ -1,0 +1,148 @@
+"""The testbed of a TideFS cluster, temporary or existing, with mounts of its own."""
+
+import os
+import random
+from collections.abc import Callable
+
+import trio
+
+from ....client.modes import mode_named
+from ....fs.errors import TideError
+from ...admin.group_view import STATUS_TIMEOUT_MS
+from ...admin.target import Target
+from ...console import count
+from ...exits import Exit, Failure
+from ...fsck.run import Options
+from ..agreement_process import SUBJECT
+from ..fault_log import FaultLog
+from ..model import Check, Mount, Plan, Setting, Verdict
+from ..workloads.catalogue import MIXED
+from .clients import Client
+from .health import Health
+from .janitor import Janitor
+from .process import Process
+from .servers import Servers, create_temporary
+from .together import together
+
+LAPTOP, LAPTOP_MODE = "laptop", "coda"
+RECOVERS = "the cluster recovers from the faults"
+NO_CRASH = "no server or client crashes"
+RECOVERY_MAX_S = 60
+REINTEGRATION_MAX_S = 150
+
+
+class ClusterBed:
+    """Implements ``Testbed``. ``target``: the existing cluster; None for a temporary one."""
+
+    def __init__(self, plan: Plan, janitor: Janitor, target: Target | None) -> None:
+        self.scratch = janitor.layout.scratch
+        self.source = str(janitor.layout.cluster) if target is None else target.source
+        names = [f"mount-{number}" for number in range(1, plan.mounts + 1)]
+        modes = dict.fromkeys(names, plan.mode)
+        if MIXED in plan.workloads:
+            modes[LAPTOP] = LAPTOP_MODE
+        self._clients = [Client(*one, self.source, janitor.layout) for one in modes.items()]
+        mounts = {client.name: client.mount for client in self._clients}
+        self.laptop: Mount | None = mounts.pop(LAPTOP, None)
+        self.mounts = [*mounts.values()]
+        self._plan = plan
+        self._janitor = janitor
+        self._servers: Servers | None = None
+        self._absent_before: set[str] = set()
+        self._is_checked = False
+
+    async def start(self, say: Callable[[str], None]) -> None:
+        """Start the servers and the clients. Failure, TideError."""
+        mounts = count(len(self._clients), "mount")
+        if self._plan.is_temporary:
+            say(f"starting a temporary cluster and {mounts} in {self.scratch}")
+            await self._start_temporary()
+        else:
+            say(f"starting {mounts} of {self.source}")
+            await self._join_existing()
+        await together(client.start for client in self._clients)
+        point = self.mounts[0].point
+        if not await trio.to_thread.run_sync(os.access, point, os.W_OK, abandon_on_cancel=True):
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                "cannot create a directory in the root of the file system: run the command as a"
+                " user who may write there",
+            )
+
+    async def _start_temporary(self) -> None:
+        cluster = await trio.to_thread.run_sync(create_temporary, self._janitor.layout.cluster)
+        self._servers = Servers(cluster)
+        self._health = Health(Target(self.source))
+        await self._servers.start(self._servers.all)
+        if missing := await self._health.wait_until_up(RECOVERY_MAX_S):
+            raise Failure(Exit.FAILURE, f"the temporary cluster lacks {', '.join(missing)}")
+
+    async def _join_existing(self) -> None:
+        target = await trio.to_thread.run_sync(Target, self.source)
+        self._health = Health(target)
+        await self._health.ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
+        self._absent_before = await self._health.absent()
+        if target.cluster is not None:
+            self._servers = Servers(target.cluster)
+
+    def close(self) -> None:
+        """Release the descriptors, after the janitor has ended the processes."""
+        for process in self._processes():
+            process.close()
+
+    def _processes(self) -> list[Process]:
+        return [*([] if self._servers is None else self._servers.all), *self._clients]
+
+    def note_files(self, setting: Setting | None) -> None:
+        """See ``Testbed``."""
+        self._janitor.duties.round = setting
+        self._janitor.update()
+
+    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
+        """See ``Testbed``."""
+        await until.wait()
+        return []
+
+    async def settle(self) -> list[Check]:
+        """See ``Testbed``."""
+        if crashes := self._crashes():
+            return crashes
+        if missing := await self._health.wait_until_up(RECOVERY_MAX_S, self._absent_before):
+            detail = f"after {RECOVERY_MAX_S} s, the cluster still lacks {', '.join(missing)}"
+        else:
+            detail = await self._reintegrate()
+        verdict = Verdict.VIOLATED if detail else Verdict.PASSED
+        return [Check(SUBJECT, RECOVERS, verdict, 1, detail), *self._crashes()]
+
+    async def _reintegrate(self) -> str:
+        """Returns why a mount still has offline changes; empty if none has."""
+        waiting = [one for one in self._clients if mode_named(one.mount.mode).disconnects]
+        with trio.move_on_after(REINTEGRATION_MAX_S):
+            try:
+                while waiting:
+                    await waiting[0].reintegrate()
+                    waiting.pop(0)
+            except (Failure, TideError) as error:
+                return str(error)
+            return ""
+        return f"{waiting[0].name} has not reintegrated its changes in {REINTEGRATION_MAX_S} s"
+
+    async def check(self) -> list[Check]:
+        """See ``Testbed``. An existing cluster can be large and busy, so it gets one check, of its
+        metadata and replica counts."""
+        checks = []
+        if self._plan.is_temporary:
+            checks.append(await self._health.fsck(Options(read=True, repair=True)))
+            checks.append(await self._health.compare_states())
+        elif not self._is_checked:
+            checks.append(await self._health.fsck(Options(read=False, repair=False)))
+        self._is_checked = True
+        processes = self._processes()
+        checks += self._crashes() or [Check(SUBJECT, NO_CRASH, Verdict.PASSED, len(processes))]
+        for process in processes if self._plan.is_temporary else self._clients:
+            process.rotate_log()
+        return checks
+
+    def _crashes(self) -> list[Check]:
+        details = [process.traceback() or process.crash() for process in self._processes()]
+        return [Check(SUBJECT, NO_CRASH, Verdict.VIOLATED, 1, one) for one in details if one]

@@ -1,0 +1,31 @@
+"""The files of a testbed below its scratch directory."""
+
+from pathlib import Path
+
+LOG = "log"
+"""The name of the log in the directory of a server or a client."""
+
+
+class Layout:
+    """The paths below ``scratch``, an absolute path without links."""
+
+    def __init__(self, scratch: Path) -> None:
+        self.scratch = scratch
+        self.cluster = scratch / "cluster"
+        """The directory of a temporary cluster."""
+        self.clients = scratch / "clients"
+        """For each mount, the working directory of its client, with the log and the cache."""
+        self.images = scratch / "images"
+        self.sockets = scratch / "sockets"
+
+    def point(self, mount: str) -> Path:
+        """The mount point of a mount."""
+        return self.scratch / mount
+
+    def contains(self, path: str) -> bool:
+        """Whether an absolute path is below the scratch directory."""
+        return Path(path).is_relative_to(self.scratch)
+
+    def logs(self) -> list[Path]:
+        """The logs of all clients, and of the servers of a temporary cluster."""
+        return [log for top in (self.cluster, self.clients) for log in top.glob(f"*/{LOG}*")]
