@@ -27,7 +27,7 @@ def remove(setting: Setting) -> Check:
         detail = f"{error.filename or top}: {error.strerror}; remove {setting.directory} yourself"
         return Check(SUBJECT, REMOVED, Verdict.VIOLATED, 1, detail)
     if mount.mode:
-        line = command("trash", "empty", "--yes", str(top))
+        line = command("trash", "empty", str(top))
         done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, check=False)
         if done.returncode != 0:
             return Check(SUBJECT, REMOVED, Verdict.VIOLATED, 1, os.fsdecode(done.stderr).strip())

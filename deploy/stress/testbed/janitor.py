@@ -3,8 +3,8 @@
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -91,8 +91,9 @@ async def employed(
         greeting = _greeting(output)
         if not greeting.scratch:
             raise Failure(Exit(greeting.exit_code), greeting.failure)
-        os.environ[marker] = "1"
-        yield Janitor(writer, duties, Layout(Path(greeting.scratch)))
+        layout = Layout(Path(greeting.scratch))
+        with _environment({marker: "1", "XDG_CACHE_HOME": str(layout.cache_home)}):
+            yield Janitor(writer, duties, layout)
     finally:
         os.close(writer)
         with trio.CancelScope(shield=True):
@@ -100,9 +101,20 @@ async def employed(
                 async for data in process.stdout:
                     output += data
             await process.wait()
-        os.environ.pop(marker, None)
         for line in output.decode(errors="replace").splitlines()[1:]:
             say(line)
+
+
+@contextmanager
+def _environment(variables: dict[str, str]) -> Iterator[None]:
+    before = {name: os.environ[name] for name in variables if name in os.environ}
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        for name in variables:
+            del os.environ[name]
+        os.environ.update(before)
 
 
 def _greeting(output: bytearray) -> Greeting:

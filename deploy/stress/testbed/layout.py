@@ -15,6 +15,8 @@ class Layout:
         """The directory of a temporary cluster."""
         self.clients = scratch / "clients"
         """For each mount, the working directory of its client, with the log and the cache."""
+        self.cache_home = scratch / "cache"
+        """Replaces ``~/.cache``, in which each mount would register its cache."""
         self.images = scratch / "images"
         self.sockets = scratch / "sockets"
 
