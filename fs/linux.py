@@ -18,6 +18,7 @@ TCP_NOTSENT_LOWAT: int = getattr(socket, "TCP_NOTSENT_LOWAT", 25)
 
 _RWF_NOWAIT = 0x8
 _RENAME_NOREPLACE = 0x1
+_RENAME_EXCHANGE = 0x2
 """include/uapi/linux/fs.h"""
 _AT_FDCWD = -100
 """include/uapi/linux/fcntl.h"""
@@ -79,12 +80,27 @@ def _copy_file_range(
 
 def rename_noreplace(source: os.PathLike[str], target: os.PathLike[str]) -> None:
     """renameat2(2) with RENAME_NOREPLACE, which no CPython has. FileExistsError."""
+    _renameat2(source, target, _RENAME_NOREPLACE)
+
+
+def rename_exchange(source: os.PathLike[str], target: os.PathLike[str]) -> None:
+    """renameat2(2) with RENAME_EXCHANGE, which no CPython has."""
+    _renameat2(source, target, _RENAME_EXCHANGE)
+
+
+def _renameat2(source: os.PathLike[str], target: os.PathLike[str], flags: int) -> None:
     paths = _AT_FDCWD, os.fsencode(source), _AT_FDCWD, os.fsencode(target)
     try:
-        _call("renameat2", ctypes.c_int, *paths, _RENAME_NOREPLACE)
+        _call("renameat2", ctypes.c_int, *paths, flags)
     except OSError as error:
         error.filename, error.filename2 = os.fspath(source), os.fspath(target)
         raise
+
+
+def fallocate(descriptor: int, mode: int, offset: int, length: int) -> None:
+    """fallocate(2), which no CPython has."""
+    name = "fallocate64" if hasattr(_libc, "fallocate64") else "fallocate"
+    _call(name, ctypes.c_int, descriptor, mode, ctypes.c_int64(offset), ctypes.c_int64(length))
 
 
 def syncfs(descriptor: int) -> None:

@@ -1,0 +1,53 @@
+"""What the guarantees of a mode allow, for the workloads that compare results with a model."""
+
+import threading
+from collections.abc import Callable
+
+from ....fs.limits import NFS_TTL_MAX_MS
+from ..fault_log import FaultLog
+from ..model import Plan, ViolationError
+from ..time_source import now_s
+
+AFTERMATH_S = 5.0
+"""How long after the repair a session can still expire, or a server still report a full disk."""
+STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
+RETRY_S = 1.0
+
+
+def has_sessions(plan: Plan) -> bool:
+    """Whether an open file is a local copy, which close(2) publishes."""
+    return plan.guarantees in ("afs", "coda")
+
+
+def shows_writes_at_once(plan: Plan) -> bool:
+    """Whether other mounts see a write before the writer closes the file."""
+    return plan.guarantees in ("strict", "uncached")
+
+
+def may_go_offline(plan: Plan) -> bool:
+    """Whether a mount can be offline, and so withhold its changes until the end of the round."""
+    return plan.guarantees == "coda" and bool(plan.faults)
+
+
+def may_withhold(log: FaultLog, mount: str, since_s: float) -> bool:
+    """Whether a fault can have lost or delayed changes that the mount has buffered since then."""
+    return any(mount in fault.restarts for fault in log.since(since_s)) or any(
+        mount in fault.isolates or fault.fills_disk for fault in log.since(since_s - AFTERMATH_S)
+    )
+
+
+def may_lose(log: FaultLog, mount: str, since_s: float) -> bool:
+    """Whether a fault can have lost data that the mount has written since then and not synced."""
+    lost_power = any(fault.loses_power for fault in log.since(since_s))
+    return lost_power or may_withhold(log, mount, since_s)
+
+
+def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
+    """Call ``verify``, and repeat it after a violation for as long as ``nfs`` may cache names."""
+    deadline_s = now_s() + STALE_MAX_S * (plan.guarantees == "nfs")
+    while now_s() < deadline_s:
+        try:
+            return verify()
+        except ViolationError:
+            threading.Event().wait(RETRY_S)
+    return verify()

@@ -1,0 +1,306 @@
+"""The operations of the workload ``data``: the calls of one mount on one file."""
+
+import errno
+import fcntl
+import os
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+
+from ....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
+from ....fs.linux import fallocate
+from ..model import Setting, Step, ViolationError
+from ..time_source import now_s
+from ..worker import Worker
+from . import file_calls
+from .allowances import has_sessions, shows_writes_at_once
+from .data_model import FileModel
+from .versions import contradiction, overwritten, resized
+
+READS = "a read returns what was written"
+BOUNDARIES = (0, 4096, INLINE_MAX_BYTES, CHECKSUM_BLOCK_BYTES, 2 * CHECKSUM_BLOCK_BYTES)
+LENGTHS = (200, 200, 5_000, 9_000, 20_000, 70_000)
+SIZE_MAX_BYTES = 250_000
+"""Only an append, which is then followed by a truncation, makes a file larger."""
+UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.ENODEV, errno.ENOLCK)
+FLAGS = {
+    "O_RDONLY": os.O_RDONLY,
+    "O_RDWR": os.O_RDWR,
+    "O_APPEND": os.O_WRONLY | os.O_APPEND,
+    "O_DSYNC": os.O_RDWR | os.O_DSYNC,
+}
+
+
+class Access:
+    """One worker's descriptors of a file. The caller holds the lock of ``file``.
+
+    ``syncs_locally``: fsync does not publish, and other mounts read the file during the load.
+    ``reads``: the number of results that were compared with the model.
+    """
+
+    def __init__(
+        self, worker: Worker, file: FileModel, setting: Setting, *, syncs_locally: bool
+    ) -> None:
+        self.file = file
+        self.reads = 0
+        self._worker = worker
+        self._mount = worker.mount.name
+        self._dice = worker.dice
+        self._path = worker.directory / file.name
+        self._scratch = setting.scratch
+        self._has_sessions = has_sessions(setting.plan)
+        self._is_coherent = shows_writes_at_once(setting.plan)
+        self._syncs_locally = syncs_locally
+        self._descriptors: dict[str, int] = {}
+        self._has_written = False
+
+    def write(self) -> None:
+        """Write anywhere, also beyond the end."""
+        self._write(self._dice.choice(("O_RDWR", "O_RDWR", "O_RDWR", "O_DSYNC")))
+
+    def write_locked(self) -> None:
+        """Write under a lock. With sessions, a lock would reopen only one of the descriptors."""
+        if self._has_sessions:
+            return
+        descriptor, lock = self._open("O_RDWR"), self._dice.choice((fcntl.flock, fcntl.lockf))
+        with suppress(OSError):
+            with self._operation(lock.__name__, UNSUPPORTED):
+                lock(descriptor, fcntl.LOCK_EX)
+            self._write("O_RDWR")
+            with self._operation("unlock"):
+                lock(descriptor, fcntl.LOCK_UN)
+
+    def append(self) -> None:
+        """Append. With sessions, O_APPEND bypasses the local copy, so no copy may be open."""
+        if self._has_sessions:
+            self.close()
+        data, descriptor = self._dice.randbytes(self._length()), self._open("O_APPEND")
+        with self._change(f"append {len(data)} bytes", self.file.contents + data):
+            file_calls.write_all(descriptor, data, None)
+        if self._has_sessions:
+            self.close()
+
+    def truncate(self) -> None:
+        """Shrink or extend the file."""
+        size = self._offset()
+        by_name = self._is_coherent and self._dice.random() < 0.5
+        target = self._path if by_name else self._open("O_RDWR")
+        end = self.file.base + size
+        with self._change(f"truncate to {end} bytes", resized(self.file.contents, size)):
+            os.truncate(target, end)
+
+    def allocate(self) -> None:
+        """Call fallocate(2), which can extend the file."""
+        offset, length = self._extent()
+        contents = self.file.contents.ljust(offset + length, b"\0")
+        self._fallocate("allocate", 0, offset, length, contents)
+
+    def punch(self) -> None:
+        """Punch a hole."""
+        (offset, length), old = self._extent(), self.file.contents
+        contents = overwritten(old, offset, bytes(length))[: len(old)]
+        self._fallocate("punch a hole of", file_calls.PUNCH_HOLE, offset, length, contents)
+
+    def write_mapped(self) -> None:
+        """Write through a shared mapping."""
+        offset, length = self._prepare_mapping()
+        if length:
+            data, descriptor = self._dice.randbytes(length), self._open("O_RDWR")
+            what = f"write {self._range(offset, length)} through a mapping"
+            contents = overwritten(self.file.contents, offset, data)
+            with suppress(OSError), self._change(what, contents, UNSUPPORTED):
+                file_calls.write_mapped(descriptor, data, self.file.base + offset, self._scratch)
+
+    def read_mapped(self) -> None:
+        """Read through a shared mapping."""
+        offset, length = self._prepare_mapping()
+        if length:
+            descriptor = self._open("O_RDONLY")
+            what = f"read {self._range(offset, length)} through a mapping"
+            with suppress(OSError):
+                with self._operation(what, UNSUPPORTED) as step:
+                    at = self.file.base + offset
+                    found = file_calls.read_mapped(descriptor, length, at, self._scratch)
+                self._compare(step, found, offset, length)
+
+    def read(self) -> None:
+        """Read anywhere, also beyond the end."""
+        self._read(self._dice.choice(("O_RDONLY", "O_RDONLY", "O_RDWR")), *self._extent())
+
+    def verify(self, *, is_settled: bool = False) -> None:
+        """Read the whole file. ``is_settled``: all mounts have published their synced data."""
+        self._read("O_RDONLY", 0, max(map(len, self.file.versions)) + 1, is_settled=is_settled)
+        if self._syncs_locally and self.file.writer != self._mount and not self.file.in_doubt:
+            self.file.note_publication()
+
+    def stat(self) -> None:
+        """Compare the size."""
+        target = self._path if self._is_coherent else self._open("O_RDONLY")
+        with self._operation("stat") as step:
+            size = os.stat(target).st_size
+            step.result = f"{size} bytes"
+        sizes = [self.file.base + len(version) for version in self._allowed(is_settled=False)]
+        self._judge(step, "" if min(sizes) <= size <= max(sizes) else f"{size}, not {sizes[-1]}")
+
+    def change_attributes(self) -> None:
+        """Change the permissions and times, which must not affect the contents."""
+        with self._operation("chmod and utimens"):
+            self._path.chmod(self._dice.choice((0o600, 0o644)))
+            os.utime(self._path, (1, self._dice.randrange(10**9)))
+
+    def sync(self) -> None:
+        """Call fsync(2). With sessions, it covers only a copy that has been written."""
+        descriptor = self._open("O_RDWR")
+        with self._operation("fsync"):
+            os.fsync(descriptor)
+        self.file.note_faults(self._worker.log)
+        if self._has_written or not self._has_sessions:
+            self.file.note_sync(self._mount, is_local=self._syncs_locally)
+
+    def rewrite(self) -> None:
+        """Overwrite every byte that the file can have, durably. The replicas are then equal, and no
+        data of a failed client remains beyond the end (posix.md, "Known exceptions")."""
+        data = self._dice.randbytes(max(1, *map(len, self.file.versions)))
+        descriptor, began_s = self._open("O_RDWR"), now_s()
+        with self._change(f"write {self._range(0, len(data))}, fsync", data):
+            file_calls.write_all(descriptor, data, self.file.base)
+            os.fsync(descriptor)
+        self.file.note_rewrite(self._mount, began_s, is_local=self._syncs_locally)
+
+    def close_some(self) -> None:
+        """Close one descriptor, or all if the mode lets only then another mount use the file."""
+        if not self._is_coherent:
+            self.close()
+        elif self._descriptors:
+            self._close(self._dice.choice(sorted(self._descriptors)))
+
+    def close(self) -> None:
+        """Close all descriptors."""
+        for kind in [*self._descriptors]:
+            self._close(kind)
+
+    def abandon(self) -> None:
+        """Close all descriptors after a fault, whatever the result."""
+        while self._descriptors:
+            with suppress(OSError):
+                os.close(self._descriptors.popitem()[1])
+        self._release()
+
+    def _open(self, kind: str) -> int:
+        if kind not in self._descriptors:
+            with self._operation(f"open with {kind}"):
+                self._descriptors[kind] = os.open(self._path, FLAGS[kind])
+            self.file.holder = "" if self._is_coherent else self._mount
+        return self._descriptors[kind]
+
+    def _close(self, kind: str) -> None:
+        with self._operation(f"close the {kind} descriptor"):
+            os.close(self._descriptors.pop(kind))
+        if not self._descriptors:
+            self._release()
+
+    def _release(self) -> None:
+        self._has_written = False
+        if self.file.holder == self._mount:
+            self.file.holder = ""
+
+    def _write(self, kind: str) -> None:
+        (offset, length), descriptor = self._extent(), self._open(kind)
+        data = self._dice.randbytes(length)
+        contents = overwritten(self.file.contents, offset, data)
+        with self._change(f"write {self._range(offset, length)} with {kind}", contents):
+            file_calls.write_all(descriptor, data, self.file.base + offset)
+        self._has_written = True
+
+    def _fallocate(self, verb: str, mode: int, offset: int, length: int, contents: bytes) -> None:
+        descriptor, what = self._open("O_RDWR"), f"{verb} {self._range(offset, length)}"
+        with suppress(OSError), self._change(what, contents, UNSUPPORTED):
+            fallocate(descriptor, mode, self.file.base + offset, length)
+
+    def _prepare_mapping(self) -> tuple[int, int]:
+        """Choose a range inside the file. A mapping can briefly miss another mount's write
+        (modes.md, "Mode strict"), so only the last writer maps the file."""
+        size = len(self.file.contents)
+        if not size or self.file.writer != self._mount:
+            return 0, 0
+        offset = self._offset() % size
+        return offset, min(self._length(), size - offset)
+
+    def _read(self, kind: str, offset: int, length: int, *, is_settled: bool = False) -> None:
+        descriptor = self._open(kind)
+        with self._operation(f"read {self._range(offset, length)} with {kind}") as step:
+            found = file_calls.read_all(descriptor, length, self.file.base + offset)
+        self._compare(step, found, offset, length, is_settled=is_settled)
+
+    def _compare(
+        self, step: Step, found: bytes, offset: int, length: int, *, is_settled: bool = False
+    ) -> None:
+        step.result = f"{len(found)} bytes"
+        versions = self._allowed(is_settled=is_settled)
+        self._judge(step, contradiction(versions, found, offset, length, self.file.base))
+
+    def _allowed(self, *, is_settled: bool) -> list[bytes]:
+        self.file.note_faults(self._worker.log)
+        return self.file.allowed(sees_synced=is_settled or self.file.writer == self._mount)
+
+    def _judge(self, step: Step, wrong: str) -> None:
+        self.reads += 1
+        if wrong:
+            step.result = wrong
+            detail = f"{step.what} on {self._mount} returned {wrong}"
+            raise ViolationError(READS, detail, self.file.steps)
+
+    @contextmanager
+    def _operation(self, what: str, expected: Collection[int] = ()) -> Iterator[Step]:
+        with self._worker.operation(f"{self.file.name}: {what}", expected) as step:
+            self.file.steps.append(step)
+            yield step
+
+    @contextmanager
+    def _change(self, what: str, contents: bytes, expected: Collection[int] = ()) -> Iterator[None]:
+        self.file.change(self._mount, contents)
+        try:
+            with self._operation(what, expected):
+                yield
+        except OSError:
+            self.file.retract()
+            raise
+
+    def _range(self, offset: int, length: int) -> str:
+        return f"{length} bytes at {self.file.base + offset}"
+
+    def _length(self) -> int:
+        return self._dice.randint(1, self._dice.choice(LENGTHS))
+
+    def _offset(self) -> int:
+        """An offset at a boundary, near the end of the file, or anywhere in it."""
+        dice, size = self._dice, len(self.file.contents)
+        offset = dice.choice(
+            (
+                dice.choice(BOUNDARIES[: dice.randint(1, len(BOUNDARIES))]) + dice.randint(-1, 1),
+                size + dice.choice((-1, 0, 1)) * self._length(),
+                dice.randint(0, size),
+            )
+        )
+        return min(max(offset, 0), SIZE_MAX_BYTES - max(LENGTHS))
+
+    def _extent(self) -> tuple[int, int]:
+        return self._offset(), self._length()
+
+
+OPERATIONS: dict[Callable[[Access], None], int] = {
+    Access.write: 20,
+    Access.write_locked: 2,
+    Access.write_mapped: 4,
+    Access.append: 7,
+    Access.truncate: 8,
+    Access.allocate: 2,
+    Access.punch: 3,
+    Access.read: 22,
+    Access.read_mapped: 4,
+    Access.verify: 6,
+    Access.stat: 4,
+    Access.change_attributes: 1,
+    Access.sync: 7,
+    Access.close_some: 10,
+}
+"""The relative frequency of each operation."""

@@ -1,0 +1,244 @@
+"""The workload ``durability``: nothing that was synced is lost, and no read invents data.
+
+A worker gives each of its files a few versions, syncs each version, and then never changes the file
+again. One other mount reads the file a few seconds later, and another one at the end. Neither has
+the file in its cache, so both read from the servers.
+"""
+
+import errno
+import os
+import random
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from ....fs.limits import INLINE_MAX_BYTES
+from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..time_source import now_s
+from ..worker import InterruptedByFaultError, Worker
+from .allowances import has_sessions, may_go_offline, may_withhold, once_caches_expire
+from .base import Workload
+from .file_calls import opened, read_all, sync_directory, write_all
+from .versions import contradiction, first_foreign_byte, overwritten
+
+SURVIVES = "synced data survives"
+GENUINE = "a read returns only data that was written"
+SIZES = (
+    *[(1, INLINE_MAX_BYTES)] * 7,
+    (INLINE_MAX_BYTES, INLINE_MAX_BYTES + 1),
+    *[(INLINE_MAX_BYTES + 1, 50_000)] * 10,
+    *[(50_000, 250_000)] * 2,
+)
+FILES_PER_DIRECTORY = 6
+"""Few, so that readers rarely recall the write lease on the directory that a worker is filling."""
+OPEN_TO_CHANGE = 3
+READ_AFTER_S = 3.0
+
+
+@dataclass
+class Record:
+    """One file. ``synced``: the index of the last acknowledged version; the first version stands
+    for the missing file. ``is_atomic``: the last change was a rename. ``readers``: the mounts that
+    have the file in their cache."""
+
+    name: str
+    writer: str
+    began_s: float
+    versions: list[bytes] = field(default_factory=lambda: [b""])
+    synced: int = 0
+    is_atomic: bool = False
+    due_s: float = 0.0
+    readers: set[str] = field(default_factory=set)
+    steps: list[Step] = field(default_factory=list)
+
+    def judge(self, found: bytes | None, oldest: int) -> None:
+        """Raise ViolationError unless the read of ``steps[-1]`` may return ``found``, which is None
+        for a missing file. ``oldest``: the index of the oldest version that is allowed."""
+        allowed, step = self.versions[oldest:], self.steps[-1]
+        if found is None:
+            wrong = "no such file" if oldest else ""
+        elif self.is_atomic and oldest and found not in allowed:
+            wrong = contradiction(allowed[-1:], found, 0, self.length)
+        else:
+            wrong = contradiction(allowed, found, 0, self.length)
+        if not wrong:
+            return
+        step.result = wrong
+        if found in self.versions[1:]:
+            step.result = f"version {self.versions.index(found)}"
+        is_foreign = found is not None and first_foreign_byte(self.versions, found) is not None
+        state = f"version {self.synced} was synced" if self.synced else "no version was synced"
+        detail = f"{state}, and {step.what} on {step.mount} returned {step.result}"
+        raise ViolationError(GENUINE if is_foreign else SURVIVES, detail, self.steps)
+
+    @property
+    def length(self) -> int:
+        """A length that exceeds every version."""
+        return max(map(len, self.versions)) + 1
+
+
+@dataclass
+class Desk:
+    """The state of one worker. ``directory``: where it creates files; empty if it needs a new one.
+    ``unread``: the files of another mount that it is to read."""
+
+    directory: str = ""
+    created: int = 0
+    changeable: list[Record] = field(default_factory=list)
+    unread: deque[Record] = field(default_factory=deque)
+    reads: int = 0
+
+
+class Durability(Workload):
+    """See the module."""
+
+    STEPS_PER_S = 4
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._desks = {worker: Desk() for worker in workers}
+        self._records: list[Record] = []
+
+    def step(self, worker: Worker) -> None:
+        desk, dice = self._desks[worker], worker.dice
+        while desk.unread and desk.unread[0].due_s <= now_s() and not worker.stopping.is_set():
+            self._read_early(worker, desk.unread.popleft())
+        if len(desk.changeable) < OPEN_TO_CHANGE:
+            record, change = self._new_record(worker), self._create
+        else:
+            record = desk.changeable.pop(0)
+            change = dice.choice((self._overwrite, self._append, self._replace))
+        source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
+        change(worker, record, source.randbytes(dice.randint(*dice.choice(SIZES))))
+        if len(record.versions) < 4 and dice.random() < 0.4:
+            desk.changeable.append(record)
+        else:
+            self._hand_to_reader(worker, record)
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        desk = self._desks[worker]
+        desk.directory = ""
+        while desk.changeable:  # a further version could hide a loss
+            self._hand_to_reader(worker, desk.changeable.pop())
+
+    def _new_record(self, worker: Worker) -> Record:
+        desk, mount = self._desks[worker], worker.mount.name
+        desk.created += 1
+        if not desk.directory or desk.created % FILES_PER_DIRECTORY == 0:
+            desk.directory = f"{mount}.{desk.created}"
+            with worker.operation(f"mkdir {desk.directory}"):
+                (worker.directory / desk.directory).mkdir()
+        record = Record(f"{desk.directory}/file-{desk.created}", mount, now_s(), readers={mount})
+        self._records.append(record)
+        return record
+
+    def _hand_to_reader(self, worker: Worker, record: Record) -> None:
+        others = [other for other in self.workers if other is not worker]
+        if len(others) > 1 or (others and worker.dice.random() < 0.5):
+            record.due_s = now_s() + READ_AFTER_S
+            self._desks[worker.dice.choice(others)].unread.append(record)
+
+    def _create(self, worker: Worker, record: Record, data: bytes) -> None:
+        record.versions.append(data)
+        self._store(worker, record, f"create {record.name} with", os.O_CREAT | os.O_EXCL, data, 0)
+
+    def _overwrite(self, worker: Worker, record: Record, data: bytes) -> None:
+        old = record.versions[-1]
+        offset = worker.dice.randrange(len(old))
+        data = data[: len(old) - offset]
+        record.versions.append(overwritten(old, offset, data))
+        self._store(worker, record, f"overwrite {record.name} at {offset} with", 0, data, offset)
+
+    def _append(self, worker: Worker, record: Record, data: bytes) -> None:
+        record.versions.append(record.versions[-1] + data)
+        self._store(worker, record, f"append to {record.name}", os.O_APPEND, data, None)
+
+    def _store(
+        self, worker: Worker, record: Record, verb: str, flags: int, data: bytes, offset: int | None
+    ) -> None:
+        record.is_atomic = False
+        with worker.operation(f"{verb} {len(data)} bytes, fsync, close") as step:
+            record.steps.append(step)
+            with opened(worker.directory / record.name, os.O_WRONLY | flags) as descriptor:
+                write_all(descriptor, data, offset)
+                os.fsync(descriptor)
+                _acknowledge(record, step)
+
+    def _replace(self, worker: Worker, record: Record, data: bytes) -> None:
+        path = worker.directory / record.name
+        temporary = path.with_suffix(".new")
+        record.versions.append(data)
+        record.is_atomic = True
+        what = (
+            f"write {len(data)} bytes, fsync, close, rename to {record.name}, fsync the directory"
+        )
+        with worker.operation(what) as step:
+            record.steps.append(step)
+            with opened(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
+                write_all(descriptor, data, 0)
+                os.fsync(descriptor)
+            temporary.rename(path)
+            sync_directory(path.parent)
+            _acknowledge(record, step)
+
+    def _read_early(self, worker: Worker, record: Record) -> None:
+        """Read during the load, when the name or a local copy may not have reached this mount."""
+        plan = self.setting.plan
+        found = self._read(worker, record)
+        if found is None and plan.guarantees == "nfs":
+            return
+        is_withheld = may_go_offline(plan) or (
+            has_sessions(plan) and may_withhold(worker.log, record.writer, record.began_s)
+        )
+        record.judge(found, 0 if is_withheld else record.synced)
+
+    def _read(self, worker: Worker, record: Record) -> bytes | None:
+        record.readers.add(worker.mount.name)
+        found = None
+        with (
+            suppress(FileNotFoundError),
+            worker.operation(f"read {record.name}", [errno.ENOENT]) as step,
+        ):
+            record.steps.append(step)
+            with opened(worker.directory / record.name, os.O_RDONLY) as descriptor:
+                found = read_all(descriptor, record.length, 0)
+            step.result = f"{len(found)} bytes"
+        self._desks[worker].reads += 1
+        return found
+
+    def check(self) -> list[Check]:
+        for number, record in enumerate(self._records):
+            cold = [worker for worker in self.workers if worker.mount.name not in record.readers]
+            others = [worker for worker in self.workers if worker.mount.name != record.writer]
+            choices = cold or others or self.workers
+            self._read_at_end(choices[number % len(choices)], record)
+        synced = sum(record.synced for record in self._records)
+        reads = sum(desk.reads for desk in self._desks.values())
+        return [
+            Check("durability", SURVIVES, Verdict.PASSED, synced),
+            Check("durability", GENUINE, Verdict.PASSED, reads),
+        ]
+
+    def _read_at_end(self, worker: Worker, record: Record) -> None:
+        found = self._read(worker, record)
+        if found is None and record.synced:
+            once_caches_expire(self.setting.plan, partial(self._read_again, worker, record))
+        else:
+            record.judge(found, record.synced)
+        if record.synced < len(record.versions) - 1:
+            # The replicas of an interrupted write may differ (posix.md, "Known exceptions").
+            path = worker.directory / record.name
+            for each in (path, path.with_suffix(".new")):
+                what = f"truncate {each.name} to 0 bytes"
+                with suppress(FileNotFoundError), worker.operation(what, [errno.ENOENT]):
+                    os.truncate(each, 0)
+
+    def _read_again(self, worker: Worker, record: Record) -> None:
+        record.steps.pop()
+        record.judge(self._read(worker, record), record.synced)
+
+
+def _acknowledge(record: Record, step: Step) -> None:
+    record.synced = len(record.versions) - 1
+    step.result = f"version {record.synced}"
