@@ -2,6 +2,7 @@
 
 import textwrap
 from collections.abc import Iterable
+from itertools import zip_longest
 
 from ...console import on_one_line, table
 from ..model import Check
@@ -10,6 +11,7 @@ from . import summary
 from .invocation import command_line
 
 WIDTH = 100
+CELL_WIDTH = 72
 INDENT = "  "
 
 
@@ -37,10 +39,16 @@ def _wrapped(sentences: Iterable[str]) -> list[str]:
     return [line for sentence in sentences for line in wrapper.wrap(on_one_line(sentence))]
 
 
+def _folded(row: list[str]) -> list[list[str]]:
+    """Continue long cells in further rows, so that one cell does not widen the whole table."""
+    cells = [textwrap.wrap(on_one_line(cell), CELL_WIDTH, break_on_hyphens=False) for cell in row]
+    return [[*line] for line in zip_longest(*cells, fillvalue="")]
+
+
 def _aligned(content: summary.Table) -> list[str]:
     if not content.rows:
         return []
-    rows = [[*map(on_one_line, row)] for row in (content.heading, *content.rows)]
+    rows = [line for row in (content.heading, *content.rows) for line in _folded(row)]
     for column in content.numeric:
         width = max(len(row[column]) for row in rows)
         for row in rows:

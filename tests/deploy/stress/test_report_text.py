@@ -89,6 +89,13 @@ def test_guarantees_of_another_mode_are_explained():
     assert "not a defect" not in words(violated(mode="", paths=["/mnt"]))
 
 
+def test_a_long_command_does_not_widen_the_table():
+    outcome = healthy(10)
+    outcome.add([Check("run", "make; " * 50, Verdict.PASSED, 1)])
+    assert max(len(line) for line in lines(outcome) if "passed" in line) < 110
+    assert words(outcome).count("make;") == 50
+
+
 def test_control_characters_are_escaped():
     assert all(line.isprintable() for line in lines(with_text(f"a\n{CONTROLS}")))
 
