@@ -1,0 +1,143 @@
+"""Checks a file to which several mounts have appended records. Pure."""
+
+import re
+import zlib
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from math import inf
+
+from ..model import Step, ViolationError
+from .exposure import Change, Exposure
+
+INTACT = "appended records are intact, and appear once"
+COMPLETE = "no appended record is lost"
+ORDERED = "appended records are in the order of their writes"
+_RECORD = re.compile(rb"(<(\d+) \.* )([0-9a-f]{8})>\n")
+
+
+def record(number: int, padding: int) -> bytes:
+    """A line of text with a checksum. A ``coda`` mount merges offline appends only if they are
+    text."""
+    body = b"<%d %s " % (number, b"." * padding)
+    return body + b"%08x>\n" % zlib.crc32(body)
+
+
+@dataclass
+class Append:
+    """One write of a record. ``closed``: None until the close of its descriptor has succeeded."""
+
+    number: int
+    size: int
+    step: Step
+    change: Change
+    closed: Step | None = None
+
+
+@dataclass
+class Contents:
+    """A file as the step ``read`` has returned it."""
+
+    name: str
+    data: bytes
+    read: Step
+
+
+class AppendChecker:
+    """Checks the appends to one file against the guarantees of ``mode``."""
+
+    def __init__(self, appends: Iterable[Append], mode: str, exposure: Exposure) -> None:
+        self._appends = {append.number: append for append in appends}
+        self._mode = mode
+        self._exposure = exposure
+
+    def check(self, file: Contents, conflict_copies: Sequence[Contents] = ()) -> int:
+        """Return the number of records in the file, or raise ViolationError."""
+        found = self._check_version(file)
+        in_copies = {number for copy in conflict_copies for number in self._check_version(copy)}
+        for append in self._appends.values():
+            if append.number in found or self._may_be_lost(append.change):
+                continue
+            if append.number not in in_copies or not self._may_conflict(append.change):
+                steps = [append.step, *([append.closed] if append.closed else []), file.read]
+                detail = f"record {append.number} is not in {file.name}"
+                raise ViolationError(COMPLETE, detail, steps)
+        return len(found)
+
+    def _may_conflict(self, change: Change) -> bool:
+        return change.mount.mode == "coda" and not self._exposure.is_certain(change)
+
+    def _may_be_lost(self, change: Change) -> bool:
+        exposure = self._exposure
+        if change.failed or exposure.storage_faults(change):
+            return True
+        if change.mount.mode != "coda":
+            return bool(exposure.client_faults(change))
+        # A lost session moves changes to the offline log, of which full servers can refuse some.
+        is_full = any(fault.fills_disk for fault in exposure.faults)
+        kills = exposure.kills(change.mount, change.began_s, change.committed_s)
+        return bool(kills) or (is_full and exposure.may_be_offline(change))
+
+    def _check_version(self, file: Contents) -> set[int]:
+        found: dict[int, Append] = {}
+        gaps, end = [], 0
+        for match in _RECORD.finditer(file.data):
+            append = self._appends.get(int(match[2]))
+            if append is None or int(match[3], 16) != zlib.crc32(match[1]):
+                continue
+            if append.number in found:
+                detail = f"record {append.number} is in {file.name} twice"
+                raise ViolationError(INTACT, detail, [append.step, file.read])
+            found[append.number] = append
+            gaps.append((end, file.data[end : match.start()]))
+            end = match.end()
+        gaps.append((end, file.data[end:]))
+        missing = [one for one in self._appends.values() if one.number not in found]
+        self._check_gaps(file, gaps, missing)
+        self._check_order(file, found.values())
+        return set(found)
+
+    def _check_gaps(
+        self, file: Contents, gaps: list[tuple[int, bytes]], missing: list[Append]
+    ) -> None:
+        """A lost record can leave zeros. Only a failure of storage can leave a part of it."""
+        lost = [append for append in missing if self._may_be_lost(append.change)]
+        spare = sum(append.size for append in lost)
+        may_tear = any(self._exposure.storage_faults(append.change) for append in lost)
+        for offset, gap in gaps:
+            spare -= len(gap)
+            if spare < 0 or (any(gap) and not may_tear):
+                detail = (
+                    f"{len(gap)} bytes at offset {offset} of {file.name} are no record:"
+                    f" {gap[:40]!r}"
+                )
+                steps = [append.step for append in missing if b"<%d " % append.number in gap]
+                raise ViolationError(INTACT, detail, [*steps[:3], file.read])
+
+    def _check_order(self, file: Contents, appends: Iterable[Append]) -> None:
+        """No record may follow the record of a write that began after it had taken effect."""
+        last_of: dict[str, Append] = {}
+        newest: Append | None = None
+        for append in appends:
+            own = last_of.get(append.step.mount)
+            last_of[append.step.mount] = append
+            if own and own.step.began_s > append.step.began_s:
+                raise _reordered(file, [append.step], append, own)
+            if self._may_conflict(append.change):
+                continue
+            effective = append.closed if self._mode in ("nfs", "coda") else append.step
+            effective_s = (effective.ended_s if effective else None) or inf
+            if (
+                effective
+                and newest
+                and effective_s < newest.step.began_s
+                and not append.change.failed
+            ):
+                steps = [append.step, *([] if effective is append.step else [effective])]
+                raise _reordered(file, steps, append, newest)
+            if newest is None or append.step.began_s > newest.step.began_s:
+                newest = append
+
+
+def _reordered(file: Contents, steps: list[Step], first: Append, second: Append) -> ViolationError:
+    detail = f"{file.name} has record {second.number} before the earlier record {first.number}"
+    return ViolationError(ORDERED, detail, [*steps, second.step, file.read])

@@ -1,0 +1,78 @@
+"""Which faults can lose a change that its caller believes to have made. Pure.
+
+The rules are those of "File data" and "Write-back" in ``docs/reference/guarantees.md``.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from math import inf
+
+from ..model import Fault, Mount
+
+WHOLE_FILE_MODES = ("afs", "coda")
+RECONNECTION_S = 2.0
+"""A session can still expire after the repair of a fault, until its client has reconnected."""
+
+
+@dataclass
+class Change:
+    """The progress of a change to stable storage. A time is infinite until the state is reached.
+
+    ``committed_s``: the change survives the failure of its client. ``synced_s``: it survives a
+    power loss of the servers. ``failed``: a call on the mount failed before the change was
+    committed, and that error may have reported the loss of the change.
+    """
+
+    mount: Mount
+    began_s: float
+    committed_s: float = inf
+    synced_s: float = inf
+    failed: bool = False
+
+
+def overlaps(fault: Fault, began_s: float, ended_s: float) -> bool:
+    """Whether the fault lasted at some time in the period."""
+    return fault.began_s <= ended_s and (fault.ended_s is None or began_s <= fault.ended_s)
+
+
+@dataclass(frozen=True)
+class Exposure:
+    """The faults of a round. ``was_connected``: whether a mount, by name, is known to have worked
+    online throughout a period."""
+
+    faults: Sequence[Fault] = ()
+    was_connected: Callable[[str, float, float], bool] = lambda mount, began_s, ended_s: True
+
+    def kills(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
+        """The faults that killed the client in the period."""
+        killing = (fault for fault in self.faults if mount.name in fault.restarts)
+        return [fault for fault in killing if overlaps(fault, began_s, ended_s)]
+
+    def isolations(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
+        """The faults that can have ended the session of a running client in the period."""
+        isolating = (fault for fault in self.faults if mount.name in fault.isolates)
+        return [one for one in isolating if overlaps(one, began_s - RECONNECTION_S, ended_s)]
+
+    def client_faults(self, change: Change) -> list[Fault]:
+        """The faults that hit the client before it had committed the change."""
+        period = change.mount, change.began_s, change.committed_s
+        return self.kills(*period) + self.isolations(*period)
+
+    def storage_faults(self, change: Change) -> list[Fault]:
+        """The power losses and full disks before the change was synced. They endanger only data on
+        chunkservers."""
+        found = (fault for fault in self.faults if fault.loses_power or fault.fills_disk)
+        return [fault for fault in found if overlaps(fault, change.began_s, change.synced_s)]
+
+    def may_be_offline(self, change: Change) -> bool:
+        """Whether the change may have gone through an offline log."""
+        return not self.was_connected(change.mount.name, change.began_s, change.committed_s)
+
+    def is_certain(self, change: Change, *, in_chunks: bool = False) -> bool:
+        """Whether the change must have taken effect as it would have without faults."""
+        return not (
+            change.failed
+            or self.client_faults(change)
+            or self.may_be_offline(change)
+            or (in_chunks and self.storage_faults(change))
+        )

@@ -1,0 +1,97 @@
+"""Checks the increments of a counter under an exclusive lock. Pure.
+
+A holder can lose its lock without noticing, so only the periods without a fault on the holder's
+mount count as held (docs/reference/locks.md).
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from itertools import pairwise
+
+from ..model import Step, ViolationError
+from .exposure import Change, Exposure
+
+EXCLUSIVE = "an exclusive lock has one holder at a time"
+NO_LOST_UPDATE = "no update under a lock is lost"
+TOKENS = "fencing tokens increase"
+
+
+@dataclass
+class Increment:
+    """The calls under one lock; None for those that the holder did not reach. ``change`` begins
+    with the lock request. ``value``: the result of ``read``; the holder writes one more. ``token``:
+    0 if the file system has none."""
+
+    change: Change
+    lock: Step
+    token: int = 0
+    value: int | None = None
+    read: Step | None = None
+    write: Step | None = None
+    unlock: Step | None = None
+
+    @property
+    def granted_s(self) -> float:
+        """When the lock request returned."""
+        return self.lock.ended_s or self.lock.began_s
+
+    @property
+    def steps(self) -> list[Step]:
+        """The calls in order."""
+        return [step for step in (self.lock, self.read, self.write, self.unlock) if step]
+
+
+def check_counter(
+    name: str, increments: Iterable[Increment], exposure: Exposure
+) -> list[Increment]:
+    """Return the increments that could be checked, or raise ViolationError. The counter began at
+    0."""
+    ordered = sorted(increments, key=lambda one: one.granted_s)
+    held = [one for one in ordered if _held_until_read(one, exposure)]
+    for first, second in pairwise(held):
+        _check_exclusion(name, first, second, exposure)
+        _check_tokens(first, second)
+    _check_values(name, ordered, held, exposure)
+    return held
+
+
+def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
+    read, mount = increment.read, increment.change.mount
+    if read is None or read.ended_s is None:
+        return False
+    # A fault can delay the reply to a lock request beyond the end of the session.
+    return exposure.is_certain(Change(mount, increment.lock.began_s, read.ended_s))
+
+
+def _check_exclusion(name: str, first: Increment, second: Increment, exposure: Exposure) -> None:
+    last = first.unlock if exposure.is_certain(first.change) else first.read
+    if last and second.granted_s < last.began_s:
+        detail = f"{second.lock.mount} locked {name} while {first.lock.mount} held the lock"
+        raise ViolationError(EXCLUSIVE, detail, [first.lock, second.lock, last])
+
+
+def _check_tokens(first: Increment, second: Increment) -> None:
+    """A mount that has cached a lock grants it again with the same token."""
+    repeated = first.token == second.token and first.lock.mount == second.lock.mount
+    if second.token and second.token <= first.token and not repeated:
+        detail = f"the lock with token {second.token} followed the lock with token {first.token}"
+        raise ViolationError(TOKENS, detail, [first.lock, second.lock])
+
+
+def _check_values(
+    name: str, ordered: list[Increment], held: list[Increment], exposure: Exposure
+) -> None:
+    """A holder reads at least what the last certain increment wrote, and only what somebody
+    wrote."""
+    written = {0} | {one.value + 1 for one in ordered if one.write and one.value is not None}
+    least, proof = 0, list[Step]()
+    for increment in held:
+        value, mount = increment.value, increment.lock.mount
+        if value is None or value not in written:
+            detail = f"{mount} read a value from {name} that nobody wrote"
+            raise ViolationError(NO_LOST_UPDATE, detail, increment.steps[:2])
+        if value < least:
+            detail = f"{mount} read {value} from {name}, which had reached {least}"
+            raise ViolationError(NO_LOST_UPDATE, detail, [*proof, *increment.steps[:2]])
+        if increment.write and exposure.is_certain(increment.change):
+            least, proof = value + 1, increment.steps

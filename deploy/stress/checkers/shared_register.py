@@ -1,0 +1,308 @@
+"""Checks the reads and writes of one register against the guarantees of a mode. Pure.
+
+The modes differ in the period in which an operation may take effect. With these periods, the
+history must be linearizable (``close_to_open.py``):
+
+| mode | read of data | write of data | read of a name or attribute |
+|---|---|---|---|
+| strict, uncached | the call | the call | the call |
+| nfs | since the open | until the close | since its time to live |
+| afs, coda | the open | the close, for the last write before it | the call |
+
+A write that a fault may have lost can take effect at any later time, or never.
+"""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from math import inf
+
+from ..model import Fault, Mount, Step, ViolationError
+from .close_to_open import CloseToOpenHistory
+from .counterexample import counterexample
+from .exposure import WHOLE_FILE_MODES, Change, Exposure, overlaps
+from .linearizability import Verdict, check
+from .register import UNIQUE_VALUES
+
+LATEST = "a read returns the latest write"
+CLOSE_TO_OPEN = "an open sees every write that was closed before it"
+SESSIONS = "an open sees the version of the latest close"
+UNCHANGING = "an open file shows no writes of other mounts"
+UNTORN = "a read returns no mixture of two writes"
+LATEST_NAME = "names and attributes are up to date"
+RECENT_NAME = "names and attributes are at most 3 to 60 s old"
+STEPS_MAX = 12
+SESSION_EXPIRY_S = 13.0
+
+
+@dataclass
+class OpenFile:
+    """``closed``: None until a close has succeeded. ``latest``: the last read or write."""
+
+    opened: Step
+    writable: bool
+    closed: Step | None = None
+    latest: "ReadCall | WriteCall | None" = None
+
+
+@dataclass
+class WriteCall:
+    """``file``: None for a name or an attribute."""
+
+    value: int
+    step: Step
+    change: Change
+    file: OpenFile | None = None
+
+
+@dataclass
+class ReadCall:
+    """``values``: the values in the data, in order; several in a mixture. ``previous``: the
+    preceding call on the open file."""
+
+    values: tuple[int, ...]
+    step: Step
+    mount: Mount
+    file: OpenFile | None = None
+    previous: "ReadCall | WriteCall | None" = None
+
+
+@dataclass
+class Register:
+    """The history of a register, in which no value is written twice. ``is_data``: it is the content
+    of a file, not a name or an attribute. ``in_chunks``: the file is too large to be inline."""
+
+    name: str
+    is_data: bool = False
+    in_chunks: bool = False
+    writes: list[WriteCall] = field(default_factory=list)
+    reads: list[ReadCall] = field(default_factory=list)
+
+
+def guarantee_of(register: Register, mode: str) -> str:
+    """What ``mode`` guarantees about the age of the register's value."""
+    if not register.is_data:
+        return RECENT_NAME if mode == "nfs" else LATEST_NAME
+    if mode in WHOLE_FILE_MODES:
+        return SESSIONS
+    return CLOSE_TO_OPEN if mode == "nfs" else LATEST
+
+
+def _end(step: Step | None) -> float:
+    return inf if step is None or step.ended_s is None else step.ended_s
+
+
+def _shown(steps: Iterable[Step]) -> list[Step]:
+    distinct = {id(step): step for step in steps}
+    return sorted(distinct.values(), key=lambda step: step.began_s)[-STEPS_MAX:]
+
+
+class RegisterChecker:
+    """The checks of one register. Each raises ViolationError, or returns how many reads it has
+    checked. Calls may still be in progress."""
+
+    def __init__(self, register: Register, mode: str, exposure: Exposure) -> None:
+        self._register = register
+        self._mode = mode
+        self._exposure = exposure
+        self._in_sessions = register.is_data and mode in WHOLE_FILE_MODES
+        self._writes = {write.value: write for write in register.writes}
+        self._certain = {
+            write.value
+            for write in register.writes
+            if exposure.is_certain(write.change, in_chunks=register.in_chunks)
+        }
+        divergences = [*self._divergences()]
+        self._reads = [
+            read
+            for read in register.reads
+            if not any(self._is_excused(read, *divergence) for divergence in divergences)
+        ]
+
+    # --- the known exceptions of docs/reference/posix.md -----------------------------------------
+
+    def _divergences(self) -> Iterator[tuple[Fault, float, set[int]]]:
+        """The faults after which replicas can differ or lack committed data. With each: when the
+        data had been rewritten, and the values that a read can return until then."""
+        if not self._register.in_chunks:
+            return
+        writes = self._register.writes
+        for fault in {fault for write in writes for fault in self._damaging(write.change)}:
+            over_s = inf if fault.ended_s is None else fault.ended_s
+            certain = [write for write in writes if write.value in self._certain]
+            later = (self._period(write)[1] for write in certain if write.step.began_s > over_s)
+            synced = (one.step.began_s for one in certain if one.change.synced_s < fault.began_s)
+            rewritten_s, durable_s = min(later, default=inf), max(synced, default=-inf)
+            survivors = {
+                write.value
+                for write in writes
+                if write.step.began_s < rewritten_s
+                and (write.value not in self._certain or self._period(write)[1] >= durable_s)
+            }
+            yield fault, rewritten_s, survivors
+
+    def _damaging(self, change: Change) -> list[Fault]:
+        if change.mount.mode in WHOLE_FILE_MODES:
+            return []  # a publication replaces the chunks, and syncs the new ones first
+        faults = self._exposure.client_faults(change)
+        if change.mount.mode == "strict":
+            faults = [fault for fault in faults if self._leader_may_fail_after(fault)]
+        return faults + self._exposure.storage_faults(change)
+
+    def _leader_may_fail_after(self, fault: Fault) -> bool:
+        until_s = inf if fault.ended_s is None else fault.ended_s + SESSION_EXPIRY_S
+        others = (other for other in self._exposure.faults if other != fault)
+        return any(overlaps(other, fault.began_s, until_s) for other in others)
+
+    def _is_excused(self, read: ReadCall, fault: Fault, until_s: float, values: set[int]) -> bool:
+        since_s = read.file.opened.began_s if read.file and self._mode == "nfs" else None
+        in_period = _end(read.step) > fault.began_s and (since_s or read.step.began_s) < until_s
+        return in_period and values.issuperset(read.values)
+
+    def _may_be_resent(self, value: int, read: ReadCall) -> bool:
+        """Whether the read can have seen the first of two transmissions of a write."""
+        write = self._writes.get(value)
+        if write is None or not self._register.in_chunks or write.change.mount.mode != "uncached":
+            return False
+        period = write.step.began_s, _end(write.step)
+        faults = self._exposure.faults
+        return read.step.began_s < period[1] and any(overlaps(one, *period) for one in faults)
+
+    # --- the checks ------------------------------------------------------------------------------
+
+    def check_atomicity(self) -> int:
+        """Check the reads that the mode makes atomic. In ``strict``, a read-only descriptor reads
+        each page separately."""
+        reads = [
+            read
+            for read in self._reads
+            if read.file and (self._in_sessions or read.file.writable or self._mode == "uncached")
+        ]
+        for read in reads:
+            if len(read.values) != 1:
+                sources = [self._writes[one].step for one in read.values if one in self._writes]
+                detail = f"{read.mount.name} read {read.step.result} from {self._register.name}"
+                raise ViolationError(UNTORN, detail, _shown([*sources, read.step]))
+        return len(reads)
+
+    def check_open_files(self) -> int:
+        """Check that a read repeats the preceding read or write on its open file."""
+        count = 0
+        for read in self._reads:
+            before = read.previous
+            if before is None or read.file is None:
+                continue
+            count += 1
+            if read.values != (before.values if isinstance(before, ReadCall) else (before.value,)):
+                sources = [self._writes[one].step for one in read.values if one in self._writes]
+                detail = f"{self._register.name} changed while {read.mount.name} had it open"
+                steps = [read.file.opened, before.step, *sources, read.step]
+                raise ViolationError(UNCHANGING, detail, _shown(steps))
+        return count
+
+    def check_order(self) -> int | None:
+        """Check the age of the values at both ends of the data. None: the search has given up."""
+        mixed = any(len(read.values) > 1 for read in self._reads)
+        counts = [self._check_order_at(place) for place in ((0, -1) if mixed else (0,))]
+        return None if None in counts else counts[0]
+
+    def _check_order_at(self, place: int) -> int | None:
+        name, history = self._register.name, CloseToOpenHistory()
+        numbers: dict[str, int] = {}
+        evidence: list[list[Step]] = []
+
+        def number(mount: Mount) -> int:
+            return numbers.setdefault(mount.name, len(numbers) + 1)
+
+        for write in self._register.writes:
+            if self._is_unpublished(write):
+                continue
+            (called, published), mount = self._period(write), number(write.change.mount)
+            recorded = history.write(mount, name, write.value, called, len(evidence))
+            closed = write.file.closed if write.file and published != _end(write.step) else None
+            evidence.append([write.step, *([closed] if closed else [])])
+            if write.value in self._certain:
+                recorded.published = published
+                recorded.returned = published if self._in_sessions else _end(write.step)
+            else:
+                recorded.mount = 0
+        count = 0
+        for read in self._reads:
+            value = read.values[place]
+            self._check_source(read, value)
+            since, called, returned = self._read_period(read, history)
+            if (
+                (self._in_sessions and read.previous)
+                or not self._exposure.was_connected(read.mount.name, since, returned)
+                or self._may_be_resent(value, read)
+            ):
+                continue
+            history.read(number(read.mount), name, value, since, called, returned, len(evidence))
+            opened = read.file.opened if read.file and since != read.step.began_s else None
+            evidence.append([*([opened] if opened else []), read.step])
+            count += 1
+        operations = history.operations()
+        verdict = check(operations, UNIQUE_VALUES)
+        if history.missed:
+            raise self._stale([evidence[tag] for tag in history.missed[0].tags])
+        if verdict is Verdict.VIOLATION:
+            raise self._stale(
+                [evidence[one.tag] for one in counterexample(operations, UNIQUE_VALUES)]
+            )
+        return count if verdict is Verdict.OK else None
+
+    def _check_source(self, read: ReadCall, value: int) -> None:
+        write, name = self._writes.get(value), self._register.name
+        if write is None:
+            detail = f"{read.mount.name} read {read.step.result} from {name}, which nobody wrote"
+            raise ViolationError(guarantee_of(self._register, self._mode), detail, [read.step])
+        if self._is_unpublished(write) and write.file is not read.file:
+            detail = f"{read.mount.name} read {value} from {name}, which no close has published"
+            raise ViolationError(SESSIONS, detail, _shown([write.step, read.step]))
+
+    def _stale(self, evidence: list[list[Step]]) -> ViolationError:
+        steps = _shown(step for several in evidence for step in several)
+        reads = [read.step for read in self._reads if any(read.step is step for step in steps)]
+        last = max(reads, key=_end, default=steps[-1])
+        detail = (
+            f"{last.mount} read {last.result} from {self._register.name}, which cannot have been"
+            " the current value"
+        )
+        return ViolationError(guarantee_of(self._register, self._mode), detail, steps)
+
+    # --- the periods in which operations take effect ---------------------------------------------
+
+    def _is_unpublished(self, write: WriteCall) -> bool:
+        """Whether the value was overwritten in a local copy, so that no other mount can see it."""
+        if not (self._in_sessions and write.file and write.value in self._certain):
+            return False
+        last = write.file.latest
+        return last is not None and write.value not in (
+            last.values if isinstance(last, ReadCall) else (last.value,)
+        )
+
+    def _period(self, write: WriteCall) -> tuple[float, float]:
+        began_s, file = write.step.began_s, write.file
+        if file is None or not (self._in_sessions or self._mode == "nfs"):
+            return began_s, _end(write.step)
+        if self._in_sessions and file.closed and write.value in self._certain:
+            began_s = file.closed.began_s
+        return began_s, _end(file.closed)
+
+    def _read_period(
+        self, read: ReadCall, history: CloseToOpenHistory
+    ) -> tuple[float, float, float]:
+        """The earliest time that the result may reflect, the call, and the return."""
+        step, file = read.step, read.file
+        if file and self._in_sessions:
+            return file.opened.began_s, file.opened.began_s, _end(file.opened)
+        since_s = step.began_s
+        if self._mode == "nfs":
+            since_s = file.opened.began_s if file else self._cached_since(read, history)
+        return since_s, step.began_s, _end(step)
+
+    def _cached_since(self, read: ReadCall, history: CloseToOpenHistory) -> float:
+        """A time to live begins when the reply arrives, which a fault can delay."""
+        since_s = history.cached_since(self._register.name, read.step.began_s)
+        same = (one.step for one in self._reads if one.values == read.values)
+        own = (step for step in same if step.mount == read.mount.name and _end(step) > since_s)
+        return min(since_s, *(step.began_s for step in own))

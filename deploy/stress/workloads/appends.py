@@ -1,0 +1,116 @@
+"""All mounts append numbered records with checksums to the same files, with O_APPEND."""
+
+import os
+from dataclasses import dataclass, field
+from itertools import count
+
+from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker, Contents, record
+from ..checkers.exposure import WHOLE_FILE_MODES
+from ..model import Check, Setting, Verdict
+from ..worker import InterruptedByFaultError, Worker
+from .sharing import SharingWorkload, commit
+
+NAME = "appends"
+FILES = {"log-1": 1.0, "log-2": 0.2}
+"""The chance that a close follows an append."""
+SYNCS = 0.4
+PADDING_MAX_BYTES = 400
+"""A file outgrows the inline limit after about 80 records."""
+
+
+@dataclass
+class _Handle:
+    """An open file. ``is_synced``: fsync has followed the last of the ``appends``."""
+
+    descriptor: int
+    appends: list[Append] = field(default_factory=list)
+    is_synced: bool = False
+
+
+class Appends(SharingWorkload):
+    """The files are checked at the end of the round, on every mount."""
+
+    STEPS_PER_S = 6
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._numbers = count(1)
+        self._appends: dict[str, list[Append]] = {name: [] for name in FILES}
+        self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
+
+    def prepare(self) -> None:
+        """Create the files with one record: offline appends to an empty file do not merge."""
+        for name in FILES:
+            number, change = next(self._numbers), self.begin_change(self.workers[0])
+            data = record(number, 0)
+            step = self.create(name, data)
+            commit([change], synced=True)
+            self._appends[name].append(Append(number, len(data), step, change, step))
+        self.probe_connections()
+
+    def act(self, worker: Worker) -> None:
+        """Append one record."""
+        dice, handles, mode = worker.dice, self._handles[worker], worker.mount.mode
+        name, number = dice.choice([*FILES]), next(self._numbers)
+        if name not in handles:
+            handles[name] = _Handle(self.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
+        handle, data = handles[name], record(number, dice.randrange(PADDING_MAX_BYTES))
+        change = self.begin_change(worker)
+        with worker.operation(f"append record {number} to {name}") as step:
+            append = Append(number, len(data), step, change)
+            self._appends[name].append(append)
+            handle.appends.append(append)
+            while data:
+                data = data[os.write(handle.descriptor, data) :]
+        if mode == "uncached":
+            commit([change], synced=False)
+        handle.is_synced = dice.random() < SYNCS
+        if handle.is_synced:
+            with worker.operation(f"fsync {name}"):
+                os.fsync(handle.descriptor)
+            if mode not in WHOLE_FILE_MODES:
+                commit([append.change for append in handle.appends], synced=True)
+        if dice.random() < FILES[name]:
+            self._close(worker, name)
+
+    def _close(self, worker: Worker, name: str) -> None:
+        handle = self._handles[worker].pop(name)
+        closed = self.close(worker, name, handle.descriptor)
+        for append in handle.appends:
+            append.closed = closed
+        changes = [append.change for append in handle.appends]
+        if worker.mount.mode in WHOLE_FILE_MODES:
+            self.sync_directory(worker)
+            commit(changes, synced=handle.is_synced)
+        elif worker.mount.mode == "nfs":
+            commit(changes, synced=False)
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        """Forget the worker's open files."""
+        super().interrupted(worker, error)
+        self._handles[worker].clear()
+
+    def finish(self, worker: Worker) -> None:
+        """Close the worker's files."""
+        for name in [*self._handles[worker]]:
+            self._close(worker, name)
+
+    def check(self) -> list[Check]:
+        """Check the files and their conflict copies."""
+        self.probe_connections()
+        records = 0
+        for name, appends in self._appends.items():
+            checker = AppendChecker(appends, self.setting.plan.guarantees, self.exposure())
+            found = []
+            for worker in self.workers:
+                copies = [_read(worker, copy) for copy in self.conflict_copies(worker, name)]
+                found.append(checker.check(_read(worker, name), copies))
+            records += min(found)
+        return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
+
+
+def _read(worker: Worker, name: str) -> Contents:
+    with worker.operation(f"read {name}") as step:
+        data = (worker.directory / name).read_bytes()
+        step.result = f"{len(data):,} bytes"
+    return Contents(name, data, step)

@@ -1,0 +1,117 @@
+"""What the workloads have in common in which all mounts change the same files."""
+
+import os
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+
+from ..checkers.exposure import Change, Exposure
+from ..connection import Connection
+from ..model import Setting, Step
+from ..time_source import now_s
+from ..worker import InterruptedByFaultError, Worker
+from .base import Workload
+
+INLINE_MAX_BYTES = 16 * 1024
+"""Larger files are stored on chunkservers (docs/reference/guarantees.md)."""
+
+
+class SharingWorkload(Workload):
+    """Tracks the descriptors, the uncommitted changes and the connection of each worker. An
+    interrupted worker closes all its descriptors."""
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self.connections = {worker.mount.name: Connection(worker) for worker in workers}
+        self._descriptors: dict[Worker, set[int]] = {worker: set() for worker in workers}
+        self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
+
+    def act(self, worker: Worker) -> None:
+        """Make the calls of one step."""
+        raise NotImplementedError
+
+    def step(self, worker: Worker) -> None:
+        """Act, and find out whether the mount is still connected."""
+        self.act(worker)
+        self.connections[worker.mount.name].probe_if_due()
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        """Close the worker's descriptors. The error may concern any uncommitted change."""
+        for change in self._changes[worker]:
+            change.failed = change.committed_s == inf
+        self._changes[worker].clear()
+        while self._descriptors[worker]:
+            with suppress(OSError):
+                os.close(self._descriptors[worker].pop())
+
+    def probe_connections(self) -> None:
+        """Query all mounts, after the workers have finished."""
+        for connection in self.connections.values():
+            connection.probe()
+
+    def exposure(self) -> Exposure:
+        """The faults and the connected periods so far."""
+        return Exposure(
+            self.workers[0].log.faults(),
+            lambda mount, began_s, ended_s: self.connections[mount].was_connected(began_s, ended_s),
+        )
+
+    def begin_change(self, worker: Worker, began_s: float | None = None) -> Change:
+        """Return the record of a change that the worker is about to make."""
+        change = Change(worker.mount, now_s() if began_s is None else began_s)
+        self._changes[worker].append(change)
+        return change
+
+    def open(self, worker: Worker, name: str, flags: int) -> tuple[int, Step]:
+        """Open a file in the workload's directory, and return the descriptor."""
+        with worker.operation(f"open {name}") as step:
+            descriptor = os.open(worker.directory / name, flags, 0o644)
+            self._descriptors[worker].add(descriptor)
+        return descriptor, step
+
+    def close(self, worker: Worker, name: str, descriptor: int) -> Step:
+        """Close a descriptor from ``open``."""
+        with worker.operation(f"close {name}") as step:
+            self._descriptors[worker].remove(descriptor)
+            os.close(descriptor)
+        return step
+
+    def create(self, name: str, data: bytes) -> Step:
+        """Create a file durably, through the first worker."""
+        with self.workers[0].operation(f"create {name}") as step:
+            with (self.workers[0].directory / name).open("xb", buffering=0) as file:
+                file.write(data)
+                os.fsync(file.fileno())
+            _sync(self.workers[0].directory)
+        return step
+
+    def sync_directory(self, worker: Worker) -> None:
+        """Commit the mount's changes of names, and in ``afs`` and ``coda`` the files that it has
+        closed."""
+        with worker.operation("fsync the directory"):
+            _sync(worker.directory)
+
+    def conflict_copies(self, worker: Worker, name: str) -> list[str]:
+        """The names of a file's conflict copies (docs/reference/offline.md)."""
+        path = Path(name)
+        with worker.operation("list the directory"):
+            names = [entry.name for entry in worker.directory.iterdir()]
+        prefix = f"{path.stem} (conflict"
+        return sorted(one for one in names if one.startswith(prefix) and one.endswith(path.suffix))
+
+
+def _sync(directory: Path) -> None:
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def commit(changes: list[Change], *, synced: bool) -> None:
+    """Record that the changes are committed by now, and perhaps synced."""
+    moment_s = now_s()
+    for change in changes:
+        change.committed_s = min(change.committed_s, moment_s)
+        if synced:
+            change.synced_s = min(change.synced_s, moment_s)

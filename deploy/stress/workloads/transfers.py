@@ -1,0 +1,247 @@
+"""All mounts transfer amounts between the accounts of one SQLite database.
+
+The database has a rollback journal. WAL mode needs shared memory, and so works on no network file
+system (docs/reference/offline.md).
+
+A lost lock fences the database file, but not its journal, which is not locked. A writer that
+resumes after its session has expired can therefore damage the journal of the next writer, and
+through it the database. Only after such a transaction is damage excused, and the workers move to a
+spare database.
+"""
+
+import errno
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import count
+from math import inf
+from pathlib import Path
+
+from ..checkers.exposure import WHOLE_FILE_MODES, Change
+from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..worker import Worker
+from .sharing import SharingWorkload, commit
+
+NAME = "sqlite"
+BALANCED = "every transaction sees the same total"
+INTACT = "the database passes integrity_check"
+DURABLE = "every committed transaction is in the database"
+DATABASES = 4
+ACCOUNTS, OPENING_BALANCE = 8, 1000
+AMOUNT_MAX = 100
+WRITES = 0.6
+BUSY_TIMEOUT_S = 1.0
+SCHEMA = f"""
+    create table accounts (id integer primary key, balance integer, padding blob);
+    create table transfers (id integer primary key, source, target, amount);
+    with recursive ids(id) as (select 0 union all select id + 1 from ids limit {ACCOUNTS})
+    insert into accounts select id, {OPENING_BALANCE}, zeroblob(1500) from ids;
+"""
+"""The padding spreads the accounts over several pages, and the file beyond the inline limit."""
+DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
+@dataclass
+class _Transfer:
+    """``change`` begins when the transaction has the lock, and is committed with it."""
+
+    number: int
+    step: Step
+    change: Change
+
+
+@dataclass
+class _Database:
+    """``is_retired``: a writer that had lost its lock may have damaged the database."""
+
+    name: str
+    transfers: list[_Transfer] = field(default_factory=list)
+    is_retired: bool = False
+
+
+class Transfers(SharingWorkload):
+    """Each transaction has its own connection."""
+
+    STEPS_PER_S = 2
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        spares = DATABASES if setting.plan.faults else 1
+        self._databases = [_Database(f"bank-{number + 1}.db") for number in range(spares)]
+        self._numbers = count(1)
+        self._audits: list[Step] = []
+        self._journal = _journal_mode(setting)
+
+    def prepare(self) -> None:
+        """Build the database on the local disk, and copy it."""
+        template = Path(self.setting.scratch, f"{self.setting.directory}-bank.db")
+        with closing(sqlite3.connect(template)) as connection:
+            connection.executescript("pragma synchronous = off;" + SCHEMA)
+        data = template.read_bytes()
+        template.unlink()
+        for database in self._databases:
+            self.create(database.name, data)
+            if self._journal != "delete":
+                self.create(f"{database.name}-journal", b"\0" * 512)
+
+    def act(self, worker: Worker) -> None:
+        """Run one transaction, unless the database stays locked."""
+        database = next((one for one in self._databases if not one.is_retired), None)
+        if database is None:
+            return
+        with self._excusing_damage(database), suppress(BlockingIOError):
+            if worker.dice.random() < WRITES:
+                self._transfer(worker, database)
+            else:
+                self._audit(worker, database.name)
+
+    def _transfer(self, worker: Worker, database: _Database) -> None:
+        number, amount = next(self._numbers), worker.dice.randint(1, AMOUNT_MAX)
+        source, target = worker.dice.sample(range(ACCOUNTS), 2)
+        what = f"transfer {number}: {amount} from account {source} to {target}"
+        with self._connected(worker, database.name, what) as (connection, step):
+            connection.execute("begin immediate")
+            change = self.begin_change(worker)
+            database.transfers.append(_Transfer(number, step, change))
+            connection.executemany(
+                "update accounts set balance = balance + ? where id = ?",
+                [(-amount, source), (amount, target)],
+            )
+            row = number, source, target, amount
+            connection.execute("insert into transfers values (?, ?, ?, ?)", row)
+            connection.execute("commit")
+            step.result = "committed"
+        commit([change], synced=True)
+
+    def _audit(self, worker: Worker, name: str) -> None:
+        with self._connected(worker, name, f"sum the accounts of {name}") as (connection, step):
+            (total,) = connection.execute("select sum(balance) from accounts").fetchone()
+            step.result = str(total)
+        if total != ACCOUNTS * OPENING_BALANCE:
+            detail = f"the accounts of {name} total {total}, not {ACCOUNTS * OPENING_BALANCE}"
+            raise ViolationError(BALANCED, detail, [*self._last_transfers(name), step])
+        self._audits.append(step)
+
+    def _last_transfers(self, name: str) -> list[Step]:
+        same = [database for database in self._databases if database.name == name]
+        return [transfer.step for database in same for transfer in database.transfers[-3:]]
+
+    @contextmanager
+    def _connected(
+        self, worker: Worker, name: str, what: str, expected: tuple[int, ...] = (errno.EAGAIN,)
+    ) -> Iterator[tuple[sqlite3.Connection, Step]]:
+        """One operation on a new connection. Raises BlockingIOError if the database stays
+        locked."""
+        uri = f"{(worker.directory / name).absolute().as_uri()}?mode=rw"
+        try:
+            with worker.operation(what, expected) as step, _as_os_errors(worker, step):
+                opened = sqlite3.connect(uri, BUSY_TIMEOUT_S, isolation_level=None, uri=True)
+                with closing(opened) as connection:
+                    connection.execute(f"pragma journal_mode = {self._journal}")
+                    # Only EXTRA syncs the deletion of the journal, which is the commit.
+                    connection.execute("pragma synchronous = extra")
+                    yield connection, step
+        except sqlite3.DatabaseError as error:
+            step.result = str(error)
+            steps = [*self._last_transfers(name), step]
+            raise ViolationError(INTACT, f"{name}: {error}", steps) from None
+
+    @contextmanager
+    def _excusing_damage(self, database: _Database) -> Iterator[None]:
+        try:
+            yield
+        except ViolationError as error:
+            if error.guarantee not in (BALANCED, INTACT, DURABLE) or not self._lost_lock(database):
+                raise
+            database.is_retired = True
+
+    def _lost_lock(self, database: _Database) -> bool:
+        """Whether a transaction can have continued to use the journal without its lock."""
+        exposure = self.exposure()
+        for transfer in [*database.transfers]:
+            mount, began_s = transfer.change.mount, transfer.change.began_s
+            ended_s = transfer.step.ended_s or inf
+            if transfer.change.committed_s == inf and exposure.isolations(mount, began_s, ended_s):
+                return True
+            was_online = exposure.was_connected(mount.name, began_s, began_s)
+            if was_online and not exposure.was_connected(mount.name, began_s, ended_s):
+                return True
+            if mount.mode == "coda" and exposure.isolations(mount, began_s, began_s) != (
+                exposure.isolations(mount, began_s, ended_s)
+            ):
+                return True
+        return False
+
+    def check(self) -> list[Check]:
+        """Check each used database on every mount, and its conflict copies."""
+        self.probe_connections()
+        exposure, intact, durable = self.exposure(), 0, 0
+        for database in self._databases:
+            if database.is_retired or (not database.transfers and intact):
+                continue
+            committed = [
+                transfer
+                for transfer in database.transfers
+                if transfer.change.committed_s < inf
+                and not exposure.may_be_offline(transfer.change)
+            ]
+            with self._excusing_damage(database):
+                for worker in self.workers:
+                    self._inspect(worker, database.name, committed)
+                for name in self.conflict_copies(self.workers[0], database.name):
+                    self._inspect(self.workers[0], name, [])
+                intact, durable = intact + len(self.workers), durable + len(committed)
+        counts = {BALANCED: len(self._audits), INTACT: intact, DURABLE: durable}
+        return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
+
+    def _inspect(self, worker: Worker, name: str, committed: list[_Transfer]) -> None:
+        with self._connected(worker, name, f"check {name}", ()) as (connection, step):
+            (step.result,) = connection.execute("pragma integrity_check(1)").fetchone()
+            balances = dict(connection.execute("select id, balance from accounts"))
+            rows = connection.execute("select * from transfers").fetchall()
+        steps = [*self._last_transfers(name), step]
+        if step.result != "ok":
+            raise ViolationError(INTACT, f"{name}: {step.result}", steps)
+        expected = dict.fromkeys(range(ACCOUNTS), OPENING_BALANCE)
+        for _, source, target, amount in rows:
+            expected[source] -= amount
+            expected[target] += amount
+        if balances != expected:
+            detail = f"the balances in {name} are not those that its transfers give"
+            raise ViolationError(BALANCED, detail, steps)
+        self._audits.append(step)
+        present = {row[0] for row in rows}
+        for transfer in committed:
+            if transfer.number not in present:
+                detail = f"transfer {transfer.number} is not in {name}"
+                raise ViolationError(DURABLE, detail, [transfer.step, step])
+
+
+def _journal_mode(setting: Setting) -> str:
+    """SQLite detects an interrupted transaction by the name and size of the journal, which ``nfs``
+    caches. Only a persistent journal is always opened and read."""
+    modes = {setting.plan.mode, setting.plan.guarantees}
+    if "nfs" in modes:
+        return "persist"
+    choices = ["delete"] if modes & set(WHOLE_FILE_MODES) else ["delete", "truncate", "persist"]
+    return choices[(setting.plan.seed + setting.number) % len(choices)]
+
+
+@contextmanager
+def _as_os_errors(worker: Worker, step: Step) -> Iterator[None]:
+    """Translate the errors of SQLite, which hide the errno. Damage remains a DatabaseError, unless
+    a fault can cause EIO: SQLite reports EIO from a read as damage (``unixRead`` in os_unix.c)."""
+    try:
+        yield
+    except sqlite3.DatabaseError as error:
+        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+        if code in DAMAGED and not worker.excuses(errno.EIO):
+            raise
+        if code == sqlite3.SQLITE_BUSY:
+            raise BlockingIOError(errno.EAGAIN, str(error)) from None
+        step.what += f" ({error})"
+        causes = (errno.ENOSPC, errno.EIO, errno.ENONET)
+        if code == sqlite3.SQLITE_FULL:
+            raise OSError(errno.ENOSPC, str(error)) from None
+        raise OSError(next(filter(worker.excuses, causes), errno.EIO), str(error)) from None
