@@ -20,7 +20,6 @@ from pathlib import Path
 
 import conformance
 import database
-import descriptors
 import group
 import lock_oracle
 import locking
@@ -254,7 +253,6 @@ def main() -> int:
     elsewhere = {
         conformance.pjdfstest,
         database.database,
-        descriptors.descriptors,
         lock_oracle.locks,
         group.failover,
         partition.cut_off,

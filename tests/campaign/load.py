@@ -1,17 +1,16 @@
-"""Applications at work on a mount: unpacking, fio with verify, and a loop over names."""
+"""Applications at work on a mount: unpacking, fio with verify, and the workload `namespace`."""
 
 import contextlib
 import shutil
 import subprocess
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from stage import CampaignError, Stage, compare, local_copy, run, say, top_of
+from stage import TIDEFS, CampaignError, Stage, compare, local_copy, run, say, top_of
 
 PROGRAMS = frozenset({"tar", "fio", "names"})
-NAMES_S = 5
+NAMES_DURATION = "20s"
 
 
 class Load:
@@ -108,8 +107,10 @@ class Load:
     def _names(self, number: int) -> None:
         directory = self.point / f"names-{number}"
         directory.mkdir()
-        loop = Path(__file__).with_name("names.py")
-        self._run("names", directory.parent, sys.executable, loop, directory, str(NAMES_S))
+        self._run(
+            *("names", directory.parent, *TIDEFS, "stress", "--path", directory),
+            *("--workload", "namespace", "--duration", NAMES_DURATION),
+        )
         directory.rmdir()
 
 

@@ -28,7 +28,7 @@ def contradiction(
     at = first_foreign_byte(parts, found)
     if at is None:
         return ""
-    shown = slice(at, at + SHOWN_BYTES)
+    shown = slice(at, min(at + SHOWN_BYTES, len(found)))
     expected = parts[-1].ljust(len(found), b"\0")[shown].hex()
     older = " or an unsynced earlier value" if len(parts) > 1 else ""
     return f"{found[shown].hex()} at offset {base + offset + at} instead of {expected}{older}"

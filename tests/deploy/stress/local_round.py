@@ -1,0 +1,68 @@
+"""A workload on a local directory, stepped by the test, with faults that the test records."""
+
+import threading
+from contextlib import contextmanager
+
+from tidefs.deploy.stress.fault_log import FaultLog
+from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting
+from tidefs.deploy.stress.time_source import now_s
+from tidefs.deploy.stress.worker import InterruptedByFaultError, Meter, Worker
+from tidefs.deploy.stress.workloads.catalogue import load
+
+
+class LocalRound:
+    """The mounts are named ``m1``, ``m2`` and so on. ``top``: the workload's directory."""
+
+    def __init__(self, name, directory, guarantees="strict", mounts=2, seed=1):
+        plan = Plan("", [], "", guarantees, mounts, [name], [], [], 1, seed)
+        points = [Mount(f"m{at + 1}", str(directory), "") for at in range(mounts)]
+        scratch, log = str(directory), str(directory / "faults")
+        setting = Setting(plan, 1, points, None, "round", "", scratch, log)
+        self.log = FaultLog(log)
+        self.workers = [
+            Worker(name, mount, setting, self.log, Meter(), threading.Event()) for mount in points
+        ]
+        for worker in self.workers:
+            worker.pause = lambda seconds: None
+        self.top = self.workers[0].directory
+        self.top.mkdir(parents=True)
+        self.workload = load(name)(setting, self.workers)
+        self.workload.prepare()
+
+    def run(self, steps):
+        for _ in range(steps):
+            for worker in self.workers:
+                self._attempt(worker, self.workload.step)
+
+    def check(self):
+        """Finish the round; return the count of each guarantee."""
+        self.finish()
+        for worker in self.workers:
+            worker.wait_until_mounted()
+        return {check.guarantee: check.count for check in self.workload.check()}
+
+    def finish(self):
+        for worker in self.workers:
+            self._attempt(worker, self.workload.finish)
+
+    def fault(self, **effects):
+        """Record a fault that has been repaired."""
+        with self.log.recorded(Fault("test", "a fault", now_s(), **effects)):
+            pass
+
+    def _attempt(self, worker, action):
+        try:
+            action(worker)
+        except InterruptedByFaultError as error:
+            self.workload.interrupted(worker, error)
+            worker.wait_until_mounted()
+
+
+@contextmanager
+def local_round(*arguments, **named):
+    round_ = LocalRound(*arguments, **named)
+    try:
+        yield round_
+    finally:
+        round_.finish()
+        round_.log.close()

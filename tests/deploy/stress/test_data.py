@@ -1,0 +1,105 @@
+"""The workload ``data`` accepts a local disk, and rejects what no fault explains."""
+
+import errno
+import os
+
+import pytest
+from tidefs.deploy.stress.model import ViolationError
+from tidefs.deploy.stress.workloads import data_access, file_calls
+from tidefs.deploy.stress.workloads.data_access import READS, Access
+from tidefs.deploy.stress.workloads.data_model import FileModel
+from tidefs.deploy.stress.workloads.versions import contradiction
+from tidefs.tests.deploy.stress.local_round import local_round
+
+
+@pytest.mark.parametrize(
+    ("versions", "found", "wrong"),
+    [
+        ([b"abcd"], b"abcd", ""),
+        ([b"abcd"], b"abc", "3 bytes instead of 4"),
+        ([b"abcd"], b"ab\0d", "0064 at offset 2 instead of 6364"),
+        ([b"ab", b"ABCD"], b"aB\0", ""),
+        ([b"ab", b"ABCD"], b"a", "1 bytes instead of 2 to 4"),
+        ([b"ab", b"ABCD"], b"a\0", "00 at offset 1 instead of 42 or an unsynced earlier value"),
+    ],
+)
+def test_each_byte_and_the_size_come_from_some_version(versions, found, wrong):
+    assert contradiction(versions, found, 0, 10) == wrong
+
+
+@pytest.mark.parametrize("guarantees", ["strict", "nfs", "afs"])
+def test_a_local_disk_passes(tmp_path, guarantees):
+    with local_round("data", tmp_path, guarantees) as round_:
+        round_.run(200)
+        round_.fault(restarts=("m1",))
+        round_.run(100)
+        assert round_.check()[READS] > 100
+
+
+@pytest.mark.parametrize(
+    ("module", "call"), [(file_calls, "write_mapped"), (data_access, "fallocate"), (os, "truncate")]
+)
+def test_a_call_without_effect_is_detected(tmp_path, monkeypatch, module, call):
+    with local_round("data", tmp_path) as round_:
+        monkeypatch.setattr(module, call, lambda *arguments: None)
+        with pytest.raises(ViolationError, match=r"instead of|not") as caught:
+            round_.run(2000)
+    assert caught.value.guarantee == READS
+
+
+def test_an_unsupported_call_is_skipped(tmp_path, monkeypatch):
+    def unsupported(*arguments):
+        raise OSError(errno.EOPNOTSUPP, "")
+
+    monkeypatch.setattr(data_access, "fallocate", unsupported)
+    with local_round("data", tmp_path) as round_:
+        round_.run(200)
+        round_.check()
+
+
+@pytest.mark.parametrize(
+    ("fault", "syncs", "is_excused"),
+    [
+        ({"restarts": ("m1",)}, False, True),
+        ({"isolates": ("m1",)}, False, True),
+        ({"loses_power": True}, False, True),
+        ({"restarts": ("m3",)}, False, False),
+        ({}, False, False),
+        ({"restarts": ("m1",), "loses_power": True}, True, False),
+    ],
+)
+def test_a_fault_excuses_only_unsynced_writes_of_its_mount(tmp_path, fault, syncs, is_excused):
+    with local_round("data", tmp_path) as round_:
+        file, setting = FileModel("file-1", "m1"), round_.workload.setting
+        writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        writer.append()
+        if syncs:
+            writer.sync()
+        writer.close()
+        round_.fault(**fault)
+        os.truncate(round_.top / file.name, 0)
+        try:
+            reader.verify()
+        except ViolationError:
+            assert not is_excused
+        else:
+            assert is_excused
+        reader.close()
+
+
+def test_data_that_was_synced_locally_may_be_invisible_but_not_lost():
+    file = FileModel("file", "m1")
+    file.change("m1", b"synced")
+    file.note_sync("m1", is_local=True)
+    file.change("m1", b"unsynced")
+    file.in_doubt = True
+    assert file.allowed(sees_synced=False) == [b"", b"synced", b"unsynced"]
+    assert file.allowed(sees_synced=True) == [b"synced", b"unsynced"]
+
+
+def test_a_page_that_cannot_be_loaded_gives_an_error_instead_of_sigbus(tmp_path):
+    with file_calls.opened(tmp_path / "empty", os.O_CREAT | os.O_RDWR) as descriptor:
+        with pytest.raises(OSError, match="Input/output"):
+            file_calls.read_mapped(descriptor, 100, 0, str(tmp_path))
+        with pytest.raises(OSError, match="Input/output"):
+            file_calls.write_mapped(descriptor, b"data", 0, str(tmp_path))
