@@ -33,7 +33,9 @@ WORKLOADS = {
     "appends": Entry("all mounts append to the same files", "appends:Appends"),
     "counters": Entry("all mounts increment counters under locks", "counters:Counters"),
     "sqlite": Entry("transfers between accounts in one SQLite database", "transfers:Transfers"),
-    MIXED: Entry("users, volumes, quotas, snapshots, the trash and offline periods", "mixed:Mixed"),
+    MIXED: Entry(
+        "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
+    ),
     "fio": Entry("fio with verification, if installed", "programs:Fio", "fio"),
     "stress-ng": Entry(
         "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"

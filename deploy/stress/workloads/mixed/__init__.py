@@ -1,0 +1,1 @@
+"""The workload ``mixed``: the features of the file system at once, in the same directories."""

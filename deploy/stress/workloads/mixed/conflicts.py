@@ -1,0 +1,63 @@
+"""Checks that every listed conflict has a cause."""
+
+import re
+from pathlib import Path
+from typing import NamedTuple
+
+from .....client.coda.disconnected.conflicts import Kind
+from .....fs.messages.mount import ConflictEntry
+from ...checkers.offline_edits import HAS_CAUSE, Document
+from ...model import Setting, Step, ViolationError
+from ..catalogue import MIXED
+from . import control
+from .actor import Actor
+from .documents import document_in
+from .layout import LIMITED
+
+
+class Listed(NamedTuple):
+    """A conflict in the workload's directory. ``path`` is relative to that directory."""
+
+    actor: Actor
+    path: str
+    entry: ConflictEntry
+    step: Step
+
+    @property
+    def kept(self) -> list[bytes]:
+        """The refused data in the mount's cache directory, if there is any."""
+        file = Path(self.entry.file)
+        return [file.read_bytes()] if self.entry.file and file.is_file() else []
+
+
+def listed_by(actor: Actor, setting: Setting) -> list[Listed]:
+    """The conflicts of one mount."""
+    prefix = f"/{setting.directory}/{MIXED}/"
+    with actor.worker.operation("list the conflicts") as step:
+        entries = control.conflicts_of(actor.worker.mount)
+    return [
+        Listed(actor, entry.path.removeprefix(prefix), entry, step)
+        for entry in entries
+        if entry.path.startswith(prefix)
+    ]
+
+
+def check_cause(conflict: Listed, documents: dict[str, Document]) -> None:
+    """Raise ViolationError if neither another mount's change, a quota nor a fault explains the
+    conflict."""
+    actor, entry = conflict.actor, conflict.entry
+    faults = actor.worker.log.faults()
+    document = documents.get(document_in(conflict.path))
+    if entry.kind == Kind.REFUSED:
+        is_limited = conflict.path.startswith(f"{LIMITED}/")
+        has_cause = is_limited or any(fault.fills_disk for fault in faults)
+    else:
+        has_cause = document is not None and document.has_concurrent_edits()
+    name = document.name if document else Path(conflict.path).name.partition(".")[0]
+    own = [one for one in actor.deliveries if name in re.split(r"[ /,]", one.step.what)]
+    if has_cause or any(one.is_doubtful for one in own):
+        return
+    conflict.step.result = f"{entry.kind}: {entry.detail}"
+    detail = f"{actor.name} lists a conflict for {conflict.path}, which nothing else had changed"
+    steps = document.last_steps() if document else [one.step for one in own[-10:]]
+    raise ViolationError(HAS_CAUSE, detail, [*steps, conflict.step])

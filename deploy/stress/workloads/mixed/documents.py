@@ -1,0 +1,121 @@
+"""Files that an ordinary mount and the offline laptop both change."""
+
+import errno
+import os
+import re
+from contextlib import suppress
+from itertools import count
+
+from .....fs.limits import NFS_TTL_MAX_MS
+from ...checkers.offline_edits import Action, Document, Edit
+from ...time_source import now_s
+from .actor import Actor, Directory, any_size, content_of, label_of
+from .layout import DOCUMENTS, FILES
+
+PLACE = FILES / DOCUMENTS
+ACTIVE = 6
+"""The number of documents that are edited at a time."""
+EDITS_MAX = 10
+"""A document is then left alone, so that a fault makes only a short history undecidable."""
+ACTIONS = {Action.OVERWRITE: 10, Action.REPLACE: 5, Action.REMOVE: 2, Action.RENAME: 1}
+RACES = errno.ENOENT, errno.EEXIST, errno.ESTALE
+"""The errors of a call whose name the other mount has just changed."""
+_NAME = re.compile(r"doc-\d+")
+
+
+def document_in(path: str) -> str:
+    """The document to which a name, a temporary name or a conflict copy belongs; empty if none."""
+    found = _NAME.search(os.path.basename(path))
+    return found[0] if found else ""
+
+
+class Documents:
+    """The documents of a round. ``owners``: the ordinary mounts."""
+
+    def __init__(self, owners: list[Actor]) -> None:
+        self.all: list[Document] = []
+        self._numbers = count(1)
+        self._versions = count(1)
+        self._owners = [owners[at % len(owners)] for at in range(max(ACTIVE, len(owners)))]
+        self._active = [self._new(owner) for owner in self._owners]
+
+    def _new(self, owner: Actor) -> Document:
+        stale_s = NFS_TTL_MAX_MS / 1000 + 5 if owner.worker.mount.mode == "nfs" else 0
+        document = Document(f"doc-{next(self._numbers)}", stale_s)
+        self.all.append(document)
+        return document
+
+    def create(self) -> None:
+        """Write the first version of each document."""
+        for owner, document in zip(self._owners, self._active, strict=True):
+            self._edit(owner, document)
+
+    def cache(self, laptop: Actor) -> None:
+        """Read the documents, so that the laptop can edit them offline."""
+        for document in [*self._active]:
+            self._read(laptop, document)
+
+    def edit(self, actor: Actor) -> None:
+        """Edit one document. The laptop must be offline."""
+        slots = [at for at, owner in enumerate(self._owners) if actor.is_laptop or owner is actor]
+        slot = actor.dice.choice(slots)
+        document = self._active[slot]
+        is_spoilt = any(
+            not (edit.delivery.is_complete or edit.delivery.is_void)
+            and edit.delivery.step.ended_s is not None
+            for edit in document.edits
+        )
+        if not actor.is_laptop and (is_spoilt or len(document.edits) >= EDITS_MAX):
+            document = self._active[slot] = self._new(actor)
+        self._edit(actor, document)
+
+    def _read(self, actor: Actor, document: Document) -> bytes | None:
+        content = None
+        with (
+            suppress(FileNotFoundError),
+            actor.calls(f"read {document.name}", PLACE, None, RACES) as directory,
+        ):
+            content = directory.read(document.name)
+        actor.worker.recent[-1].result = label_of(content)
+        return content
+
+    def _edit(self, actor: Actor, document: Document) -> None:
+        read_s = now_s()
+        old = self._read(actor, document)
+        seen = None if old is None else document.writer_of(old)
+        if old is not None and seen is None:
+            if not actor.is_laptop:  # the file may be damaged: leave it for the check
+                self._active[self._active.index(document)] = self._new(actor)
+            return  # the read has overlapped a write
+        action = actor.dice.choices([*ACTIONS], [*ACTIONS.values()])[0] if old else Action.CREATE
+        number = next(self._versions)
+        content = None
+        if action not in (Action.REMOVE, Action.RENAME):
+            content = content_of(f"version {number}", any_size(actor.dice))
+        what = f"{action.value} {document.name}"
+        what += f", which holds {_version(old)}" + "," * bool(content) if old else ""
+        what += f" with {_version(content)}" if content else ""
+        delivery = actor.plan(what, len(content or b""))
+        cached_s = actor.cached_s if actor.is_laptop else None
+        document.edits.append(Edit(action, delivery, read_s, seen, content, cached_s))
+        with actor.change(delivery, PLACE, None, RACES, read_s) as directory:
+            _apply(directory, action, document.name, f"{document.name}.{number}", content or b"")
+
+
+def _version(content: bytes) -> str:
+    return content.partition(b"\n")[0].decode()
+
+
+def _apply(directory: Directory, action: Action, name: str, unique: str, content: bytes) -> None:
+    match action:
+        case Action.CREATE:
+            directory.write(name, content, 0o666)
+        case Action.OVERWRITE:
+            directory.write(name, content)
+        case Action.REPLACE:
+            directory.write(unique, content, 0o666)
+            directory.rename(unique, name)
+        case Action.REMOVE:
+            directory.unlink(name)
+        case Action.RENAME:
+            directory.rename(name, unique)
