@@ -39,7 +39,7 @@ EXITS = {Verdict.PASSED: Exit.OK, Verdict.VIOLATED: Exit.FAILURE, Verdict.UNKNOW
 
 
 def _listing(title: str, summaries: dict[str, str]) -> str:
-    return "\n".join(["\b", title, *(f"  {name:<12}{text}" for name, text in summaries.items())])
+    return "\n".join(["\b", title, *(f"  {name:<19}{text}" for name, text in summaries.items())])
 
 
 @click.command(
@@ -85,8 +85,8 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     "kinds",
     multiple=True,
     metavar="NAME",
-    help="A fault (see below), all or none. Repeat the option or use commas for several. Default:"
-    " all on a temporary cluster, otherwise none.",
+    help="A fault (see below), kill or pause for all of that kind, all, or none. Repeat the option"
+    " or use commas for several. Default: all on a temporary cluster, otherwise none.",
 )
 @click.option(
     "--run",
@@ -214,6 +214,7 @@ def _completed(
         workloads or [NONE if plan.commands else ALL],
         catalogue.WORKLOADS,
         lambda name: catalogue.obstacle(name, plan),
+        {},
     )
     chosen += [catalogue.RUN] * bool(plan.commands)
     if not chosen:
@@ -223,24 +224,31 @@ def _completed(
         kinds or [ALL if plan.is_temporary else NONE],
         faults.FAULTS,
         lambda name: faults.obstacle(name, plan),
+        faults.GROUPS,
     )
     return replace(plan, workloads=chosen, faults=injected), omitted | impossible
 
 
 def _select(
-    noun: str, words: Collection[str], known: Collection[str], obstacle: Callable[[str], str]
+    noun: str,
+    words: Collection[str],
+    known: Collection[str],
+    obstacle: Callable[[str], str],
+    groups: dict[str, list[str]],
 ) -> tuple[list[str], dict[str, str]]:
-    """Return the selected names, and why ``all`` omits the others. Failure if a name that the user
-    has given is unknown or unusable."""
+    """Return the selected names, and why ``all`` or a group omits the others. Failure if a name
+    that the user has given is unknown or unusable."""
     names = {name.strip() for word in words for name in word.split(",")}
     for name in sorted(names - {ALL, NONE}):
-        if name not in known:
-            choices = ", ".join([*known, ALL, NONE])
+        if name not in known and name not in groups:
+            choices = ", ".join([*known, *groups, ALL, NONE])
             raise Failure(Exit.USAGE, f"there is no {noun} {name!r}; choose from {choices}")
-        if reason := obstacle(name):
-            raise Failure(Exit.MISSING_PREREQUISITE, f"--{noun} {name}: {reason}")
+        obstacles = [obstacle(member) for member in groups.get(name, [name])]
+        if all(obstacles):
+            raise Failure(Exit.MISSING_PREREQUISITE, f"--{noun} {name}: {obstacles[0]}")
     if NONE in names and len(names) > 1:
         raise Failure(Exit.USAGE, f"--{noun} {NONE} excludes other values")
+    names.update(*(members for group, members in groups.items() if group in names))
     reasons = {name: obstacle(name) for name in known if names & {ALL, name}}
     selected = [name for name, reason in reasons.items() if not reason]
     return selected, {f"{noun} {name}": reason for name, reason in reasons.items() if reason}

@@ -74,6 +74,10 @@ class Cluster:
             found.append(f"tcp:{self.file.address or LOOPBACK}:{member.port}")
         return found
 
+    def listen_addresses(self, member: Member) -> list[str]:
+        """The addresses on which a member listens after its next start."""
+        return self.addresses(member)
+
     def metaserver_addresses(self) -> list[str]:
         """Return the addresses of all known metaservers, local ones first."""
         members = self.file.of(METASERVER)
@@ -130,7 +134,7 @@ class Cluster:
     def identify_commands(self) -> None:
         """Update the identity beside the sockets, if the cluster has an authority."""
         if self.file.secured:
-            self._make_socket_directory()
+            self.make_socket_directory()
             with os_failures(self.directory):
                 access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
 
@@ -197,7 +201,7 @@ class Cluster:
 
     def launch(self, missing: list[Member]) -> list[Spawned]:
         """Start the processes of members that do not run, without waiting for them."""
-        self._make_socket_directory()
+        self.make_socket_directory()
         if self.file.secured:
             access.identify_owner(self.directory, self.file.cluster, self.socket_directory())
         starting: list[Spawned] = []
@@ -326,7 +330,7 @@ class Cluster:
         """The identity directory with which users of the sockets connect to remote servers."""
         return self.socket_directory() / IDENTITY
 
-    def _make_socket_directory(self) -> None:
+    def make_socket_directory(self) -> None:
         """Create ``run``. If its path is too long for a socket, create it as a link to a shorter
         path."""
         run = self.directory / "run"
@@ -381,7 +385,7 @@ class Cluster:
             "server": member.server,
             "host": os.uname().nodename,
             "data": str(own_directory / "data"),
-            "listen": self.addresses(member),
+            "listen": self.listen_addresses(member),
             "log_level": self.file.log_level,
             "ready_file": str(own_directory / "ready"),
         }

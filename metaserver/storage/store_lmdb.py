@@ -29,6 +29,7 @@ DIRECTORY = "working"
 _NEW = "working.new"
 _DATABASE = "database"
 _MARKER = "opened"
+MARKER_PATH = f"{DIRECTORY}/{_MARKER}"
 _DOUBTED = "in-doubt"
 _FORMAT = 1
 
@@ -182,10 +183,9 @@ class LmdbStores:
         self._created = 0
 
     async def open_trusted(self) -> LmdbStore | None:
-        marker = f"{DIRECTORY}/{_MARKER}"
-        if not self._disk.exists(marker):
+        if not self._disk.exists(MARKER_PATH):
             return None
-        file = self._disk.open(marker)
+        file = self._disk.open(MARKER_PATH)
         try:
             found = await file.read(0, file.size())
         finally:

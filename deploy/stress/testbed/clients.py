@@ -1,5 +1,6 @@
 """Starts the client process of a mount, and reconnects a ``coda`` mount."""
 
+import math
 import os
 
 import trio
@@ -21,6 +22,8 @@ class Client(Process):
     def __init__(self, name: str, mode: str, source: str, layout: Layout) -> None:
         super().__init__(name, layout.clients / name)
         self.mount = Mount(name, str(layout.point(name)), mode)
+        self.disturbed_s = -math.inf
+        """When the last fault of this client ended."""
         self._source = source
         self.directory.mkdir(mode=0o700, parents=True)
         layout.point(name).mkdir()

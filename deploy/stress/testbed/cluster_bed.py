@@ -17,11 +17,13 @@ from ..agreement_process import SUBJECT
 from ..fault_log import FaultLog
 from ..model import Check, Mount, Plan, Setting, Verdict
 from ..workloads.catalogue import MIXED
+from .choices import ClientChoices, ServerChoices
 from .clients import Client
 from .health import Health
 from .janitor import Janitor
 from .process import Process
-from .servers import Servers, create_temporary
+from .schedule import Schedule
+from .servers import Servers
 from .together import together
 
 LAPTOP, LAPTOP_MODE = "laptop", "coda"
@@ -68,10 +70,23 @@ class ClusterBed:
                 "cannot create a directory in the root of the file system: run the command as a"
                 " user who may write there",
             )
+        self._schedule = self._new_schedule()
+
+    def _new_schedule(self) -> Schedule:
+        of_clients = ClientChoices(self._clients)
+        variants = of_clients.variants()
+        if self._servers is not None:
+            variants |= ServerChoices(self._servers, self._health, of_clients).variants()
+        return Schedule(
+            {kind: variants[kind] for kind in self._plan.faults},
+            is_broken=lambda: any(process.crash() for process in self._processes()),
+            must_repair=not self._plan.is_temporary,
+        )
 
     async def _start_temporary(self) -> None:
-        cluster = await trio.to_thread.run_sync(create_temporary, self._janitor.layout.cluster)
-        self._servers = Servers(cluster)
+        self._servers = await Servers.temporary(self._janitor, self._plan.faults)
+        if self._servers.network is not None:
+            await self._servers.network.start(self._processes())
         self._health = Health(Target(self.source))
         await self._servers.start(self._servers.all)
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S):
@@ -83,15 +98,19 @@ class ClusterBed:
         await self._health.ask(lambda observer: observer.wait_leader(STATUS_TIMEOUT_MS))
         self._absent_before = await self._health.absent()
         if target.cluster is not None:
-            self._servers = Servers(target.cluster)
+            self._servers = Servers(target.cluster, self._janitor)
 
     def close(self) -> None:
         """Release the descriptors, after the janitor has ended the processes."""
+        if self._servers is not None and self._servers.network is not None:
+            self._servers.network.stop()
         for process in self._processes():
             process.close()
 
     def _processes(self) -> list[Process]:
-        return [*([] if self._servers is None else self._servers.all), *self._clients]
+        if self._servers is None:
+            return [*self._clients]
+        return [*self._servers.all, *self._clients, *filter(None, [self._servers.network])]
 
     def note_files(self, setting: Setting | None) -> None:
         """See ``Testbed``."""
@@ -100,8 +119,9 @@ class ClusterBed:
 
     async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
         """See ``Testbed``."""
-        await until.wait()
-        return []
+        failures = await self._schedule.run(log, dice, until)
+        checks = [Check(SUBJECT, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
+        return checks + self._crashes()
 
     async def settle(self) -> list[Check]:
         """See ``Testbed``."""
@@ -132,7 +152,7 @@ class ClusterBed:
         metadata and replica counts."""
         checks = []
         if self._plan.is_temporary:
-            checks.append(await self._health.fsck(Options(read=True, repair=True)))
+            checks.append(await self._read_and_repair())
             checks.append(await self._health.compare_states())
         elif not self._is_checked:
             checks.append(await self._health.fsck(Options(read=False, repair=False)))
@@ -142,6 +162,16 @@ class ClusterBed:
         for process in processes if self._plan.is_temporary else self._clients:
             process.rotate_log()
         return checks
+
+    async def _read_and_repair(self) -> Check:
+        assert self._servers is not None
+        damaged = [] if self._servers.damaged is None else [self._servers.damaged.member.server]
+        check = await self._health.fsck(Options(read=True, repair=True), damaged)
+        if damaged and check.verdict is Verdict.PASSED:
+            check = await self._health.fsck(Options(read=True, repair=True))
+        if check.verdict is Verdict.PASSED:
+            self._servers.damaged = None
+        return check
 
     def _crashes(self) -> list[Check]:
         details = [process.traceback() or process.crash() for process in self._processes()]

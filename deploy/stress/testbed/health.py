@@ -1,11 +1,12 @@
 """Asks the servers under test for their leader, their health and the state of their data."""
 
 from collections.abc import Awaitable, Callable, Collection
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import trio
 
 from ....fs.errors import TideError
+from ....fs.messages.check import CheckCopies
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
 from ...admin.group_view import GroupObserver
@@ -17,13 +18,23 @@ from ...fsck.report import BYTES, COPIES, Finding, Report
 from ...fsck.run import Options, Run
 from ..agreement_process import SUBJECT
 from ..model import Check, Verdict
+from .faults import GROUP_MIN
 
 FSCK_IS_CLEAN = "fsck finds no errors"
 STATES_AGREE = "all metaservers have the same state"
 POLL_S = 0.2
+ELECTION_MAX_MS = 2_000
 FINDINGS_SHOWN = 3
 
 T = TypeVar("T")
+
+
+class Spare(NamedTuple):
+    """The id of the leader, and whether the cluster tolerates the failure of one more server."""
+
+    leader: int
+    metaserver: bool
+    chunkserver: bool
 
 
 class Health:
@@ -38,6 +49,42 @@ class Health:
         return await with_client(
             target.connection_settings, lambda client: work(target.observer(client))
         )
+
+    async def spare(self) -> Spare | None:
+        """None if there is no leader."""
+
+        async def work(observer: GroupObserver) -> Spare:
+            view = await observer.wait_leader(ELECTION_MAX_MS)
+            assert view.leader is not None
+            assert view.configuration is not None
+            voters = {*view.configuration.voters}
+            status = await observer.client.call(view.leader.addresses, GetStatus())
+            are_up = all(one.state == "up" for one in status.servers if one.role == CHUNKSERVER)
+            return Spare(
+                view.leader.server,
+                metaserver=len(voters) >= GROUP_MIN and voters <= view.up(),
+                chunkserver=are_up and status.replicas_wanted > 1,
+            )
+
+        try:
+            return await self.ask(work)
+        except TideError:
+            return None
+
+    async def fully_replicated(self, handles: list[int]) -> list[int]:
+        """Those of the chunks that have all their replicas, as far as the leader knows."""
+
+        async def work(observer: GroupObserver) -> list[int]:
+            leader = (await observer.wait_leader(ELECTION_MAX_MS)).leader
+            assert leader is not None
+            reply = await observer.client.call(leader.addresses, CheckCopies(0, handles))
+            faulty = {one.handle for one in reply.found}
+            return [handle for handle in handles if reply.has_all_reports and handle not in faulty]
+
+        try:
+            return await self.ask(work) if handles else []
+        except TideError:
+            return []
 
     async def absent(self) -> set[str]:
         """The names of the servers that are down, and "a leader" if there is none."""

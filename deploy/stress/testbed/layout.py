@@ -17,8 +17,8 @@ class Layout:
         """For each mount, the working directory of its client, with the log and the cache."""
         self.cache_home = scratch / "cache"
         """Replaces ``~/.cache``, in which each mount would register its cache."""
-        self.images = scratch / "images"
-        self.sockets = scratch / "sockets"
+        self.disks = scratch / "disks"
+        self.relay = self.clients / "relay"
 
     def point(self, mount: str) -> Path:
         """The mount point of a mount."""

@@ -16,6 +16,7 @@ from .marked import has_ended
 TRACEBACK = b"Traceback (most recent call last)"
 TRACEBACK_LINES = 40
 LOG_MAX_BYTES = 8 << 20
+STOP_POLL_S = 0.005
 
 
 class Process:
@@ -29,11 +30,12 @@ class Process:
         self._child: subprocess.Popen[bytes] | None = None
         self._scanned_bytes = self.log.stat().st_size if self.log.exists() else 0
         self._crash = ""
+        self._pid = 0
 
     def follow(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
         """Record the process that now runs. ``child``: given if this process has started it."""
         self.close()
-        self._child = child
+        self._pid, self._child = pid, child
         with suppress(ProcessLookupError):
             self._descriptor = linux.pidfd_open(pid)
 
@@ -55,6 +57,19 @@ class Process:
         if self._descriptor is not None:
             with suppress(ProcessLookupError):
                 linux.pidfd_send_signal(self._descriptor, number)
+
+    async def pause(self) -> None:
+        """Send SIGSTOP, and wait until all threads have stopped."""
+        self.signal(signal.SIGSTOP)
+        while self.is_running and not self._has_stopped():  # noqa: ASYNC110
+            await trio.sleep(STOP_POLL_S)
+
+    def _has_stopped(self) -> bool:
+        try:
+            threads = [one.read_text() for one in Path(f"/proc/{self._pid}/task").glob("*/stat")]
+        except OSError:
+            return False
+        return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""

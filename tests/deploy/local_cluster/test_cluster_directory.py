@@ -151,7 +151,7 @@ def test_a_long_path_gets_sockets_elsewhere(tmp_path, monkeypatch, short_directo
     monkeypatch.setattr(clusters, "runtime_directory", lambda: short_directory)
     deep = tmp_path / ("x" * 100)
     made = new(deep)
-    made._make_socket_directory()
+    made.make_socket_directory()
     addresses = made.metaserver_addresses()
     assert len(addresses[0]) < 108
     assert (deep / "run").is_symlink()
@@ -164,7 +164,7 @@ def test_another_users_socket_directory_is_refused(tmp_path, monkeypatch):
     (tmp_path / "bait").mkdir()
     (tmp_path / "trap").symlink_to(tmp_path / "bait")
     (tmp_path / "c" / "run").symlink_to(tmp_path / "trap")
-    assert "belongs to another user" in fails(Exit.FOREIGN, made._make_socket_directory)
+    assert "belongs to another user" in fails(Exit.FOREIGN, made.make_socket_directory)
 
 
 def test_a_port_in_use_is_reported(tmp_path):

@@ -1,0 +1,139 @@
+"""A disk for each server, which can fill up and lose power: an ext4 image on a loop device."""
+
+import errno
+import fcntl
+import os
+import shutil
+import struct
+import subprocess
+import uuid
+from pathlib import Path
+
+import trio
+
+from ....chunkserver.storage.recovery import BOOT
+from ....fs import linux
+from ....fs.limits import GIB
+from ....fs.ports.disk_real import RealDisk
+from ....fs.ports.randomness import RealRandomness
+from ....metaserver.storage.store_lmdb import MARKER_PATH
+from ...exits import Exit, Failure
+
+SIZE_BYTES = 4 * GIB
+"""The images are sparse. Mounts buffer no writes below WRITE_BACK_FREE_MIN_BYTES."""
+LOOP_CONTROL = "/dev/loop-control"
+PROGRAMS = ("mkfs.ext4", "mount", "umount")
+FORMAT = ("-q", "-m0", "-Jsize=16", "-i65536", "-Elazy_itable_init=1,lazy_journal_init=1,nodiscard")
+OPTIONS = "loop,nobarrier,noinit_itable,discard"
+"""mount(8) frees the loop device at the unmount. The image itself never loses power, so barriers
+would only add syncs of the machine's disk."""
+
+_READS_IOCTL = 1 << (30 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 31)
+EXT4_IOC_SHUTDOWN = _READS_IOCTL | 4 << 16 | ord("X") << 8 | 125
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
+"""include/uapi/linux/ext4.h: stop all writes, without flushing data or the journal."""
+
+
+def _program(name: str) -> str | None:
+    return shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin")
+
+
+def obstacle() -> str:
+    """Why this process cannot create disks; empty if it can."""
+    if os.geteuid() != 0:
+        return "it needs root"
+    for name in PROGRAMS:
+        if _program(name) is None:
+            return f"{name} is not installed"
+    try:
+        os.close(os.open(LOOP_CONTROL, os.O_RDWR))
+    except OSError as error:
+        return f"it needs loop devices ({LOOP_CONTROL}: {error.strerror})"
+    return ""
+
+
+async def _run(program: str, *arguments: str | Path) -> None:
+    done = await trio.run_process(
+        [_program(program) or program, *arguments],
+        capture_stdout=True,
+        stderr=subprocess.STDOUT,
+        start_new_session=True,
+        check=False,
+    )
+    if done.returncode != 0:
+        raise Failure(
+            Exit.MISSING_PREREQUISITE,
+            f"the faults disk-full and power-loss need a loop device, but {program} failed:"
+            f" {' '.join(done.stdout.decode(errors='replace').split())}; omit them with --fault",
+        )
+
+
+class Disk:
+    """The disk on the mount point ``point``. It takes over the data directory ``data``, which
+    becomes a link."""
+
+    def __init__(self, point: Path, data: Path) -> None:
+        self._point = point
+        self._image = point.with_suffix(".ext4")
+        self._ballast = point / "ballast"
+        self._data = data
+
+    async def create(self) -> None:
+        """Format and mount the disk. Failure."""
+        self._point.mkdir(mode=0o700, parents=True)
+        self._image.touch(mode=0o600)
+        os.truncate(self._image, SIZE_BYTES)
+        await _run("mkfs.ext4", *FORMAT, self._image)
+        await self._mount()
+        await trio.to_thread.run_sync(self._take_over)
+
+    async def _mount(self) -> None:
+        await _run("mount", "-text4", f"-o{OPTIONS}", self._image, self._point)
+
+    def _take_over(self) -> None:
+        self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self._data.symlink_to(shutil.move(self._data, self._point))
+        descriptor = os.open(self._point, os.O_RDONLY)
+        try:
+            linux.syncfs(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def fill(self, spare_bytes: int) -> None:
+        """Allocate all free space except ``spare_bytes``. Blocks."""
+        size_bytes = shutil.disk_usage(self._point).free - spare_bytes
+        with self._ballast.open("wb") as file:
+            try:
+                os.posix_fallocate(file.fileno(), 0, max(1, size_bytes))
+            except OSError as error:
+                if error.errno != errno.ENOSPC:
+                    raise
+
+    def free(self) -> None:
+        """Undo ``fill``. Blocks."""
+        with self._ballast.open("wb") as file:
+            os.fsync(file.fileno())  # ext4 reuses the blocks only after a commit
+
+    def cut_power(self) -> None:
+        """Make the disk refuse all further writes, including those that are in the page cache."""
+        descriptor = os.open(self._point, os.O_RDONLY)
+        try:
+            flags = struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH)
+            fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, flags)
+        finally:
+            os.close(descriptor)
+
+    async def reboot(self) -> None:
+        """Mount the disk again after ``cut_power``, once its server has exited. Failure."""
+        await _run("umount", self._point)
+        await self._mount()
+        self._age_boot_ids()
+
+    def _age_boot_ids(self) -> None:
+        """A server detects a reboot by comparing the kernel's boot id with the one that it has
+        stored. The kernel's id cannot change, so the stored one does."""
+        current = RealDisk("/").boot_id().encode()
+        earlier = str(uuid.UUID(bytes=RealRandomness().bytes(16))).encode()
+        for path in (self._data / BOOT, self._data / MARKER_PATH):
+            if current and path.exists():
+                path.write_bytes(path.read_bytes().replace(current, earlier))

@@ -1,0 +1,131 @@
+"""Routes all connections of a temporary cluster through the relay, and cuts or delays its links.
+
+The relay listens at the addresses in ``cluster.toml``, and each server on a private socket. A
+chunkserver publishes the address on which it listens. It therefore starts on a new address while
+its links are cut, and that address leads to the relay before any other process learns it.
+"""
+
+import itertools
+import subprocess
+import sys
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import trio
+
+from ....fs.messages.hello import CHUNKSERVER
+from ...exits import Exit, Failure
+from ...local_cluster.cluster import Cluster
+from ...local_cluster.cluster_file import Member
+from .process import Process
+from .relay_process import Delays, Routes
+
+CUT = None
+"""The delay of a link that delivers nothing."""
+
+Links = Iterable[tuple[str, str]]
+
+
+class RelayedCluster(Cluster):
+    """A cluster whose servers listen behind the relay."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(cluster.directory, cluster.file)
+        self._numbers = itertools.count(1)
+        self._published: dict[str, Path] = {}
+
+    def front(self, member: Member) -> Path:
+        """The socket of the relay for a server."""
+        return Path(self.addresses(member)[0].removeprefix("unix:"))
+
+    def back(self, member: Member) -> Path:
+        """The socket of the server itself."""
+        return self.front(member).with_suffix(".real")
+
+    def listen_addresses(self, member: Member) -> list[str]:
+        """The address for the next start of a server."""
+        if member.role != CHUNKSERVER:
+            return [f"unix:{self.back(member)}"]
+        self._published[member.name] = self.socket_directory() / f"{next(self._numbers)}.sock"
+        return [f"unix:{self._published[member.name]}"]
+
+    def divert(self, member: Member) -> None:
+        """Make the address of a chunkserver that has just started lead to the relay."""
+        published = self._published.pop(member.name)
+        published.rename(self.back(member))
+        published.symlink_to(self.front(member))
+
+
+class Network(Process):
+    """The relay of ``cluster``, which runs in ``directory``."""
+
+    def __init__(self, cluster: RelayedCluster, directory: Path) -> None:
+        super().__init__(directory.name, directory)
+        self._cluster = cluster
+        self._delays: list[Delays] = []
+        self._talking = trio.Lock()
+        self._relay: subprocess.Popen[bytes] | None = None
+
+    async def start(self, callers: Sequence[Process]) -> None:
+        """Start the relay for these servers and clients. Failure."""
+        cluster = self._cluster
+        cluster.make_socket_directory()
+        self._spawn()
+        servers = {
+            member.name: (str(cluster.front(member)), str(cluster.back(member)))
+            for member in cluster.file.members
+        }
+        await self._send(Routes(servers, {str(one.directory): one.name for one in callers}))
+
+    def _spawn(self) -> None:
+        self.directory.mkdir()
+        with self.log.open("ab") as log:
+            self._relay = subprocess.Popen(
+                [sys.executable, "-P", "-m", f"{__package__}.relay_process"],
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                cwd=self.directory,
+                start_new_session=True,
+            )
+        self.follow(self._relay.pid, self._relay)
+
+    def stop(self) -> None:
+        """End the relay."""
+        if self._relay is not None:
+            self._relay.communicate()
+
+    @asynccontextmanager
+    async def shaped(self, links: Links, delay_s: float | None) -> AsyncIterator[None]:
+        """Delay or CUT links, in both directions, for the duration of the block."""
+        delays = [(one, other, delay_s) for one, other in links]
+        self._delays.append(delays)
+        await self._send([*itertools.chain(*self._delays)])
+        yield
+        self._delays.remove(delays)
+        await self._send([*itertools.chain(*self._delays)])
+
+    @asynccontextmanager
+    async def starting(self, member: Member) -> AsyncIterator[None]:
+        """The block starts a server, and waits until the server listens."""
+        if member.role != CHUNKSERVER:
+            yield
+            return
+        async with self.shaped(((member.name, to.name) for to in self._cluster.file.members), CUT):
+            yield
+            self._cluster.divert(member)
+
+    async def _send(self, order: Routes | Delays) -> None:
+        relay = self._relay
+        assert relay is not None
+        assert relay.stdin is not None
+        assert relay.stdout is not None
+        async with self._talking:
+            if self.is_running:
+                relay.stdin.write(msgspec.json.encode(order) + b"\n")
+            await trio.lowlevel.wait_readable(relay.stdout)
+            if not relay.stdout.read(1):
+                raise Failure(Exit.FAILURE, self.traceback() or "the relay has exited")
