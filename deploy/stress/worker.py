@@ -99,7 +99,7 @@ class Worker:
                 raise
             if self.excuses(step.error):
                 raise InterruptedByFaultError(step, restarted=False) from None
-            detail = f"{what} on {step.mount} failed: {os.strerror(step.error)}"
+            detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
             raise ViolationError(NO_ERRORS, detail, self.recent) from None
         except Exception:
             self._end(step, failed=True)

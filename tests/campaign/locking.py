@@ -5,66 +5,24 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import late_write
 from registry import campaign
-from stage import CampaignError, Stage, say, stage, wait_until
+from stage import CampaignError, Stage, say, stage, tidefs
 
 WORKER = Path(__file__).with_name("worker.py")
-COUNT = 2_000
-KILLS = 3
 
 
 @campaign
 def counter(options: argparse.Namespace) -> None:
-    """Two mounts count under flock, then under fcntl, while the leader is killed three times."""
-    with stage(3, 3, metaservers=3) as cluster:
-        points = [cluster.mount("one"), cluster.mount("two")]
-        for kind in ("flock", "fcntl"):
-            _count(cluster, points, kind)
-        cluster.check_status()
-
-
-def _count(cluster: Stage, points: list[Path], kind: str) -> None:
-    paths = [point / f"counter-{kind}" for point in points]
-    paths[0].write_bytes(bytes(8))
-    workers = [_start("counter", kind, path, COUNT) for path in paths]
-    terms = []
-    try:
-        for number in range(KILLS):
-            due = 2 * COUNT * (number + 1) // (KILLS + 1)
-            wait_until(
-                _counted(paths[0], due, workers), f"{due} are counted under {kind}", timeout_s=600
-            )
-            leader = cluster.leader()
-            cluster.kill(int(str(leader["pid"])))
-            terms.append(f"{leader['name']} in term {leader['term']} at {_number(paths[1]):,}")
-            cluster.up()
-        for worker in workers:
-            _, complaint = worker.communicate(timeout=600)
-            if worker.returncode != 0:
-                raise CampaignError(f"counting under {kind}: {complaint}")
-    finally:
-        _end(workers)
-    found = [_number(path) for path in paths]
-    if found != [2 * COUNT] * 2:
-        raise CampaignError(f"{kind}: the mounts see {found}, not {2 * COUNT}")
-    say(f"{kind}: 2 x {COUNT:,} counted exactly; killed: {', '.join(terms)}")
-
-
-def _number(path: Path) -> int:
-    return int.from_bytes(path.read_bytes(), "little")
-
-
-def _counted(path: Path, due: int, workers: "list[subprocess.Popen[str]]") -> Callable[[], bool]:
-    def look() -> bool:
-        if any(worker.poll() for worker in workers):
-            raise CampaignError(f"a counter ended: {[worker.poll() for worker in workers]}")
-        return _number(path) >= due
-
-    return look
+    """All mounts count under flock and fcntl locks, while leaders are killed."""
+    mode = ["--mode", options.mode] if options.mode else []
+    say(
+        tidefs(
+            "stress", "--workload", "counters", "--fault", "kill-leader", "--duration", "3m", *mode
+        )
+    )
 
 
 def _start(*words: object) -> "subprocess.Popen[str]":
@@ -87,7 +45,7 @@ class _Holder:
     """A process that has one file open and executes commands."""
 
     def __init__(self, path: Path) -> None:
-        self.process = _start("holder", path)
+        self.process = _start(path)
 
     def tell(self, words: str) -> None:
         """Send a command without waiting for the result."""

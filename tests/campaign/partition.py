@@ -21,6 +21,9 @@ from typing import NamedTuple
 
 from registry import campaign
 from stage import TIDEFS, CampaignError, run, say, wait_until
+from tidefs.deploy.stress.checkers.counterexample import explain
+from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.stress.checkers.register import OK, UNIQUE_VALUES, Read, Write
 from tidefs.tests.namespaces import Net
 
 ROUNDS = 3
@@ -233,7 +236,7 @@ def _one_cut(cluster: World, number: int) -> None:
     for client in (writer, reader, maker):
         if client.failure:
             raise CampaignError(f"round {number}: an application saw {client.failure}")
-    _judge(number, writer.seen, reader.seen)
+    _check_register(number, writer.seen, reader.seen)
     made = {int(name.partition("-")[2]) for name in os.listdir(along) if name.startswith("made-")}
     undone = [seen.value for seen in maker.seen if seen.value not in made]
     if undone:
@@ -251,13 +254,10 @@ def _one_cut(cluster: World, number: int) -> None:
     )
 
 
-def _judge(number: int, writes: list[Seen], reads: list[Seen]) -> None:
-    """Check that no read returns a value older than a write acknowledged before it began."""
-    ends = sorted((seen.ended_s, seen.value) for seen in writes)
-    for seen in reads:
-        known = max((value for ended_s, value in ends if ended_s < seen.began_s), default=0)
-        if seen.value < known:
-            raise CampaignError(
-                f"round {number}: a read that began at {seen.began_s:.3f} gave {seen.value}, but"
-                f" {known} had been acknowledged before"
-            )
+def _check_register(number: int, writes: list[Seen], reads: list[Seen]) -> None:
+    history = [Operation("along", Write(REGISTER, 0), 0, 1e-9, OK)]
+    history += [Operation("along", Write(REGISTER, value), *times, OK) for value, *times in writes]
+    history += [Operation("alone", Read(REGISTER), *times, value) for value, *times in reads]
+    verdict = check(history, UNIQUE_VALUES)
+    if verdict is not Verdict.OK:
+        raise CampaignError(f"round {number}: {verdict.value}\n{explain(history, UNIQUE_VALUES)}")

@@ -1,78 +1,35 @@
 """Campaigns in which two mounts write to one SQLite database or one git repository."""
 
 import argparse
-import sqlite3
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from registry import campaign
-from stage import CampaignError, run, say, stage
+from stage import CampaignError, run, say, stage, tidefs
 
-WORKER = Path(__file__).with_name("worker.py")
 MODES = ("nfs", "uncached", "strict")
 """The modes to test, unless --mode selects one."""
-
-JOURNALS = ("delete", "truncate", "persist")
-"""WAL is omitted: it needs shared memory between readers and writers, so it works on no network
-file system (sqlite.org/wal.html, under "disadvantages")."""
-TURNS = 20
-AT_ONCE = 250
 
 
 @campaign
 def shared_sqlite(options: argparse.Namespace) -> None:
-    """Two mounts write one SQLite database, in turn and at once; integrity_check. Not with WAL."""
-    with stage(3, 3) as cluster:
-        for mode in [options.mode] if options.mode else MODES:
-            points = [cluster.mount(f"{mode}-{n}", "--mode", mode) for n in (1, 2)]
-            for journal in JOURNALS:
-                _share_database([point / f"{mode}-{journal}.db" for point in points], journal)
-                say(
-                    f"SQLite, {mode}, journal_mode={journal}: {TURNS} turns of 5 transactions, then"
-                    f" 2 x {AT_ONCE} at once: integrity_check ok, no row missing, sum unchanged"
-                )
-            for point in points:
-                cluster.umount(point)
-        cluster.check_status()
-    say("journal_mode=wal is not for network file systems, and was not tried")
-
-
-def _share_database(paths: list[Path], journal: str) -> None:
-    database = sqlite3.connect(paths[0])
-    (mode,) = database.execute(f"pragma journal_mode={journal}").fetchone()
-    if mode != journal:
-        raise CampaignError(f"SQLite uses journal mode {mode} instead of {journal}")
-    database.executescript(
-        "create table work (name text, number integer, primary key (name, number));"
-        "create table accounts (name text primary key, value integer);"
-        "insert into accounts values ('left', 1000), ('right', 1000);"
-    )
-    database.close()
-    for turn in range(TURNS):
-        run(sys.executable, WORKER, "sqlite", paths[turn % 2], 5, f"turn-{turn}")
-        _check_database(paths[(turn + 1) % 2], 5 * (turn + 1))
-    commands = [
-        (sys.executable, WORKER, "sqlite", path, AT_ONCE, name)
-        for path, name in zip(paths, ("one", "two"), strict=True)
-    ]
-    _at_once([lambda command=command: run(*command) for command in commands])
-    for path in paths:
-        _check_database(path, 5 * TURNS + 2 * AT_ONCE)
-
-
-def _check_database(path: Path, rows: int) -> None:
-    database = sqlite3.connect(path)
-    (answer,) = database.execute("pragma integrity_check").fetchone()
-    (count,) = database.execute("select count(*) from work").fetchone()
-    (total,) = database.execute("select sum(value) from accounts").fetchone()
-    database.close()
-    if (answer, count, total) != ("ok", rows, 2000):
-        raise CampaignError(
-            f"{path}: integrity_check reports {answer}, {count} rows instead of {rows}, sum {total}"
+    """All mounts write one SQLite database; successive rounds vary the journal mode."""
+    for mode in [options.mode] if options.mode else MODES:
+        say(
+            tidefs(
+                "stress",
+                "--workload",
+                "sqlite",
+                "--fault",
+                "none",
+                "--duration",
+                "2m",
+                "--mode",
+                mode,
+            )
         )
 
 

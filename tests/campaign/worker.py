@@ -1,46 +1,8 @@
-"""Worker processes for campaigns, one per mount.
-
-    python worker.py counter (flock|fcntl) FILE COUNT
-    python worker.py sqlite DATABASE COUNT NAME
-    python worker.py holder FILE
-
-The exit code is 0 on success; errors are printed to standard error.
-"""
+"""A process that holds a file open for a campaign: ``python worker.py FILE``."""
 
 import fcntl
 import os
-import sqlite3
 import sys
-
-COUNTER_BYTES = 8
-BUSY_TIMEOUT_S = 120.0
-
-
-def counter(kind: str, path: str, count: str) -> None:
-    """Add 1 to the number in a file, ``count`` times, each time under an exclusive lock."""
-    take = fcntl.flock if kind == "flock" else fcntl.lockf
-    descriptor = os.open(path, os.O_RDWR)
-    for _ in range(int(count)):
-        take(descriptor, fcntl.LOCK_EX)
-        number = int.from_bytes(os.pread(descriptor, COUNTER_BYTES, 0), "little")
-        os.pwrite(descriptor, (number + 1).to_bytes(COUNTER_BYTES, "little"), 0)
-        take(descriptor, fcntl.LOCK_UN)
-    os.close(descriptor)
-
-
-def sqlite(path: str, count: str, name: str) -> None:
-    """Run ``count`` transactions; each inserts a row and transfers 1 between two accounts."""
-    database = sqlite3.connect(path, timeout=BUSY_TIMEOUT_S, isolation_level=None)
-    for number in range(int(count)):
-        database.execute("begin immediate")
-        database.execute("insert into work values (?, ?)", (name, number))
-        (left,) = database.execute("select value from accounts where name = 'left'").fetchone()
-        (right,) = database.execute("select value from accounts where name = 'right'").fetchone()
-        step = 1 if name == "one" else -1
-        database.execute("update accounts set value = ? where name = 'left'", (left - step,))
-        database.execute("update accounts set value = ? where name = 'right'", (right + step,))
-        database.execute("commit")
-    database.close()
 
 
 def holder(path: str) -> None:
@@ -76,4 +38,4 @@ def _obey(descriptor: int, word: str, arguments: list[str]) -> str:
 
 
 if __name__ == "__main__":
-    {"counter": counter, "sqlite": sqlite, "holder": holder}[sys.argv[1]](*sys.argv[2:])
+    holder(sys.argv[1])

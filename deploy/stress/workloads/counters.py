@@ -72,7 +72,7 @@ class Counters(SharingWorkload):
         operation = fcntl.LOCK_UN if release else fcntl.LOCK_EX
         if name == FLOCK:
             fcntl.flock(descriptor, operation)
-        elif not self.setting.plan.paths:
+        elif self.setting.plan.mode:
             fcntl.lockf(descriptor, operation)
         else:
             # The paths may be one mount, on which the threads of a process share their fcntl
@@ -105,7 +105,7 @@ class Counters(SharingWorkload):
             for increment in check_counter(name, increments, self.exposure())
         ]
         counts = {EXCLUSIVE: len(checked), NO_LOST_UPDATE: len(checked)}
-        if not self.setting.plan.paths:
+        if self.setting.plan.mode:
             counts[TOKENS] = sum(increment.token > 0 for increment in checked)
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
 

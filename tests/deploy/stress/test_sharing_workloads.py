@@ -1,0 +1,158 @@
+"""The workloads in which all mounts share files, on a local directory that the tests damage."""
+
+import json
+import os
+import sqlite3
+from contextlib import closing
+
+import pytest
+from msgspec.structs import replace
+from tidefs.deploy.stress import connection
+from tidefs.deploy.stress.checkers import appended, locked_counter, shared_register
+from tidefs.deploy.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.stress.checkers.locked_counter import Increment, check_counter
+from tidefs.deploy.stress.model import Fault, Mount, Step, ViolationError
+from tidefs.deploy.stress.time_source import now_s
+from tidefs.deploy.stress.workloads import appends, counters, registers, transfers
+from tidefs.tests.deploy.stress.local_round import local_round
+
+
+def violated(check):
+    with pytest.raises(ViolationError) as caught:
+        check()
+    assert 1 <= len(caught.value.steps) <= 12
+    return caught.value.guarantee
+
+
+@pytest.mark.parametrize("name", ["registers", "appends", "counters", "sqlite"])
+@pytest.mark.parametrize(("guarantees", "mounts"), [("strict", 3), ("nfs", 2), ("afs", 1)])
+def test_a_local_disk_passes(tmp_path, name, guarantees, mounts):
+    with local_round(name, tmp_path, guarantees, mounts) as round_:
+        round_.run(60 if name == "registers" else 5)
+        round_.fault(restarts=("m1",))
+        round_.run(5)
+        assert all(round_.check().values())
+
+
+def test_a_local_disk_has_no_session_semantics(tmp_path):
+    with local_round("registers", tmp_path, "afs") as round_:
+        guarantee = violated(lambda: (round_.run(100), round_.check()))
+    assert guarantee in (shared_register.UNCHANGING, shared_register.SESSIONS)
+
+
+@pytest.mark.parametrize(
+    ("name", "guarantee"),
+    [("large-1", shared_register.LATEST), (registers.RENAMED, shared_register.LATEST_NAME)],
+)
+def test_a_register_that_returns_to_an_old_value_is_detected(tmp_path, name, guarantee):
+    with local_round("registers", tmp_path) as round_:
+        old = (round_.top / name).read_bytes()
+        round_.run(60)
+        (round_.top / name).write_bytes(old)
+        assert violated(round_.check) == guarantee
+
+
+@pytest.mark.parametrize(
+    ("damage", "guarantee"),
+    [
+        (lambda lines: lines[:-1], appended.COMPLETE),
+        (lambda lines: [*lines, lines[1]], appended.INTACT),
+        (lambda lines: [*lines[:-1], lines[-1][:-5]], appended.INTACT),
+        (lambda lines: [*lines[:-1], bytes(len(lines[-1]))], appended.INTACT),
+        (lambda lines: [lines[0], *reversed(lines[1:])], appended.ORDERED),
+    ],
+)
+def test_damaged_appends_are_detected(tmp_path, monkeypatch, damage, guarantee):
+    monkeypatch.setattr(appends, "SYNCS", 1)
+    with local_round("appends", tmp_path) as round_:
+        round_.run(10)
+        round_.fault(loses_power=True, isolates=("m1", "m2"))
+        path = round_.top / "log-1"
+        path.write_bytes(b"".join(damage(path.read_bytes().splitlines(keepends=True))))
+        assert violated(round_.check) == guarantee
+
+
+def test_a_fault_excuses_only_the_unsynced_appends_of_its_victim(tmp_path, monkeypatch):
+    monkeypatch.setattr(appends, "SYNCS", 0)
+    with local_round("appends", tmp_path) as round_:
+        first = (round_.top / "log-1").read_bytes()
+        round_.run(10)
+        (round_.top / "log-1").write_bytes(first)
+        round_.fault(isolates=("m1",))
+        assert violated(round_.check) == appended.COMPLETE
+        round_.fault(isolates=("m2",))
+        assert round_.check()[appended.COMPLETE]
+
+
+def test_a_lost_increment_is_detected(tmp_path):
+    with local_round("counters", tmp_path) as round_:
+        round_.run(10)
+        (round_.top / counters.FLOCK).write_bytes(b"0" * counters.DIGITS)
+        assert violated(round_.check) == locked_counter.NO_LOST_UPDATE
+
+
+def increment(mount, at, value, token, held_s=1):
+    lock, read, write = (Step(mount, "", at + 0.1 * n, at + 0.1 * n + 0.05) for n in range(3))
+    unlock = Step(mount, "", at + held_s, at + held_s + 0.05)
+    change = Change(Mount(mount, "", "strict"), at, unlock.ended_s, unlock.ended_s)
+    return Increment(change, lock, token, value, read, write, unlock)
+
+
+def test_only_a_lost_session_ends_a_lock():
+    history = [increment("a", 0, 0, 1, held_s=20), increment("b", 15, 0, 2)]
+    assert violated(lambda: check_counter("c", history, Exposure())) == locked_counter.EXCLUSIVE
+    paused = Exposure([Fault("pause", "", 0.5, 19, isolates=("a",))])
+    assert check_counter("c", history, paused) == history
+
+
+@pytest.mark.parametrize(("mount", "token"), [("b", 5), ("a", 4)])
+def test_a_token_that_does_not_increase_is_detected(mount, token):
+    history = [increment("a", 0, 0, 5), increment("a", 2, 1, 5), increment(mount, 4, 2, token)]
+    assert check_counter("c", history[:2], Exposure())
+    assert violated(lambda: check_counter("c", history, Exposure())) == locked_counter.TOKENS
+
+
+@pytest.mark.parametrize(
+    ("script", "guarantee"),
+    [
+        ("update accounts set balance = balance + 1 where id = 0", transfers.BALANCED),
+        ("update accounts set balance = 1000; delete from transfers", transfers.DURABLE),
+        ("pragma writable_schema = on; update sqlite_master set rootpage = 2", transfers.INTACT),
+    ],
+)
+def test_a_damaged_database_is_detected(tmp_path, script, guarantee):
+    with local_round("sqlite", tmp_path) as round_:
+        round_.run(4)
+        with closing(sqlite3.connect(round_.top / "bank-1.db")) as database:
+            database.executescript(script)
+        assert violated(round_.check) == guarantee
+
+
+def test_an_error_of_sqlite_needs_a_fault(tmp_path):
+    with local_round("sqlite", tmp_path) as round_:
+        (round_.top / "bank-1.db").unlink()
+        with pytest.raises(ViolationError, match="unable to open database file"):
+            round_.run(1)
+        round_.fault(isolates=("m1", "m2"))
+        round_.run(1)
+
+
+def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
+    with local_round("counters", tmp_path, mounts=1) as round_:
+        (worker,) = round_.workers
+        worker.mount = replace(worker.mount, mode="coda")
+        probe, began_s = connection.Connection(worker), now_s()
+
+        def report(state, state_ms):
+            status = {"connection": {"state": state, "state_ms": state_ms}}
+            os.setxattr(tmp_path, connection.STATS, json.dumps(status).encode())
+            probe.probe()
+
+        assert not probe.was_connected(began_s, began_s)
+        report("connected", 100_000)
+        report("disconnected", 0)
+        offline_s = now_s()
+        report("connected", 0)
+        assert probe.was_connected(began_s - 50, began_s)
+        assert not probe.was_connected(began_s - 200, began_s)
+        assert not probe.was_connected(began_s, offline_s)
