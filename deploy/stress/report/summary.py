@@ -47,13 +47,13 @@ def verdict_sentence(outcome: Outcome) -> str:
     checks = count(verdicts.total(), "check")
     if violated := verdicts[Verdict.VIOLATED]:
         ending = ", and the test was interrupted" * outcome.is_interrupted
-        return f"Violated: {violated} of {checks} found a violation{ending}."
+        return f"Violated: {count(violated, 'check')} found a violation{ending}."
     if outcome.is_interrupted:
         return "Unknown: the test was interrupted, and had found no violation until then."
     if not verdicts:
         return "Unknown: nothing was checked."
     if unknown := verdicts[Verdict.UNKNOWN]:
-        return f"Unknown: {unknown} of {checks} could not finish; no violation was found."
+        return f"Unknown: {count(unknown, 'check')} could not finish; no violation was found."
     operations = count(combined(totals(outcome).values()).count, "operation")
     faults = count(len(outcome.faults), "fault") if outcome.faults else "no faults"
     return f"Passed: {checks} found no violation in {operations} with {faults}."

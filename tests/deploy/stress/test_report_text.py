@@ -44,7 +44,7 @@ def test_a_check_that_did_not_pass_has_its_own_row_and_its_reason():
     assert f"9 workloads {guarantee} passed 900" in words(outcome)
     assert f"fio {guarantee} unknown 100" in words(outcome)
     assert f"UNKNOWN fio: {guarantee} out of time" in words(outcome)
-    assert lines(outcome)[-1] == "Unknown: 1 of 21 checks could not finish; no violation was found."
+    assert lines(outcome)[-1] == "Unknown: 1 check could not finish; no violation was found."
 
 
 def test_a_violation_shows_its_steps_and_only_the_faults_around_them():
@@ -62,7 +62,7 @@ def test_a_violation_shows_its_steps_and_only_the_faults_around_them():
         "  began (s)  ended (s)  fault      description",
         "      18.00      20.50  partition  cut off mount-2 during read register-1",
     ]
-    assert found[-1] == "Violated: 1 of 22 checks found a violation."
+    assert found[-1] == "Violated: 1 check found a violation."
 
 
 def test_faults_and_omissions_are_listed():
