@@ -191,6 +191,11 @@ class Actor:
         with self.worker.operation("reconnect"):
             control.order(self.worker.mount, Order.NONE)
 
+    def note_restart(self) -> None:
+        """Record that the laptop may have reconnected without an order."""
+        for delivery in self._underway:
+            delivery.leaves_s = min(delivery.leaves_s, delivery.step.began_s)
+
     def assess(self) -> None:
         """Decide which changes are doubtful, after the load."""
         self.note_arrival()

@@ -30,7 +30,7 @@ REINTEGRATING_MAX_S = 8
 class Mixed(Workload):
     """Users, volumes, quotas, snapshots, the trash and offline periods."""
 
-    STEPS_PER_S = 4
+    STEPS_PER_S = 5
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
@@ -96,8 +96,10 @@ class Mixed(Workload):
             self._files.open_up: 0.3,
             self._files.spy: 1,
         }
-        if self._layout.quotas:
-            actions[self._limited.change] = 4
+        if actor.is_laptop and not (actor.is_offline or actor.has_sent_all):
+            return {**actions, lambda actor: actor.poll(now_s()): 20}  # let the offline log drain
+        if self._layout.quotas:  # a refusal can take 3 s, which also delays a reintegration
+            actions[self._limited.change] = 2 if actor.is_laptop else 3
         if actor.is_offline or not actor.is_laptop:
             actions[self._documents.edit] = 12 if actor.is_offline else 5
         if not actor.is_offline and actor.has_sent_all:
@@ -136,6 +138,7 @@ class Mixed(Workload):
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         if self._actors[worker].is_laptop and error.restarted:
             self._is_order_unknown = True
+            self._laptop.note_restart()
 
     def finish(self, worker: Worker) -> None:
         if self._actors[worker].is_laptop:
