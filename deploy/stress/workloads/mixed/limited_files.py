@@ -22,6 +22,9 @@ BLOCKS_MAX = 12
 RELEASE_MAX_S = 30
 """The session of a killed client holds its unnamed files until it expires."""
 RETRY_S = 0.5
+REST_FACTOR = 2
+"""A refusal can block its mount's worker for 3 s (docs/reference/volumes.md). No mount writes for
+this multiple of that time, so that the other parts of the workload proceed."""
 
 
 class LimitedFiles:
@@ -32,6 +35,7 @@ class LimitedFiles:
         self._charges: list[Charge] = []
         self._live: dict[Actor, list[Charge]] = {actor: [] for actor in actors}
         self._numbers = count(1)
+        self._rest_until_s = 0.0
 
     def change(self, actor: Actor) -> None:
         """Write a file, or remove one. A file whose write has failed is removed first."""
@@ -40,7 +44,7 @@ class LimitedFiles:
             self._remove(actor, live[-1])
         elif len(live) > actor.dice.randrange(8):
             self._remove(actor, live[0])
-        else:
+        elif now_s() >= self._rest_until_s:
             self.write(actor, BLOCK_BYTES * actor.dice.randint(1, BLOCKS_MAX))
 
     def exceed(self, actor: Actor) -> None:
@@ -60,6 +64,7 @@ class LimitedFiles:
                 directory.write(name, content_of(name, size), 0o644, syncs=False)
         except OSError as error:
             charge.refused = error.errno == errno.EDQUOT
+            self._rest_until_s = now_s() + REST_FACTOR * (now_s() - delivery.step.began_s)
             self._remove(actor, charge)
 
     def _remove(self, actor: Actor, charge: Charge) -> None:
