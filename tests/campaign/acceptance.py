@@ -9,7 +9,6 @@
 
 import argparse
 import os
-import random
 import shutil
 import sqlite3
 import subprocess
@@ -69,12 +68,8 @@ def tools(options: argparse.Namespace) -> None:
 
 @campaign
 def stress(options: argparse.Namespace) -> None:
-    """fio with verify, and stress-ng's file system stressors, with three replicas."""
-    with stage(3, 3) as cluster:
-        point = cluster.mount()
-        _fio(point)
-        _stress(point)
-        cluster.check_status()
+    """`tidefs stress` with all workloads, including fio and stress-ng, and all faults."""
+    s.stress(options.mode, "--duration", "10m", "--seed", str(options.seed))
 
 
 def _git(tree: Path, point: Path) -> None:
@@ -115,28 +110,6 @@ def _sqlite(point: Path) -> None:
     if (answer, count) != ("ok", 5_000):
         raise CampaignError(f"SQLite: integrity_check reports {answer}, {count} rows")
     say("SQLite: 5,000 transactions, integrity_check ok")
-
-
-def _fio(point: Path) -> None:
-    run(
-        *("fio", "--name=verify", f"--directory={point}", "--rw=randrw", "--bsrange=4k-64k"),
-        *("--size=256m", "--ioengine=psync", "--verify=crc32c", "--verify_fatal=1"),
-        *("--do_verify=1", "--randseed=7", "--fallocate=none"),
-        cwd=point,
-    )
-    say("fio: random read-write with verify on 256 MiB")
-
-
-STRESSORS = ("dir", "dentry", "rename", "link", "symlink", "xattr", "hdd")
-
-
-def _stress(point: Path) -> None:
-    for name in STRESSORS:
-        run(
-            *("stress-ng", f"--{name}", "1", "--timeout", "20s", "--temp-path", point),
-            *("--verify", "--metrics-brief"),
-        )
-        say(f"stress-ng --{name}: 20 s without error")
 
 
 @campaign
@@ -189,63 +162,12 @@ def _finish(unpacking: "subprocess.Popen[bytes]") -> None:
 
 @campaign
 def everything(options: argparse.Namespace) -> None:
-    """kill -9 of all processes at once, after fsync or sync: no synced data is lost."""
-    dice = random.Random(options.seed)
-    with stage(3, 3, metaservers=options.metaservers) as cluster:
-        point = cluster.mount()
-        synced: dict[str, bytes] = {}
-        for round_number in range(options.power_cuts):
-            top = point / f"round-{round_number}"
-            top.mkdir()
-            _write_synced(top, synced, dice, round_number)
-            _write_unsynced(top, dice)
-            cluster.kill(
-                *cluster.pids("metaserver"), *cluster.pids("chunkserver"), *cluster.client_pids()
-            )
-            cluster.up()
-            point = cluster.mount()
-            for path, content in synced.items():
-                if (point / path).read_bytes() != content:
-                    raise CampaignError(f"round {round_number}: {path} differs after the kill")
-            say(f"round {round_number}: {len(synced)} synced files are identical")
-
-
-def _write_synced(top: Path, synced: dict[str, bytes], dice: random.Random, number: int) -> None:
-    by_sync = number % 2 == 0
-    for index, size in enumerate((0, 10, 5_000, 20_000, 300_000, dice.randrange(3_000_000))):
-        content = dice.randbytes(size)
-        path = top / f"file-{index}"
-        with open(path, "wb") as handle:
-            handle.write(content)
-            if not by_sync:
-                handle.flush()
-                os.fsync(handle.fileno())
-        synced[f"{top.name}/{path.name}"] = content
-    if synced and number:
-        _overwrite(top.parent, synced, dice, by_sync)
-    if by_sync:
-        run("sync")
-
-
-def _overwrite(point: Path, synced: dict[str, bytes], dice: random.Random, by_sync: bool) -> None:
-    name = dice.choice(sorted(synced))
-    content = bytearray(synced[name])
-    where = dice.randrange(len(content) + 1)
-    piece = dice.randbytes(dice.randrange(1, 70_000))
-    content[where : where + len(piece)] = piece
-    with open(point / name, "r+b") as handle:
-        handle.seek(where)
-        handle.write(piece)
-        if not by_sync:
-            handle.flush()
-            os.fsync(handle.fileno())
-    synced[name] = bytes(content)
-
-
-def _write_unsynced(top: Path, dice: random.Random) -> None:
-    for index in range(3):
-        with open(top / f"unsynced-{index}", "wb") as handle:
-            handle.write(dice.randbytes(200_000))
+    """kill -9 of all servers at once and of clients, and power loss: no synced data is lost."""
+    s.stress(
+        options.mode,
+        *("--workload", "durability", "--fault", "kill-servers,kill-client,power-loss"),
+        *("--duration", "5m", "--seed", str(options.seed)),
+    )
 
 
 def main() -> int:
@@ -265,8 +187,6 @@ def main() -> int:
     parser.add_argument("campaign", choices=[*CAMPAIGNS, "all", "list"])
     parser.add_argument("--tarball", type=Path, help="a source distribution to unpack")
     parser.add_argument("--rounds", type=int, default=1, help="kills during one unpacking")
-    parser.add_argument("--power-cuts", type=int, default=20, help="kills of all processes")
-    parser.add_argument("--metaservers", type=int, default=3, help="members, for `everything`")
     parser.add_argument("--mode", default="", help="the mode, unless the campaign sets one")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--fsx", type=Path, help="the path of the executable")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import late_write
 from registry import campaign
-from stage import CampaignError, Stage, say, stage, tidefs
+from stage import CampaignError, Stage, say, stage, stress
 
 WORKER = Path(__file__).with_name("worker.py")
 
@@ -17,12 +17,7 @@ WORKER = Path(__file__).with_name("worker.py")
 @campaign
 def counter(options: argparse.Namespace) -> None:
     """All mounts count under flock and fcntl locks, while leaders are killed."""
-    mode = ["--mode", options.mode] if options.mode else []
-    say(
-        tidefs(
-            "stress", "--workload", "counters", "--fault", "kill-leader", "--duration", "3m", *mode
-        )
-    )
+    stress(options.mode, "--workload", "counters", "--fault", "kill-leader", "--duration", "3m")
 
 
 def _start(*words: object) -> "subprocess.Popen[str]":

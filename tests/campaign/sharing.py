@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from registry import campaign
-from stage import CampaignError, run, say, stage, tidefs
+from stage import CampaignError, run, say, stage, stress
 
 MODES = ("nfs", "uncached", "strict")
 """The modes to test, unless --mode selects one."""
@@ -18,19 +18,7 @@ MODES = ("nfs", "uncached", "strict")
 def shared_sqlite(options: argparse.Namespace) -> None:
     """All mounts write one SQLite database; successive rounds vary the journal mode."""
     for mode in [options.mode] if options.mode else MODES:
-        say(
-            tidefs(
-                "stress",
-                "--workload",
-                "sqlite",
-                "--fault",
-                "none",
-                "--duration",
-                "2m",
-                "--mode",
-                mode,
-            )
-        )
+        stress(mode, "--workload", "sqlite", "--fault", "none", "--duration", "2m")
 
 
 def _at_once(works: list[Callable[[], object]]) -> None:

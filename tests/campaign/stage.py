@@ -56,6 +56,11 @@ def tidefs(*arguments: str | Path) -> str:
     return run(*TIDEFS, *arguments)
 
 
+def stress(mode: str, *arguments: str) -> None:
+    """Run `tidefs stress` on a temporary cluster, and show its output. ``mode`` may be empty."""
+    run(*TIDEFS, "stress", *arguments, *["--mode", mode] * bool(mode), quiet=False, timeout_s=3600)
+
+
 class Stage:
     """A cluster below ``directory``, and its mounts."""
 

@@ -1,5 +1,6 @@
 """A workload on a local directory, stepped by the test, with faults that the test records."""
 
+import os
 import threading
 from contextlib import contextmanager
 
@@ -13,8 +14,8 @@ from tidefs.deploy.stress.workloads.catalogue import load
 class LocalRound:
     """The mounts are named ``m1``, ``m2`` and so on. ``top``: the workload's directory."""
 
-    def __init__(self, name, directory, guarantees="strict", mounts=2, seed=1):
-        plan = Plan("", [], "", guarantees, mounts, [name], [], [], 1, seed)
+    def __init__(self, name, directory, guarantees="strict", mounts=2, seed=1, commands=()):
+        plan = Plan("", [], "", guarantees, mounts, [name], [], [*commands], 1, seed, os.getcwd())
         points = [Mount(f"m{at + 1}", str(directory), "") for at in range(mounts)]
         scratch, log = str(directory), str(directory / "faults")
         setting = Setting(plan, 1, points, None, "round", "", scratch, log)

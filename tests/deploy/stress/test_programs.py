@@ -1,0 +1,152 @@
+"""The workloads that run programs, on a local directory."""
+
+import shutil
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+from tidefs.deploy.stress.model import Fault, ViolationError
+from tidefs.deploy.stress.workloads import programs
+from tidefs.deploy.stress.workloads.programs import Fio, StressNg, anchored
+from tidefs.tests.deploy.stress.local_round import local_round
+from tidefs.tests.waiting import wait_until
+
+
+def commands(tmp_path, *lines):
+    return local_round("run", tmp_path, commands=lines)
+
+
+def is_alive(pid):
+    with suppress(FileNotFoundError, ProcessLookupError):
+        return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2][0] != "Z"
+    return False
+
+
+def test_each_run_has_an_empty_directory_no_input_and_the_variables(tmp_path):
+    line = (
+        'test -z "$(ls -A)$(cat)" && mkdir -m 500 left &&'
+        ' echo $TIDEFS_STRESS_SEED $TIDEFS_STRESS_MOUNT >> "$TIDEFS_STRESS_SHARED"/log'
+    )
+    with commands(tmp_path, line, "true") as round_:
+        assert round_.workload.needs_time()
+        round_.run(4)
+        assert not round_.workload.needs_time()
+        assert [*round_.check().values()] == [4, 4]
+    logged = [line.split() for line in (round_.top / "shared/log").read_text().splitlines()]
+    assert len({seed for seed, _ in logged}) == 4
+    assert {point for _, point in logged} == {str(tmp_path)}
+    assert not [*round_.top.glob("*/run-*")]
+
+
+def test_a_relative_program_is_found_in_the_working_directory(tmp_path, monkeypatch):
+    origin = tmp_path / "my work"
+    origin.mkdir()
+    (origin / "my-test").write_text('#!/bin/sh\ntest "$1" = word\n')
+    (origin / "my-test").chmod(0o755)
+    monkeypatch.chdir(origin)
+    with commands(tmp_path, "./my-test word") as round_:
+        round_.run(1)
+    for unchanged in ("./other", "my-test", "A=./my-test env", "/bin/true", "./my-test$X"):
+        assert anchored(unchanged, str(origin)) == unchanged
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        ("no-such-program", ["exit code 127", "mistake is in the command", "TIDEFS_STRESS_ORIGIN"]),
+        ("seq 100000; exit 3", ["exit code 3", "check the command itself", "\n99999\n100000"]),
+        ("kill -9 $$", ["killed by signal 9", "printed nothing"]),
+    ],
+)
+def test_a_failure_is_explained(tmp_path, line, words):
+    with commands(tmp_path, line) as round_, pytest.raises(ViolationError) as caught:
+        round_.run(1)
+    assert all(word in caught.value.detail for word in words), caught.value.detail
+    assert len(caught.value.detail) < 1000
+
+
+@pytest.mark.parametrize(
+    ("effects", "is_excused"),
+    [
+        ({}, False),
+        ({"isolates": ("m3",)}, False),
+        ({"isolates": ("m1", "m2")}, True),
+        ({"fills_disk": True}, True),
+    ],
+)
+def test_only_a_fault_that_can_cause_errors_excuses_a_failure(tmp_path, effects, is_excused):
+    with commands(tmp_path, "false") as round_:
+        round_.fault(**effects)
+        if is_excused:
+            round_.run(1)
+            assert [*round_.check().values()] == [0]
+        else:
+            with pytest.raises(ViolationError):
+                round_.run(1)
+
+
+def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr(programs, "AFTERMATH_S", 0)
+    with commands(tmp_path, "false") as round_:
+        round_.fault(fills_disk=True)
+        with pytest.raises(ViolationError):
+            round_.run(1)
+
+
+def test_a_run_that_outlasts_the_round_is_terminated_with_its_children(tmp_path, monkeypatch):
+    monkeypatch.setattr(programs, "FINISH_S", 0)
+    pids = tmp_path / "pids"
+    with commands(tmp_path, f"sleep 1000 & echo $! $$ > {pids}; wait") as round_:
+        worker = round_.workers[0]
+        monkeypatch.setattr(worker.stopping, "is_set", lambda: pids.exists() and pids.read_text())
+        round_.workload.step(worker)
+        (check,) = round_.workload.check()
+    assert check.count == 0
+    assert "--duration" in check.if_unchecked
+    wait_until(lambda: not any(map(is_alive, pids.read_text().split())))
+
+
+def test_programs_end_when_the_workload_is_killed(tmp_path):
+    script = (
+        "from tidefs.deploy.stress.process_group import running\n"
+        "with running(['sh', '-c', 'echo $$ > pid; exec sleep 1000'], '.', {}) as program:\n"
+        "    program.wait(1000)"
+    )
+    pid = tmp_path / "pid"
+    with subprocess.Popen([sys.executable, "-c", script], cwd=tmp_path) as caller:
+        try:
+            wait_until(lambda: pid.exists() and pid.read_text())
+        finally:
+            caller.kill()
+    wait_until(lambda: not is_alive(pid.read_text().strip()))
+
+
+@pytest.mark.full
+@pytest.mark.skipif(shutil.which("fio") is None, reason="fio is not installed")
+def test_no_fault_excuses_a_verification_failure_of_fio(tmp_path, monkeypatch):
+    job = Fio.job
+
+    def damaging(self, worker, number):
+        line = " ".join(word for word in job(self, worker, number).line if "rate" not in word)
+        damage = "dd if=/dev/zero of=data bs=4k count=128 conv=notrunc"
+        script = f"{line} && {damage} && {line} --verify_only"
+        return job(self, worker, number)._replace(line=["sh", "-c", script])
+
+    with local_round("fio", tmp_path, mounts=1) as round_:
+        round_.run(1)
+        assert round_.workload.passed(Fio.VERIFIES) == 1
+        monkeypatch.setattr(Fio, "job", damaging)
+        with round_.log.recorded(Fault("test", "a fault", 0, fills_disk=True)):
+            pass
+        with pytest.raises(ViolationError, match="verify"):
+            round_.run(1)
+
+
+@pytest.mark.full
+@pytest.mark.skipif(shutil.which("stress-ng") is None, reason="stress-ng is not installed")
+def test_stress_ng_accepts_the_options_of_every_stressor(tmp_path):
+    with local_round("stress-ng", tmp_path, mounts=1) as round_:
+        round_.run(len(StressNg.STRESSORS))
+        assert round_.check()[StressNg.SUCCEEDS] >= len(StressNg.STRESSORS) - 1  # xattr can skip
