@@ -100,16 +100,21 @@ def is_nearly_full(directory: str) -> bool:
     return space.f_bavail < FREE_MIN * space.f_blocks
 
 
+def _purges(fault: Fault) -> bool:
+    """One full disk purges the trash, although it causes no ENOSPC."""
+    return fault.fills_disk or fault.kind == "disk-full"
+
+
 def _purge_errors(actor: Actor) -> tuple[int, ...]:
     """The errors of a call on an entry that has left the trash."""
-    was_full = any(fault.fills_disk for fault in actor.worker.log.faults())
+    was_full = any(map(_purges, actor.worker.log.faults()))
     return errno.ENOENT, errno.ESTALE, *[errno.EIO] * was_full
 
 
 def _is_required(deletion: Deletion, faults: Sequence[Fault]) -> bool:
     delivery = deletion.delivery
     purged_until_s = max(
-        ((fault.ended_s or inf) + AFTERMATH_S for fault in faults if fault.fills_disk), default=-inf
+        ((fault.ended_s or inf) + AFTERMATH_S for fault in faults if _purges(fault)), default=-inf
     )
     return (
         delivery.is_complete
