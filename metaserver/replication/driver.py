@@ -55,6 +55,8 @@ class Driver:
         self.oplog = recovered.oplog
         """Read-only for callers."""
         self.space = space
+        self.may_hand_over = True
+        """False if this leader lacks space, and ``handover.py`` has found no successor."""
         self.group_clock = GroupClock(clock)
         self.former_members: dict[int, tuple[bool, float]] = {}
         """The members of replaced groups that this process has contacted: whether each has stopped,

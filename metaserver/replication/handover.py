@@ -1,7 +1,7 @@
 """Transfers the leadership from a member whose disk is nearly full to one with more space.
 
-The transfer happens before the leader must refuse any change. If no member has space, the leader
-stays.
+The transfer normally happens before the leader must refuse any change. If the disk fills at once,
+clients wait for the transfer. If no member has space, the leader stays.
 """
 
 import logging
@@ -46,14 +46,15 @@ class SpaceHandover:
         while True:
             await trio.sleep(SPACE_CHECK_MS / 1000)
             space = self._driver.space
-            if space is None or not self._driver.leads():
-                continue
-            own = space.space()
-            if own.spare_bytes < own.reserve_bytes:
+            own = space.space() if space is not None and self._driver.leads() else None
+            if own is not None and own.spare_bytes < own.reserve_bytes:
                 await self._hand_over(own)
+            else:
+                self._driver.may_hand_over = True
 
     async def _hand_over(self, own: DiskSpace) -> None:
         server = choose_successor(own, await self._spare_bytes())
+        self._driver.may_hand_over = bool(server)
         if not server:
             return
         log.warning("the disk is nearly full: handing over to %s, which has space", name_of(server))

@@ -259,7 +259,13 @@ class Mutations:
             ]
             self._coherence.grant_on_created(mutation.session, created)
         logged = for_log(self._state, request)
-        self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
+        try:
+            self._driver.propose(logged, answered, payload=payload, origin=Origin(*mutation))
+        except TideError as error:
+            is_alone = len(self._driver.core.configuration.voters) == 1
+            if error.code is Code.NO_SPACE and self._driver.may_hand_over and not is_alone:
+                raise TideError(Code.BUSY, error.detail, delay_ms=BUSY_DELAY_MS) from None
+            raise
         self._coherence.proposed(in_flight.pending)
 
     def _remember(self, mutation: Mutation, error: TideError) -> None:

@@ -113,3 +113,20 @@ async def test_status_reports_that_no_checkpoint_fits(tmp_path, nursery):
     assert any(
         "holds no second checkpoint" in note for note in (await member.ask(GetStatus())).notes
     )
+
+
+async def test_change_waits_for_the_handover_if_the_disk_fills_at_once(tmp_path, nursery):
+    group = await LiveGroup(tmp_path, nursery, 3).start()
+    client = await group.client()
+    await client.create("before")
+    leader = await group.leader()
+    leave(leader, RESERVE_BYTES // 4)
+    names = {"before"}
+
+    async def handed_over():
+        names.add(name := f"file-{len(names)}")
+        await client.create(name)
+        return await group.leader() is not leader
+
+    await eventually(handed_over)
+    assert await client.names() == names
