@@ -169,10 +169,7 @@ class Replicas:
         others = [server for server in servers if server not in equal]
         if not equal or not others:
             return version, servers
-        log.warning(
-            "the replicas of %s differ because its writer was lost: reconciling them",
-            name_of(handle),
-        )
+        log.warning("the replicas of %s differ after a crash: reconciling them", name_of(handle))
         taken = await self.set_version(SetVersion(handle, version, newer, NO_CUT), equal)
         copied = await self.copy(handle, newer, taken.accepted, others)
         return newer, sorted(taken.accepted + copied)

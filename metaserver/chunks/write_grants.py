@@ -474,6 +474,11 @@ class Grants:
         )
         return version, taken.accepted
 
+    async def equalize(self, handle: int, version_min: int) -> tuple[ChunkVersion, list[int]]:
+        """Like ``fence``, and also make the replicas identical."""
+        version, servers = await self.fence(handle, version_min)
+        return await self.replicas.reconcile(handle, version, self._next_version(handle), servers)
+
     async def _copy_elsewhere(
         self, request: SetVersion, taken: VersionOutcome, candidates: Sequence[int]
     ) -> list[int]:

@@ -140,6 +140,7 @@ class Client:
 class FakeReplica:
     version: int
     clean: bool = True
+    digest: int = 0
 
 
 class FakeChunkserver:
@@ -229,6 +230,9 @@ class FakeChunkserver:
             assert replica is None or replica.version <= request.version
             assert request.sources
             self.chunks[request.handle] = FakeReplica(request.version)
+        elif isinstance(request, chunk.DigestChunk):
+            incoming.reply(chunk.ChunkDigest(self.chunks[request.handle].digest))
+            return
         else:
             assert isinstance(request, chunk.FetchAhead | chunk.SetWriteFloor), request
         if type(request) in self.unheard:
