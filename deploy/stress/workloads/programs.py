@@ -255,11 +255,13 @@ class StressNg(Programs):
         "dir --dir-ops 32 --dir-dirs 64",
         "dentry --dentry-ops 32 --dentries 32",
         "rename --rename-ops 32",
-        "link --link-ops 1",
-        "symlink --symlink-ops 1",
+        "chmod --chmod-ops 1",
+        "utime --utime-ops 2",
+        "fallocate --fallocate-ops 1 --fallocate-bytes 1m",
         "xattr --xattr-ops 1",
         "hdd --hdd-ops 32 --hdd-bytes 1m --hdd-write-size 16k",
     )
+    """``link`` and ``symlink`` are left out: one of their operations creates thousands of names."""
 
     @classmethod
     def mounts(cls, setting: Setting) -> list[Mount]:

@@ -91,6 +91,7 @@ class Layout:
                 on_leader(self.setting, self._create_volumes)
             except (TideError, Failure) as error:
                 self.refused("user quotas" if self.quotas else "volumes and quotas", error)
+            os.listdir(top)  # mode nfs has cached that the volumes' names do not exist
             if not self.has_volume:
                 (top / FILES).mkdir(exist_ok=True)
             if self.quotas:
