@@ -382,12 +382,13 @@ class Directories:
         if self._local is not None and self._local.emulates:
             return self._local.sync()
         if not self._reintegrator.is_any:
-            return None
+            return None if self._local is None else self._local.catch_up()
         return self._reintegrator.flush() if self._local is None else self._flush_to(self._local)
 
     async def _flush_to(self, local: LocalServers) -> None:
         """Send the write-back log, then sync the offline log if the mount went offline
         meanwhile."""
         await self._reintegrator.flush()
+        local.catch_up()
         if local.emulates:
             await local.sync()

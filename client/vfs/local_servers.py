@@ -36,6 +36,11 @@ class LocalServers(Protocol):
         """Record the servers' result for a change that was applied locally first."""
         ...
 
+    def catch_up(self) -> None:
+        """Store all results of the servers so far. A mount that is killed and then starts offline
+        shows only the stored results."""
+        ...
+
     def take_over(self, changes: Sequence[Record], sent: SentBatch) -> dict[int, Attributes]:
         """Take over these changes from the write-back log. The first of them may have been
         ``sent``. Returns the attributes of the inodes after the changes."""

@@ -154,6 +154,8 @@ class Publisher:
                         await self.overtaken(file, container)
                 return
             self._metadata.absorb(reply.attributes, own=True)
+            if self._local is not None and container.kept:
+                self._local.catch_up()  # after a kill, only the new version leads to the container
             self._containers.settle(container, reply.attributes.data_version, checksum)
             self._containers.prefer(container)
 

@@ -391,8 +391,10 @@ class WholeFiles:
         if self._is_offline:
             return self._sync_locally(opened)
         syncing = self._sync_remotely(opened, data_only=data_only)
-        if syncing is None or self._local is None:
+        if self._local is None:
             return syncing
+        if syncing is None:
+            return self._local.catch_up()
         return self._sync_where_possible(opened, syncing)
 
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
@@ -411,6 +413,8 @@ class WholeFiles:
             is_offline = error.code is Code.NOT_CACHED and self._is_offline
             if not is_offline and error.code is not Code.STALE_HANDLE:
                 raise
+        assert self._local is not None
+        self._local.catch_up()
         if self._is_offline:
             await self._sync_locally(opened)
 

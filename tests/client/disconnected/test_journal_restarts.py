@@ -300,3 +300,22 @@ async def test_a_truncated_file_stays_empty_when_later_mounts_open_it(autojump_c
         await anna.come_back()
         assert await ben.get("/file") == b""
         assert anna.conflicts() == []
+
+
+@pytest.mark.parametrize("synced", ["directory", "file", "contents"])
+async def test_an_offline_start_after_a_kill_shows_what_was_synced_online(autojump_clock, synced):
+    async with laptops("anna") as (anna,):
+        await anna.put("/file", b"old")
+        await anna.user.change((b"file",), NewAttributes(mode=0o757))
+        if synced == "directory":
+            await anna.user.sync_directory(())
+        else:
+            file = await anna.user.open((b"file",))
+            if synced == "contents":
+                await file.write(0, b"newer")
+            await file.fsync()
+            await file.close()
+        anna.kill()
+        await start_alone(anna)
+        assert (await anna.user.look((b"file",))).mode == 0o757
+        assert await anna.get("/file") == (b"newer" if synced == "contents" else b"old")
