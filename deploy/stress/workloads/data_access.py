@@ -222,6 +222,7 @@ class Access:
         size = len(self.file.contents)
         if not size or self.file.writer != self._mount:
             return 0, 0
+        self.stat()  # the kernel refuses pages beyond the size that it has seen last
         offset = self._offset() % size
         return offset, min(self._length(), size - offset)
 

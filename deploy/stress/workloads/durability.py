@@ -73,6 +73,11 @@ class Record:
         raise ViolationError(GENUINE if is_foreign else SURVIVES, detail, self.steps)
 
     @property
+    def directory(self) -> str:
+        """The directory that holds the file."""
+        return self.name.partition("/")[0]
+
+    @property
     def length(self) -> int:
         """A length that exceeds every version."""
         return max(map(len, self.versions)) + 1
@@ -110,7 +115,13 @@ class Durability(Workload):
             record = desk.changeable.pop(0)
             change = dice.choice((self._overwrite, self._append, self._replace))
         source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
-        change(worker, record, source.randbytes(dice.randint(*dice.choice(SIZES))))
+        try:
+            change(worker, record, source.randbytes(dice.randint(*dice.choice(SIZES))))
+        except ViolationError as error:
+            if error.steps[-1].error == errno.ENOENT and self._has_synced_in(record.directory):
+                detail = f"a name is missing after fsync: {error.detail}"
+                raise ViolationError(SURVIVES, detail, error.steps) from None
+            raise
         if len(record.versions) < 4 and dice.random() < 0.4:
             desk.changeable.append(record)
         else:
@@ -121,6 +132,9 @@ class Durability(Workload):
         desk.directory = ""
         while desk.changeable:  # a further version could hide a loss
             self._hand_to_reader(worker, desk.changeable.pop())
+
+    def _has_synced_in(self, directory: str) -> bool:
+        return any(record.synced and record.directory == directory for record in self._records)
 
     def _new_record(self, worker: Worker) -> Record:
         desk, mount = self._desks[worker], worker.mount.name

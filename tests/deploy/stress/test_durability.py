@@ -54,3 +54,12 @@ def test_no_fault_excuses_the_loss_of_a_synced_file(tmp_path, guarantees):
         (round_.top / "m1.1/file-1").unlink()
         with pytest.raises(ViolationError, match=r"was synced, .* returned no such file"):
             round_.check()
+
+
+def test_a_writer_that_misses_a_synced_directory_reports_the_loss(tmp_path):
+    with local_round("durability", tmp_path, mounts=1) as round_:
+        round_.run(1)
+        (round_.top / "m1.1").rename(round_.top / "elsewhere")
+        with pytest.raises(ViolationError, match="a name is missing") as caught:
+            round_.run(1)
+    assert caught.value.guarantee == SURVIVES
