@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
 from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
@@ -153,11 +154,14 @@ class Publisher:
                     with suppress(TideError):  # the data has been sent
                         await self.overtaken(file, container)
                 return
-            self._metadata.absorb(reply.attributes, own=True)
-            if self._local is not None and container.kept:
-                self._local.catch_up()  # after a kill, only the new version leads to the container
-            self._containers.settle(container, reply.attributes.data_version, checksum)
-            self._containers.prefer(container)
+            self._settle(container, reply.attributes, checksum)
+
+    def _settle(self, container: Container, published: Attributes, checksum: int) -> None:
+        self._metadata.absorb(published, own=True)
+        if self._local is not None and container.kept:
+            self._local.catch_up()  # after a kill, only the new version leads to the container
+        self._containers.settle(container, published.data_version, checksum)
+        self._containers.prefer(container)
 
     async def _give_up_removed(self, container: Container, *, keeps_copy: bool) -> None:
         """Abandon a file that cannot be opened again: it was removed while the servers did not know
