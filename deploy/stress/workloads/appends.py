@@ -55,7 +55,7 @@ class Appends(SharingWorkload):
         if name not in handles:
             handles[name] = _Handle(self.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
         handle, data = handles[name], record(number, dice.randrange(PADDING_MAX_BYTES))
-        change = self.begin_change(worker)
+        change = self.begin_change(worker, handle.descriptor)
         with worker.operation(f"append record {number} to {name}") as step:
             append = Append(number, len(data), step, change)
             self._appends[name].append(append)

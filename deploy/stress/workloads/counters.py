@@ -46,7 +46,7 @@ class Counters(SharingWorkload):
         files = self._open_files[worker]
         if name not in files:
             files[name], _ = self.open(worker, name, os.O_RDWR)
-        descriptor, change = files[name], self.begin_change(worker)
+        descriptor, change = files[name], self.begin_change(worker, files[name])
         with worker.operation(f"lock {name}") as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)

@@ -169,8 +169,7 @@ class Registers(SharingWorkload):
 
     def _write(self, worker: Worker, name: str, handle: _Handle) -> None:
         value, file, mode = next(self._values), handle.file, worker.mount.mode
-        # A coda mount compares a version with the one at the open (docs/reference/offline.md).
-        change = self.begin_change(worker, file.opened.began_s if mode == "coda" else None)
+        change = self.begin_change(worker, handle.descriptor)
         handle.changes.append(change)
         with worker.operation(f"write {value} to {name}") as step:
             file.latest = WriteCall(value, step, change, file)

@@ -23,7 +23,7 @@ class SharingWorkload(Workload):
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
         self.connections = {worker.mount.name: Connection(worker) for worker in workers}
-        self._descriptors: dict[Worker, set[int]] = {worker: set() for worker in workers}
+        self._descriptors: dict[Worker, dict[int, Step]] = {worker: {} for worker in workers}
         self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
 
     def act(self, worker: Worker) -> None:
@@ -42,7 +42,7 @@ class SharingWorkload(Workload):
         self._changes[worker].clear()
         while self._descriptors[worker]:
             with suppress(OSError):
-                os.close(self._descriptors[worker].pop())
+                os.close(self._descriptors[worker].popitem()[0])
 
     def probe_connections(self) -> None:
         """Query all mounts, after the workers have finished."""
@@ -56,9 +56,16 @@ class SharingWorkload(Workload):
             lambda mount, began_s, ended_s: self.connections[mount].was_connected(began_s, ended_s),
         )
 
-    def begin_change(self, worker: Worker, began_s: float | None = None) -> Change:
-        """Return the record of a change that the worker is about to make."""
-        change = Change(worker.mount, now_s() if began_s is None else began_s)
+    def begin_change(self, worker: Worker, descriptor: int | None = None) -> Change:
+        """Return the record of a change that the worker is about to make.
+
+        In ``coda``, a change through a descriptor is exposed to every fault since the open: after a
+        conflict, the open file and its locks belong to the conflict copy
+        (docs/reference/offline.md).
+        """
+        change = Change(worker.mount, now_s())
+        if descriptor is not None and worker.mount.mode == "coda":
+            change.began_s = self._descriptors[worker][descriptor].began_s
         self._changes[worker].append(change)
         return change
 
@@ -66,13 +73,13 @@ class SharingWorkload(Workload):
         """Open a file in the workload's directory, and return the descriptor."""
         with worker.operation(f"open {name}") as step:
             descriptor = os.open(worker.directory / name, flags, 0o644)
-            self._descriptors[worker].add(descriptor)
+            self._descriptors[worker][descriptor] = step
         return descriptor, step
 
     def close(self, worker: Worker, name: str, descriptor: int) -> Step:
         """Close a descriptor from ``open``."""
         with worker.operation(f"close {name}") as step:
-            self._descriptors[worker].remove(descriptor)
+            del self._descriptors[worker][descriptor]
             os.close(descriptor)
         return step
 
