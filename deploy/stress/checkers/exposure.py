@@ -10,6 +10,7 @@ from math import inf
 from ..model import Fault, Mount
 
 WHOLE_FILE_MODES = ("afs", "coda")
+SESSION_EXPIRY_S = 13.0
 RECONNECTION_S = 2.0
 """A session can still expire after the repair of a fault, until its client has reconnected."""
 

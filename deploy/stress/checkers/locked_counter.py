@@ -19,8 +19,8 @@ TOKENS = "fencing tokens increase"
 @dataclass
 class Increment:
     """The calls under one lock; None for those that the holder did not reach. ``change`` begins
-    with the lock request. ``value``: the result of ``read``; the holder writes one more. ``token``:
-    0 if the file system has none."""
+    before the lock request. ``value``: the result of ``read``; the holder writes one more.
+    ``token``: 0 if the file system has none."""
 
     change: Change
     lock: Step
@@ -60,7 +60,7 @@ def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
     if read is None or read.ended_s is None:
         return False
     # A fault can delay the reply to a lock request beyond the end of the session.
-    return exposure.is_certain(Change(mount, increment.lock.began_s, read.ended_s))
+    return exposure.is_certain(Change(mount, increment.change.began_s, read.ended_s))
 
 
 def _check_exclusion(name: str, first: Increment, second: Increment, exposure: Exposure) -> None:

@@ -19,7 +19,7 @@ from math import inf
 from ..model import Fault, Mount, Step, ViolationError
 from .close_to_open import CloseToOpenHistory
 from .counterexample import counterexample
-from .exposure import WHOLE_FILE_MODES, Change, Exposure, overlaps
+from .exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure, overlaps
 from .linearizability import Verdict, check
 from .register import UNIQUE_VALUES
 
@@ -31,7 +31,6 @@ UNTORN = "a read returns no mixture of two writes"
 LATEST_NAME = "names and attributes are up to date"
 RECENT_NAME = "names and attributes are at most 3 to 60 s old"
 STEPS_MAX = 12
-SESSION_EXPIRY_S = 13.0
 
 
 @dataclass

@@ -18,7 +18,7 @@ from itertools import count
 from math import inf
 from pathlib import Path
 
-from ..checkers.exposure import WHOLE_FILE_MODES, Change
+from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..worker import Worker
 from .sharing import SharingWorkload, commit
@@ -87,11 +87,14 @@ class Transfers(SharingWorkload):
 
     def act(self, worker: Worker) -> None:
         """Run one transaction, unless the database stays locked."""
+        self._transact(worker, writes=worker.dice.random() < WRITES)
+
+    def _transact(self, worker: Worker, *, writes: bool) -> None:
         database = next((one for one in self._databases if not one.is_retired), None)
         if database is None:
             return
         with self._excusing_damage(database), suppress(BlockingIOError):
-            if worker.dice.random() < WRITES:
+            if writes:
                 self._transfer(worker, database)
             else:
                 self._audit(worker, database.name)
@@ -162,19 +165,18 @@ class Transfers(SharingWorkload):
         for transfer in [*database.transfers]:
             mount, began_s = transfer.change.mount, transfer.change.began_s
             ended_s = transfer.step.ended_s or inf
-            if transfer.change.committed_s == inf and exposure.isolations(mount, began_s, ended_s):
-                return True
-            was_online = exposure.was_connected(mount.name, began_s, began_s)
-            if was_online and not exposure.was_connected(mount.name, began_s, ended_s):
-                return True
-            if mount.mode == "coda" and exposure.isolations(mount, began_s, began_s) != (
-                exposure.isolations(mount, began_s, ended_s)
-            ):
+            # A coda mount completes the transaction offline, where other modes report an error.
+            if transfer.change.committed_s < inf and mount.mode != "coda":
+                continue
+            isolations = exposure.isolations(mount, began_s, ended_s)
+            if any(began_s < fault.began_s + SESSION_EXPIRY_S for fault in isolations):
                 return True
         return False
 
     def check(self) -> list[Check]:
-        """Check each used database on every mount, and its conflict copies."""
+        """Transfer once more on every mount. Check each used database, and its conflict copies."""
+        for worker in self.workers:
+            self._transact(worker, writes=True)
         self.probe_connections()
         exposure, intact, durable = self.exposure(), 0, 0
         for database in self._databases:

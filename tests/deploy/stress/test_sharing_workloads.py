@@ -105,6 +105,14 @@ def test_only_a_lost_session_ends_a_lock():
     assert check_counter("c", history, paused) == history
 
 
+def test_a_descriptor_that_was_open_offline_may_lock_a_conflict_copy():
+    history = [increment("a", 30, 0, 1, held_s=5), increment("b", 32, 0, 2)]
+    reconnected = Exposure([], lambda mount, began_s, ended_s: mount == "a" or began_s > 20)
+    assert violated(lambda: check_counter("c", history, reconnected)) == locked_counter.EXCLUSIVE
+    history[1].change.began_s = 10
+    assert check_counter("c", history, reconnected) == history[:1]
+
+
 @pytest.mark.parametrize(("mount", "token"), [("b", 5), ("a", 4)])
 def test_a_token_that_does_not_increase_is_detected(mount, token):
     history = [increment("a", 0, 0, 5), increment("a", 2, 1, 5), increment(mount, 4, 2, token)]
