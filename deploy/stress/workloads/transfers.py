@@ -18,7 +18,7 @@ from itertools import count
 from math import inf
 from pathlib import Path
 
-from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change
+from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..worker import Worker
 from .sharing import SharingWorkload, commit
@@ -39,7 +39,13 @@ SCHEMA = f"""
     insert into accounts select id, {OPENING_BALANCE}, zeroblob(1500) from ids;
 """
 """The padding spreads the accounts over several pages, and the file beyond the inline limit."""
-DAMAGED = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+IO_ERRORS = (
+    sqlite3.SQLITE_IOERR,
+    sqlite3.SQLITE_FULL,
+    sqlite3.SQLITE_CANTOPEN,
+    sqlite3.SQLITE_READONLY,
+    sqlite3.SQLITE_PERM,
+)
 
 
 @dataclass
@@ -232,18 +238,20 @@ def _journal_mode(setting: Setting) -> str:
 
 @contextmanager
 def _as_os_errors(worker: Worker, step: Step) -> Iterator[None]:
-    """Translate the errors of SQLite, which hide the errno. Damage remains a DatabaseError, unless
-    a fault can cause EIO: SQLite reports EIO from a read as damage (``unixRead`` in os_unix.c)."""
+    """Translate the I/O errors of SQLite, which hide the errno. Any other error indicates damage,
+    and remains a DatabaseError."""
     try:
         yield
     except sqlite3.DatabaseError as error:
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        if code in DAMAGED and not worker.excuses(errno.EIO):
-            raise
         if code == sqlite3.SQLITE_BUSY:
             raise BlockingIOError(errno.EAGAIN, str(error)) from None
+        # SQLite can report EIO from a read as damage (SQLITE_IOERR_CORRUPTFS).
+        is_isolated = Exposure(worker.log.faults()).isolations(worker.mount, step.began_s, inf)
+        if code not in IO_ERRORS and not (code == sqlite3.SQLITE_CORRUPT and is_isolated):
+            raise
         step.what += f" ({error})"
-        causes = (errno.ENOSPC, errno.EIO, errno.ENONET)
         if code == sqlite3.SQLITE_FULL:
             raise OSError(errno.ENOSPC, str(error)) from None
-        raise OSError(next(filter(worker.excuses, causes), errno.EIO), str(error)) from None
+        causes = filter(worker.excuses, (errno.ENOSPC, errno.EIO, errno.ENONET))
+        raise OSError(next(causes, errno.EIO), str(error)) from None
