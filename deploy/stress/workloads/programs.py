@@ -37,7 +37,7 @@ class Job(NamedTuple):
 class Programs(Workload):
     """Runs one job after another on each mount, each in a new directory."""
 
-    STEPS_PER_S = 5
+    STEPS_PER_S = 5.0
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
@@ -247,7 +247,7 @@ class Fio(Programs):
 class StressNg(Programs):
     """The file system stressors of stress-ng, one at a time, on another mount in each round."""
 
-    STEPS_PER_S = 1 / 3
+    STEPS_PER_S = 1 / 6
     SUCCEEDS = "the stressors of stress-ng find no error"
     SKIPPED = 3, 4
     """The exit codes for a lack of resources and for a missing feature (stress-ng(1))."""

@@ -14,8 +14,7 @@ from .....fs.messages.mount import FlushLog, SettleConflict
 from .....fs.messages.quotas import OwnerKind
 from .....fs.messages.snapshots import ListSnapshots, RemoveSnapshot
 from .....fs.messages.volumes import ListVolumes, RemoveVolume, Settings
-from ....admin import quotas, volumes
-from ....admin.paths import NO_SUCH_PATH, inode_at
+from ....admin import quotas, snapshots, volumes
 from ....admin.session import Session, in_session
 from ....admin.target import Target
 from ....admin.trash import sync_directory
@@ -38,6 +37,8 @@ VOLUME_BYTES, USER_BYTES = 256 << 10, 96 << 10
 TRASH_S = 86_400
 REINTEGRATE_MAX_S = 30
 AVAILABLE = "volumes, quotas and snapshots can be created"
+_LIMITED_ACCESS = Code.WRONG_ROLE, Code.STALE_HANDLE
+"""A machine that is limited to a subtree gets STALE_HANDLE for the root of the file system."""
 
 
 def private(user: int) -> str:
@@ -80,7 +81,9 @@ class Layout:
         """Omit a part that an existing cluster refuses. The temporary cluster allows all parts."""
         if self.setting.plan.is_temporary:
             raise ViolationError(AVAILABLE, f"the cluster refuses the {part}: {error}")
-        self.omit(part, f"the cluster refuses them ({error})")
+        is_limited = isinstance(error, TideError) and error.code in _LIMITED_ACCESS
+        reason = "this machine's access is limited" if is_limited else f"refused: {error}"
+        self.omit(part, reason)
 
     def create(self, worker: Worker) -> None:
         """Create everything, durably."""
@@ -143,7 +146,8 @@ def remove(setting: Setting) -> None:
             with suppress(OSError):
                 _drain(mount)
     try:
-        on_leader(setting, lambda session: _remove_from_cluster(session, setting))
+        if not on_leader(setting, lambda session: _remove_volumes(session, setting)):
+            _remove_snapshots(Path(setting.mounts[0].point, setting.directory, MIXED, FILES))
     except (TideError, Failure) as error:
         names = f"the volumes and snapshots in {setting.directory}"
         raise OSError(0, str(error), names) from None
@@ -160,18 +164,21 @@ def _drain(mount: Mount) -> None:
             Path(conflict.file).unlink(missing_ok=True)
 
 
-async def _remove_from_cluster(session: Session, setting: Setting) -> None:
-    for directory in FILES, LIMITED:
-        try:
-            inode = await inode_at(session, _in_cluster(setting, directory))
-            snapshots = (await session.call(ListSnapshots(inode))).snapshots
-        except TideError as error:
-            if error.code not in {*NO_SUCH_PATH, Code.WRONG_ROLE}:
-                raise
-            continue
-        for snapshot in snapshots:
-            await session.call(RemoveSnapshot(inode, snapshot.name))
+async def _remove_volumes(session: Session, setting: Setting) -> bool:
+    """Return whether there were any."""
     names = {volume_name(setting, directory) for directory in (FILES, LIMITED)}
-    for volume in (await session.call(ListVolumes())).volumes:
-        if volume.name in names and not volume.removed:
+    found = [one for one in (await session.call(ListVolumes())).volumes if one.name in names]
+    for volume in found:
+        if not volume.removed:
+            for snapshot in (await session.call(ListSnapshots(volume.root))).snapshots:
+                await session.call(RemoveSnapshot(volume.root, snapshot.name))
             await session.call(RemoveVolume(volume.root, True))
+    return bool(found)
+
+
+def _remove_snapshots(directory: Path) -> None:
+    """A machine with limited access can find the directory only through a mount."""
+    if directory.is_dir():
+        subject = snapshots.directory_at(directory)
+        names = [os.fsdecode(one.name) for one in snapshots.listed(subject).snapshots]
+        snapshots.remove(subject, names)
