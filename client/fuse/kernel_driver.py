@@ -23,6 +23,7 @@ The table of operations is built first, and each layer above it adds a step to s
 """
 
 import logging
+from functools import partial
 
 import trio
 
@@ -81,6 +82,9 @@ class KernelDriver:
         self._passthrough: Passthrough | None = None
         if mode.sessions:
             self._passthrough = Passthrough(self._device, self.caches.nodes)
+            self._passthrough.on_new_node = partial(
+                self.caches.invalidate_inode, attributes_only=True
+            )
             enable_passthrough(operations, file_system, self._passthrough)
         own = serve(mode, 0, operations, self.caches, self._loop.dispatcher)
         self._coherence, self._mappings = own.coherence, own.mappings

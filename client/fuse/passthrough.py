@@ -18,6 +18,7 @@ import fcntl
 import logging
 import os
 from collections import OrderedDict
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
 
@@ -60,6 +61,8 @@ class Passthrough:
 
     def __init__(self, device: Device, nodes: Nodes) -> None:
         self.enabled = False
+        self.on_new_node: Callable[[int], None] = lambda inode: None
+        """Called with an inode whose earlier nodes must drop their cached attributes."""
         self._device = device
         self._nodes = nodes
         self._uses: dict[int, _NodeUse] = {}
@@ -124,6 +127,15 @@ class Passthrough:
         current = self._nodes.of(inode)
         self._nodes.next_variant(inode, self._uses)
         self._end_if_unused(current)
+        self.on_new_node(inode)
+
+    def for_node(self, header: Header, answer: MaybeAwaitable[Known]) -> MaybeAwaitable[Known]:
+        """Keep the kernel from caching the attributes of an earlier node: a write through another
+        node of the inode would not invalidate them."""
+        node = node_of(header)
+        if not self._nodes.variants or node == self._nodes.of(node & INODE_MASK):
+            return answer
+        return then(answer, lambda known: known._replace(attributes_ttl_ms=0))
 
     def _end_if_unused(self, node: int) -> None:
         use = self._uses[node]
@@ -199,7 +211,7 @@ def enable_passthrough(
         table[opcode].call
         for opcode in (Opcode.OPEN, Opcode.CREATE, Opcode.TMPFILE, Opcode.GETATTR)
     )
-    release = table[Opcode.RELEASE].call
+    release, setattr_ = table[Opcode.RELEASE].call, table[Opcode.SETATTR].call
 
     def opened(header: Header, arguments: Arguments) -> MaybeAwaitable[Opened]:
         if arguments[0] & (os.O_ACCMODE | os.O_TRUNC):
@@ -226,9 +238,13 @@ def enable_passthrough(
 
     def stat(header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         handle = passthrough.handle_of(header)
-        return getattr_(header, arguments if handle is None else (GETATTR_FH, handle))
+        answer = getattr_(header, arguments if handle is None else (GETATTR_FH, handle))
+        return passthrough.for_node(header, answer)
 
     table[Opcode.GETATTR] = table[Opcode.GETATTR]._replace(call=stat)
+    table[Opcode.SETATTR] = table[Opcode.SETATTR]._replace(
+        call=lambda h, a: passthrough.for_node(h, setattr_(h, a))
+    )
     table[Opcode.OPEN] = table[Opcode.OPEN]._replace(call=opened)
     table[Opcode.RELEASE] = table[Opcode.RELEASE]._replace(call=released)
     table[Opcode.CREATE] = table[Opcode.CREATE]._replace(

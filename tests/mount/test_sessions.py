@@ -185,6 +185,18 @@ def test_local_writes_are_seen_by_open_readers_and_published(mount, wait_until):
     wait_until(lambda: (two / "file").read_bytes() == b"another file")
 
 
+def test_an_open_reader_sees_the_size_of_local_writes(mount):
+    """With passthrough, the reader and the writer have different nodes in the kernel."""
+    path = mount("one") / "file"
+    path.write_bytes(b"old")
+    with open_to_read(path) as reader:
+        assert os.fstat(reader.fileno()).st_size == 3
+        with open(path, "r+b", 0) as writer:
+            for size in (10, 20):
+                os.pwrite(writer.fileno(), b".", size - 1)
+                assert os.fstat(reader.fileno()).st_size == size
+
+
 def test_acquiring_a_lock_switches_to_the_newest_version(mount):
     one, two = mount("one"), mount("two")
     (one / "file").write_bytes(b"old and longer")
