@@ -9,6 +9,7 @@ import errno
 import os
 import random
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -25,14 +26,17 @@ from .versions import contradiction, first_foreign_byte, overwritten
 SURVIVES = "synced data survives"
 GENUINE = "a read returns only data that was written"
 SIZES = (
-    *[(1, INLINE_MAX_BYTES)] * 7,
+    *[(1, INLINE_MAX_BYTES)] * 4,
     (INLINE_MAX_BYTES, INLINE_MAX_BYTES + 1),
     *[(INLINE_MAX_BYTES + 1, 50_000)] * 10,
     *[(50_000, 250_000)] * 2,
 )
-FILES_PER_DIRECTORY = 6
+SMALL_BYTES = 2_000
+FILES_PER_DIRECTORY = 12
 """Few, so that readers rarely recall the write lease on the directory that a worker is filling."""
-OPEN_TO_CHANGE = 3
+OPEN_TO_CHANGE = 2
+VERSIONS_MAX = 3
+CHANGED_SHARE = 0.3
 READ_AFTER_S = 3.0
 
 
@@ -83,6 +87,9 @@ class Record:
         return max(map(len, self.versions)) + 1
 
 
+Change = Callable[[Worker, Record, bytes], None]
+
+
 @dataclass
 class Desk:
     """The state of one worker. ``directory``: where it creates files; empty if it needs a new one.
@@ -98,7 +105,7 @@ class Desk:
 class Durability(Workload):
     """See the module."""
 
-    STEPS_PER_S = 4
+    STEPS_PER_S = 3
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
@@ -114,16 +121,21 @@ class Durability(Workload):
         else:
             record = desk.changeable.pop(0)
             change = dice.choice((self._overwrite, self._append, self._replace))
+        self._write(worker, record, change, dice.randint(*dice.choice(SIZES)))
+        # A mount can buffer a small new file entirely, so one is the last write before each pause.
+        self._write(worker, self._new_record(worker), self._create, dice.randint(1, SMALL_BYTES))
+
+    def _write(self, worker: Worker, record: Record, change: Change, size: int) -> None:
         source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
         try:
-            change(worker, record, source.randbytes(dice.randint(*dice.choice(SIZES))))
+            change(worker, record, source.randbytes(size))
         except ViolationError as error:
             if error.steps[-1].error == errno.ENOENT and self._has_synced_in(record.directory):
                 detail = f"a name is missing after fsync: {error.detail}"
                 raise ViolationError(SURVIVES, detail, error.steps) from None
             raise
-        if len(record.versions) < 4 and dice.random() < 0.4:
-            desk.changeable.append(record)
+        if record.synced < VERSIONS_MAX and worker.dice.random() < CHANGED_SHARE:
+            self._desks[worker].changeable.append(record)
         else:
             self._hand_to_reader(worker, record)
 
