@@ -233,15 +233,11 @@ def _in_all_modes(
         echo(f"{next(numbers)}/{total} {result.mode}, {result.test.name}: {outcomes}{wrong}")
 
     echo(f"mounting {target.name} {count(sum(plan.mounts for plan in plans), 'time')} ...")
-    with mounted(_source_of(target), plans, echo) as site:
+    with mounted(target.source, plans, echo) as site:
         trial = partial(_tried, wanted=wanted, kills=kills)
         done = Schedule(site, _clock, faults, trial, overlap=not kills).run(plans, report)
     done.sort(key=lambda result: wanted.modes.index(result.mode))
     return [result for test in wanted.tests for result in done if result.test is test]
-
-
-def _source_of(target: Target) -> str:
-    return ",".join(target.addresses) if target.cluster is None else str(target.cluster.directory)
 
 
 def _tried(runner: Runner, test: Litmus, mode: str, wanted: Selection, kills: bool) -> Result:

@@ -9,7 +9,7 @@ import select
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -42,7 +42,12 @@ class Spawned(NamedTuple):
 
 
 def spawn(
-    arguments: list[str], directory: Path, log: Path, *, keep: Iterable[int] = ()
+    arguments: list[str],
+    directory: Path,
+    log: Path,
+    *,
+    keep: Iterable[int] = (),
+    environment: Mapping[str, str] | None = None,
 ) -> subprocess.Popen[bytes]:
     """Start ``tidefs ARGUMENTS`` in a new session, with its output appended to ``log``.
 
@@ -53,6 +58,7 @@ def spawn(
         process = subprocess.Popen(
             [sys.executable, "-P", "-m", "tidefs.deploy", *arguments],
             cwd=directory,
+            env=environment,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

@@ -12,8 +12,8 @@ from pathlib import Path
 from ...client.fuse.attach import detach
 from ...client.fuse.mountinfo import mount_at
 from ...fs.errors import TideError
-from ..admin.own_commands import command, failure_of
 from ..interruption import interruption
+from ..local_cluster.client_start import mount_failure, start_client
 from ..local_cluster.cluster_directory import Echo
 from ..local_cluster.processes import last_log_line
 
@@ -27,7 +27,7 @@ class ClientProcess:
     def __init__(self, source: str, mode: str, point: Path, cache: Path) -> None:
         self.point = point
         self._source = source
-        self._line = command("mount", source, str(point), "--mode", mode, "--foreground")
+        self._arguments = [source, str(point), "--mode", mode]
         # With -o cache_dir instead, each client would scan all other caches of the user as it
         # starts, and would leave a link among them (client/wholefile/cache_dir.py).
         self._environment = {**os.environ, "XDG_CACHE_HOME": str(cache)}
@@ -41,20 +41,7 @@ class ClientProcess:
         """Start the process in its own session, which the terminal's Ctrl-C does not reach."""
         with interruption.held():  # or an untracked process could mount later
             self.point.mkdir()
-            self._ready, writer = os.pipe()
-            try:
-                with self._log.open("wb") as log:
-                    self._process = subprocess.Popen(
-                        [*self._line, "--ready-descriptor", str(writer)],
-                        env=self._environment,
-                        stdin=subprocess.DEVNULL,
-                        stdout=log,
-                        stderr=log,
-                        start_new_session=True,
-                        pass_fds=[writer],
-                    )
-            finally:
-                os.close(writer)
+            self._process, self._ready = start_client(self._arguments, self._log, self._environment)
         interruption.check()
 
     def wait_mounted(self) -> None:
@@ -63,8 +50,7 @@ class ClientProcess:
         assert self._ready is not None
         self._is_mounted = bool(os.read(self._ready, 1))
         if not self._is_mounted:
-            code = self._process.wait()
-            raise failure_of(code, last_log_line(self._log, 0), f"{self._source} cannot be mounted")
+            raise mount_failure(self._source, self._process.wait(), self._log)
 
     def request_end(self) -> None:
         """Make the process unmount and exit. A second signal would discard unwritten data."""

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...fs.ports.randomness import RealRandomness
-from ..exits import Exit, Failure
 from ..interruption import interruption
+from ..local_cluster.client_start import starts_max, unwritable_root
 from ..local_cluster.cluster_directory import Echo
 from .clients import ClientProcess
 from .lanes import Lane
@@ -28,9 +28,6 @@ CACHE = "cache"
 """The cache home of all clients, beside the mount points."""
 
 REMOVAL_MAX_S = 30
-STARTS_PER_CPU = 3
-"""The number of clients that start concurrently. With more, a connection attempt could time out on
-a slow machine."""
 
 _randomness = RealRandomness()
 
@@ -98,17 +95,13 @@ class _Resources:
             for share in (share for plan in plans for share in plan.shares):
                 (directory / share.directory).mkdir()
         except OSError as error:
-            raise Failure(
-                Exit.MISSING_PREREQUISITE,
-                f"cannot create a directory in the root of the file system ({error.strerror}): run"
-                " the command as a user who may write there",
-            ) from None
+            raise unwritable_root(error.strerror or str(error)) from None
         return Site(points, name)
 
     def _mount_all(self) -> None:
         starting: list[ClientProcess] = []
         for client in self._clients:
-            if len(starting) >= STARTS_PER_CPU * len(os.sched_getaffinity(0)):
+            if len(starting) >= starts_max():
                 starting.pop(0).wait_mounted()
             client.start()
             starting.append(client)

@@ -19,7 +19,12 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
+from tidefs.client.fuse.mountinfo import mount_at
+from tidefs.client.mount.status_file import began, status_of
+from tidefs.deploy.admin.own_commands import command as tidefs_command
+from tidefs.deploy.local_cluster.mount_refs import live_refs
+
+TIDEFS = tidefs_command()
 
 
 class CampaignError(Exception):
@@ -153,23 +158,15 @@ class Stage:
 
     def client_pids(self) -> list[int]:
         """The process ids of the clients that serve mounts of this cluster."""
-        found = []
-        for entry in Path("/proc").iterdir():
-            if not entry.name.isdigit():
-                continue
-            with contextlib.suppress(OSError):
-                words = (entry / "cmdline").read_bytes().split(b"\0")
-                if b"mount" in words and os.fsencode(self.cluster) in words:
-                    found.append(int(entry.name))
-        return found
+        return [ref.pid for ref in live_refs(self.cluster)]
 
     def client_pid(self, point: Path) -> int:
         """The process id of the client that serves one mount point."""
-        for pid in self.client_pids():
-            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-            if os.fsencode(point) in words:
-                return pid
-        raise CampaignError(f"no process serves {point}")
+        mount = mount_at(str(point.parent.resolve() / point.name))
+        status = None if mount is None else status_of(mount)
+        if status is None:
+            raise CampaignError(f"no process serves {point}")
+        return status.pid
 
     def kill(self, *pids: int) -> None:
         """kill -9 the processes, and wait until they have exited."""
@@ -190,10 +187,7 @@ class Stage:
 
 def alive(pid: int) -> bool:
     """Whether a process runs (a zombie does not)."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
-    except OSError:
-        return False
+    return began(pid) is not None
 
 
 def wait_until(condition: "object", what: str, timeout_s: float = 60) -> None:

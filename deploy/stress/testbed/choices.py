@@ -26,6 +26,8 @@ CLIENT_REST_S = SESSION_KEEPALIVE_MS / 1000
 fault, added to the renewal interval, is well below the session lease."""
 POWER_REST_S = 10
 """The time after a power loss in which the other servers sync what only they still have."""
+OUTAGE_S = 1
+"""How long all servers stay down. Their restart and an election add several seconds."""
 DELAYS_MS = (20, 50, 100, 200, 300)
 
 
@@ -155,7 +157,7 @@ class ServerChoices:
 
     async def _kill_all(self, dice: random.Random) -> Injection:
         effect = partial(effects.servers_killed, self._servers, self._servers.all)
-        return Injection(_fault("kill -9 of all servers"), Part.ALL, effect)
+        return Injection(_fault("kill -9 of all servers"), Part.ALL, effect, OUTAGE_S)
 
     async def _pause(self, role: str, dice: random.Random) -> Injection | None:
         if (victim := await self._victim(role, dice)) is None:
@@ -262,4 +264,5 @@ class ServerChoices:
         if self._servers.damaged is not None:
             return None
         effect = partial(effects.power_lost, self._servers, self._servers.all)
-        return Injection(_fault("power loss of all servers", loses_power=True), Part.ALL, effect)
+        fault = _fault("power loss of all servers", loses_power=True)
+        return Injection(fault, Part.ALL, effect, OUTAGE_S)

@@ -9,8 +9,7 @@ from ....client.coda.disconnected.connectivity import Order
 from ....fs.messages.mount import OrderConnection
 from ...admin.mount_client import MountClient, with_mount
 from ...admin.reintegration import send_all
-from ...exits import Failure
-from ...local_cluster.processes import exit_code_of, last_log_line, spawn
+from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
 from .process import Process
@@ -30,23 +29,16 @@ class Client(Process):
 
     async def start(self) -> None:
         """Mount, in place of the mount of a killed client. Failure with the client's reason."""
-        words = ["mount", self._source, self.mount.point, "--mode", self.mount.mode]
-        words += [f"-ocache_dir={self.directory / 'cache'}", "--foreground"]
-        reader, writer = os.pipe()
+        arguments = [self._source, self.mount.point, "--mode", self.mount.mode]
+        child, ready = start_client([*arguments, f"-ocache_dir={self.directory}/cache"], self.log)
         try:
-            try:
-                words += ["--ready-descriptor", str(writer)]
-                child = spawn(words, self.directory, self.log, keep=[writer])
-            finally:
-                os.close(writer)
-            await trio.lowlevel.wait_readable(reader)
-            is_mounted = bool(os.read(reader, 1))
+            await trio.lowlevel.wait_readable(ready)
+            is_mounted = bool(os.read(ready, 1))
         finally:
-            os.close(reader)
+            os.close(ready)
         if not is_mounted:
             code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
-            reason = last_log_line(self.log, 0)
-            raise Failure(exit_code_of(code), f"{self.name} cannot be mounted: {reason}")
+            raise mount_failure(self._source, code, self.log)
         self.follow(child.pid, child)
 
     async def reintegrate(self) -> None:

@@ -3,6 +3,7 @@
 import os
 import random
 from collections.abc import Callable
+from functools import partial
 
 import trio
 
@@ -13,6 +14,7 @@ from ...admin.target import Target
 from ...console import count
 from ...exits import Exit, Failure
 from ...fsck.run import Options
+from ...local_cluster.client_start import starts_max, unwritable_root
 from ..agreement_process import SUBJECT
 from ..fault_log import FaultLog
 from ..model import Check, Mount, Plan, Setting, Verdict
@@ -30,6 +32,8 @@ LAPTOP, LAPTOP_MODE = "laptop", "coda"
 RECOVERS = "the cluster recovers from the faults"
 NO_CRASH = "no server or client crashes"
 RECOVERY_MAX_S = 60
+CALM_MAX_S = 5
+"""How long the next fault waits for the servers to find each other after the previous one."""
 REINTEGRATION_MAX_S = 150
 
 
@@ -62,14 +66,10 @@ class ClusterBed:
         else:
             say(f"starting {mounts} of {self.source}")
             await self._join_existing()
-        await together(client.start for client in self._clients)
+        await together((client.start for client in self._clients), starts_max())
         point = self.mounts[0].point
         if not await trio.to_thread.run_sync(os.access, point, os.W_OK, abandon_on_cancel=True):
-            raise Failure(
-                Exit.MISSING_PREREQUISITE,
-                "cannot create a directory in the root of the file system: run the command as a"
-                " user who may write there",
-            )
+            raise unwritable_root("it is not writable")
         self._schedule = self._new_schedule()
 
     def _new_schedule(self) -> Schedule:
@@ -79,6 +79,7 @@ class ClusterBed:
             variants |= ServerChoices(self._servers, self._health, of_clients).variants()
         return Schedule(
             {kind: variants[kind] for kind in self._plan.faults},
+            recover=partial(self._health.wait_until_up, CALM_MAX_S, self._absent_before),
             is_broken=lambda: any(process.crash() for process in self._processes()),
             must_repair=not self._plan.is_temporary,
         )

@@ -21,21 +21,23 @@ class MarkedProcesses:
         self._entry = f"{marker}=".encode()
         self._own_session = own_session
         self._is_exempt = is_exempt
+        self._sessions: set[int | None] = set()
         self._dying: dict[int, int] = {}
         self.killed: set[int] = set()
 
     def kill(self, spared_sessions: Iterable[int] = ()) -> None:
         """Send SIGKILL to all of them."""
-        sessions = {}
-        for pid in process_ids():
-            with suppress(OSError):
-                sessions[pid] = os.getsid(pid)
-        marked = set(filter(self._is_marked, sessions))
-        doomed = {sessions[pid] for pid in marked} - {self._own_session}
         spared = {*spared_sessions}
-        for pid, session in sessions.items():
-            if (pid in marked or session in doomed) and session not in spared:
-                self._kill(pid, session)
+        self._sessions.update(_session_of(pid) for pid in process_ids() if self._is_marked(pid))
+        self._sessions -= {self._own_session, None}
+        for pid in process_ids():
+            if pid not in self._dying and self._is_doomed(pid, spared):
+                self._kill(pid, spared)
+
+    def _is_doomed(self, pid: int, spared: set[int]) -> bool:
+        session = _session_of(pid)
+        is_ours = session in self._sessions or self._is_marked(pid)
+        return is_ours and session not in spared and not self._is_exempt(pid)
 
     def _is_marked(self, pid: int) -> bool:
         try:
@@ -44,18 +46,18 @@ class MarkedProcesses:
             return False  # the process has exited, or belongs to another user
         return any(entry.startswith(self._entry) for entry in entries)
 
-    def _kill(self, pid: int, session: int) -> None:
-        if pid in self._dying or self._is_exempt(pid):
-            return
+    def _kill(self, pid: int, spared: set[int]) -> None:
         try:
             descriptor = linux.pidfd_open(pid)
         except ProcessLookupError:
             return
-        self._dying[pid] = descriptor
         self.killed.add(pid)
+        if not self._is_doomed(pid, spared):  # the process id has been reused
+            os.close(descriptor)
+            return
+        self._dying[pid] = descriptor
         with suppress(OSError):
-            if os.getsid(pid) == session:  # or the process id has been reused
-                linux.pidfd_send_signal(descriptor, signal.SIGKILL)
+            linux.pidfd_send_signal(descriptor, signal.SIGKILL)
 
     def wait(self, timeout_s: float) -> list[int]:
         """Wait for the killed processes to exit, and return those that have not."""
@@ -64,6 +66,13 @@ class MarkedProcesses:
             if has_ended(descriptor, deadline_s - now_s()):
                 os.close(self._dying.pop(pid))
         return [*self._dying]
+
+
+def _session_of(pid: int) -> int | None:
+    try:
+        return os.getsid(pid)
+    except OSError:
+        return None
 
 
 def has_ended(descriptor: int, timeout_s: float = 0) -> bool:

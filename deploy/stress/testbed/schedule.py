@@ -6,7 +6,7 @@ moment stays in its deck.
 """
 
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Generic, TypeVar
 
 import trio
@@ -16,7 +16,7 @@ from ....fs.errors import TideError
 from ...exits import Failure
 from ..fault_log import FaultLog
 from ..time_source import now_s
-from .choices import Injection, Part, Variant
+from .choices import ISOLATION_S, Injection, Part, Variant
 
 FAULT_S = (1.0, 4.0)
 CALM_S = (1.0, 2.0)
@@ -51,16 +51,19 @@ class Deck(Generic[T]):
 
 class Schedule:
     """Injects the kinds of fault in ``variants``. ``must_repair``: the cluster outlives the test,
-    so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless."""
+    so a cancellation waits for the repair. ``is_broken``: whether further faults are pointless.
+    ``recover`` waits until the servers work again, so that the workloads advance between faults."""
 
     def __init__(
         self,
         variants: Mapping[str, Sequence[Variant]],
-        is_broken: Callable[[], bool],
         *,
+        recover: Callable[[], Awaitable[object]],
+        is_broken: Callable[[], bool],
         must_repair: bool,
     ) -> None:
         self._kinds = Deck([(kind, Deck(cards)) for kind, cards in variants.items()])
+        self._recover = recover
         self._is_broken = is_broken
         self._must_repair = must_repair
         self._may_stall = True
@@ -75,6 +78,7 @@ class Schedule:
                 break
             if (first := await self._draw(dice, Part(0))) is not None:
                 await self._inject_with_another(first, log, dice, until)
+                await self._recover()
         return self._failures
 
     async def _inject_with_another(
@@ -84,7 +88,7 @@ class Schedule:
         duration_s = first.duration_s or dice.uniform(*FAULT_S)
         second = await self._draw(dice, first.parts) if dice.random() < OVERLAP_SHARE else None
         offset_s = dice.uniform(0, FAULT_S[0] / 2)
-        over = trio.Event()
+        over, began_s = trio.Event(), trio.current_time()
         async with trio.open_nursery() as nursery:
             try:
                 nursery.start_soon(self._inject, first, log, over)
@@ -95,6 +99,9 @@ class Schedule:
                 await _wait(until, duration_s)
             finally:
                 over.set()
+        if not self._failures and any(one and one.stalls for one in (first, second)):
+            # Calls wait for the lost session to expire, and each election would restart its lease.
+            await _wait(until, max(0, began_s + ISOLATION_S - trio.current_time()))
 
     async def _draw(self, dice: random.Random, disturbed: Part) -> Injection | None:
         """Take the first fault that is possible, also beside a fault of the parts ``disturbed``."""

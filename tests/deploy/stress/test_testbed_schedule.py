@@ -1,0 +1,147 @@
+"""The order, overlap and repair of faults, and where each fault is possible."""
+
+import random
+from collections import Counter
+from contextlib import asynccontextmanager, closing
+from itertools import combinations, pairwise
+
+import pytest
+import trio
+from msgspec.structs import replace
+from tidefs.deploy.exits import Exit, Failure
+from tidefs.deploy.local_cluster.cluster import open_or_create
+from tidefs.deploy.local_cluster.cluster_file import Shape
+from tidefs.deploy.stress.fault_log import FaultLog
+from tidefs.deploy.stress.model import Fault, Plan
+from tidefs.deploy.stress.testbed.choices import ISOLATION_S, Injection, Part
+from tidefs.deploy.stress.testbed.faults import FAULTS, obstacle
+from tidefs.deploy.stress.testbed.schedule import Schedule
+
+PARTS = {"a": Part.METASERVERS, "b": Part.METASERVERS, "c": Part.CHUNKSERVERS, "d": Part.ALL}
+
+
+@pytest.fixture
+def log(tmp_path):
+    with closing(FaultLog(str(tmp_path / "faults"))) as log:
+        yield log
+
+
+class Faults:
+    """Faults without victims. ``spans``: the kind, start and end of each repaired one."""
+
+    def __init__(self, log):
+        self.log = log
+        self.spans = []
+        self.active = 0
+
+    def variant(self, kind, parts, error=None, **effects):
+        @asynccontextmanager
+        async def effect():
+            assert self.log.faults()[-1].ended_s is None, "recorded before it takes effect"
+            began = trio.current_time()
+            self.active += 1
+            yield
+            await trio.sleep(0.1)
+            if error:
+                raise error
+            self.active -= 1
+            self.spans.append((kind, began, trio.current_time()))
+
+        async def prepare(dice):
+            return Injection(Fault("", f"fault {kind}", 0, **effects), parts, effect)
+
+        return prepare
+
+    async def round(self, schedule, seconds, seed=1):
+        until = trio.Event()
+
+        async def end():
+            await trio.sleep(seconds)
+            until.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(end)
+            return await schedule.run(self.log, random.Random(seed), until)
+
+
+def schedule_of(variants, must_repair=False):
+    return Schedule(
+        variants, recover=trio.lowlevel.checkpoint, is_broken=lambda: False, must_repair=must_repair
+    )
+
+
+async def test_kinds_come_up_evenly_and_overlap_only_in_different_parts(log, autojump_clock):
+    faults = Faults(log)
+    schedule = schedule_of({kind: [faults.variant(kind, part)] for kind, part in PARTS.items()})
+    for seed in range(20):
+        assert await faults.round(schedule, 20, seed) == []
+        assert not faults.active
+    counts = Counter(fault.kind for fault in log.faults())
+    assert min(counts[kind] for kind in PARTS) > max(counts.values()) * 2 / 3
+    overlaps = {
+        frozenset((one[0], other[0]))
+        for one, other in combinations(faults.spans, 2)
+        if one[1] < other[2] and other[1] < one[2]
+    }
+    assert overlaps == {frozenset("ac"), frozenset("bc")}
+
+
+async def test_an_impossible_fault_does_not_hold_up_the_others(log, autojump_clock):
+    async def impossible(dice):
+        return None
+
+    faults = Faults(log)
+    await faults.round(schedule_of({"a": [impossible], "d": [faults.variant("d", Part.ALL)]}), 30)
+    assert len(faults.spans) > 4
+
+
+async def test_a_client_is_killed_once_a_round_and_its_session_may_expire(log, autojump_clock):
+    faults = Faults(log)
+    kill = faults.variant("kill", Part.CLIENTS, restarts=("mount-1",))
+    schedule = schedule_of({"kill": [kill], "d": [faults.variant("d", Part.ALL)]})
+    for rounds in (1, 2):
+        await faults.round(schedule, 60)
+        assert [kind for kind, _, _ in faults.spans].count("kill") == rounds
+    for one, following in pairwise(faults.spans):
+        assert one[0] != "kill" or following[1] - one[1] >= ISOLATION_S
+
+
+@pytest.mark.parametrize("must_repair", [True, False])
+async def test_a_cancellation_repairs_only_an_existing_cluster(log, autojump_clock, must_repair):
+    faults = Faults(log)
+    schedule = schedule_of({"d": [faults.variant("d", Part.ALL)]}, must_repair)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(faults.round, schedule, 60)
+        while not faults.active:  # noqa: ASYNC110
+            await trio.sleep(0.1)
+        nursery.cancel_scope.cancel()
+    assert faults.active == (not must_repair)
+
+
+async def test_a_failed_repair_ends_the_round(log, autojump_clock):
+    faults = Faults(log)
+    broken = faults.variant("d", Part.ALL, Failure(Exit.FAILURE, "meta-1 did not start"))
+    failures = await faults.round(schedule_of({"d": [broken]}), 60)
+    assert failures == ["after the fault d: meta-1 did not start"]
+
+
+def test_an_existing_cluster_gets_only_the_faults_that_it_tolerates(tmp_path):
+    def possible(**changes):
+        plan = replace(Plan("", [], "strict", "strict", 1, [], [], [], 1, 1), **changes)
+        return {name for name in FAULTS if not obstacle(name, plan)}
+
+    def cluster(metaservers, replicas):
+        directory = tmp_path / f"{metaservers}-{replicas}"
+        directory.mkdir()
+        open_or_create(directory, Shape(metaservers, 3, replicas, tcp=False))
+        return str(directory)
+
+    def of(*victims):
+        return {f"{kind}-{victim}" for kind in ("kill", "pause") for victim in victims}
+
+    assert possible() >= FAULTS.keys() - {"disk-full", "power-loss"}
+    assert possible(paths=["/a"]) == set()
+    assert possible(source=f"unix:{tmp_path}/socket") == of("client")
+    assert possible(source=cluster(1, 1)) == of("client")
+    assert possible(source=cluster(1, 2)) == of("client", "chunkserver")
+    assert possible(source=cluster(3, 1)) == of("client", "leader", "follower")
