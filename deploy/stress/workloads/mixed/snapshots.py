@@ -13,7 +13,7 @@ from .....fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, Remov
 from .....fs.permissions import SUPERUSER
 from ....admin import snapshot_relay
 from ....exits import Failure
-from ...checkers.delivery import faults_near
+from ...checkers.delivery import UNSYNCED_S, faults_near
 from ...model import Check, Step, Verdict, ViolationError
 from ...time_source import now_s
 from ...worker import NO_ERRORS, InterruptedByFaultError
@@ -148,12 +148,19 @@ class Snapshots:
     def _check_constancy(self, snapshot: Snapshot, reader: Actor) -> int:
         """A crash can change data that was unsynced at the creation, as in the live file."""
         creation, compared = snapshot.creation, 0
-        faults = faults_near(reader.worker.log.faults(), creation.began_s, creation.began_s + 10)
-        if any(fault.loses_power or fault.restarts for fault in faults):
-            return 0
+        ended_s = creation.ended_s or now_s()
+        faults = faults_near(reader.worker.log.faults(), creation.began_s, ended_s + UNSYNCED_S)
+        has_crashed = any(fault.loses_power or fault.restarts for fault in faults)
+        synced = {
+            file.path
+            for file in self._files.all
+            if file.history.possible(creation.began_s, ended_s) is not None
+        }
         first: dict[str, Reading] = {}
         for reading in snapshot.readings:
             for path, content in reading.contents.items():
+                if has_crashed and path not in synced:
+                    continue
                 earlier = first.setdefault(path, reading)
                 compared += earlier is not reading
                 if earlier.contents[path] != content:
