@@ -382,7 +382,9 @@ class Directories:
         if self._local is not None and self._local.emulates:
             return self._local.sync()
         if not self._reintegrator.is_any:
-            return None if self._local is None else self._local.catch_up()
+            if self._local is not None:
+                self._local.catch_up()
+            return None
         return self._reintegrator.flush() if self._local is None else self._flush_to(self._local)
 
     async def _flush_to(self, local: LocalServers) -> None:

@@ -156,7 +156,7 @@ class Publisher:
                 return
             self._settle(container, reply.attributes, checksum)
 
-    def _settle(self, container: Container, published: Attributes, checksum: int) -> None:
+    def _settle(self, container: Container, published: Attributes, checksum: int | None) -> None:
         self._metadata.absorb(published, own=True)
         if self._local is not None and container.kept:
             self._local.catch_up()  # after a kill, only the new version leads to the container

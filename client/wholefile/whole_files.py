@@ -394,7 +394,8 @@ class WholeFiles:
         if self._local is None:
             return syncing
         if syncing is None:
-            return self._local.catch_up()
+            self._local.catch_up()
+            return None
         return self._sync_where_possible(opened, syncing)
 
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
