@@ -1,0 +1,105 @@
+"""``tidefs stress`` as a user runs it: from a wheel, on other file systems, and with mistakes."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+from click.testing import CliRunner
+from tidefs.client.modes import MODES
+from tidefs.deploy.cli import tidefs
+from tidefs.deploy.exits import Exit
+from tidefs.tests.deploy.builds import build_wheel, copy_product
+from tidefs.tests.deploy.stress.browser import check_in_browser
+from tidefs.tests.deploy.stress.runs import stress, violations
+from tidefs.tests.mount.drivers import needs_fuse
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    """The ``tidefs`` command of a new virtual environment, installed from a wheel."""
+    directory = tmp_path_factory.mktemp("installed")
+    wheel = build_wheel(copy_product(directory / "source"), directory)
+    subprocess.run([sys.executable, "-m", "venv", directory / "venv"], check=True)
+    subprocess.run([directory / "venv/bin/pip", "install", "-q", wheel], check=True)
+    return [directory / "venv/bin/tidefs"]
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@needs_fuse
+@pytest.mark.parametrize("mode", MODES)
+def test_a_minute_passes_from_a_wheel(mode, installed, tmp_path):
+    report = tmp_path / "report.html"
+    code, result = stress(
+        tmp_path, "--duration", "60s", "--mode", mode, "--report", report, program=installed
+    )
+    assert [check for check in result["checks"] if check["verdict"] != "passed"] == []
+    assert code == Exit.OK
+    assert len({fault["kind"] for fault in result["faults"]}) > 1
+    assert all(result["workloads"][name]["operations"] for name in result["plan"]["workloads"])
+    for view in check_in_browser(report):
+        assert "passed" in view["verdict"]["text"].lower()
+        assert sum(len(lane["marks"]) for lane in view["faults"]) == len(result["faults"])
+
+
+@pytest.mark.mount
+@needs_fuse
+def test_nfs_does_not_give_the_guarantees_of_strict(tmp_path):
+    options = "--mode", "nfs", "--as-if", "strict", "--workload", "registers", "--fault", "none"
+    code, result = stress(tmp_path, *options)
+    assert code == Exit.FAILURE
+    (violation,) = violations(result)
+    assert 2 <= len(violation["steps"]) <= 6
+    assert len({step["mount"] for step in violation["steps"]}) > 1
+
+
+def test_a_local_directory_passes(tmp_path):
+    (directory := tmp_path / "shared").mkdir()
+    workloads = "--workload", "data,namespace,durability,registers,appends,counters,sqlite"
+    paths = "--path", directory, "--path", directory
+    code, result = stress(tmp_path, *paths, *workloads, "--duration", "4s")
+    assert [check for check in result["checks"] if check["verdict"] != "passed"] == []
+    assert (code, result["faults"], os.listdir(directory)) == (Exit.OK, [], [])
+
+
+@pytest.mark.mount
+@needs_fuse
+def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, stage):
+    cluster = make_cluster(chunkservers=3, replicas=3)
+    pids = cluster.pids()
+    code, result = stress(stage, cluster.directory, "--duration", "20s")
+    assert violations(result) == []
+    assert (code, result["faults"], cluster.pids()) == (Exit.OK, [], pids)
+    (point := stage / "mnt").mkdir()
+    cluster.call("mount", cluster.directory, point)
+    assert os.listdir(point) == []
+    assert not (point / ".trash").exists()
+    volumes = json.loads(cluster.call("volume", "list", cluster.directory, "--json").stdout)
+    assert len(volumes["volumes"]) == 1
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "message"),
+    [
+        ("--duration 60", Exit.USAGE, "is not a duration"),
+        ("--duration 5ms", Exit.USAGE, "at least 1s"),
+        ("--workload fsx", Exit.USAGE, "there is no workload 'fsx'; choose from data,"),
+        ("--workload none", Exit.USAGE, "nothing to run"),
+        ("--fault meteor", Exit.USAGE, "there is no fault 'meteor'"),
+        ("--fault none,all", Exit.USAGE, "excludes other values"),
+        ("--path . --mode nfs", Exit.USAGE, "--as-if selects the guarantees"),
+        ("--path . --fault partition", Exit.MISSING_PREREQUISITE, "--fault partition: "),
+        ("--path . --workload mixed", Exit.MISSING_PREREQUISITE, "needs a TideFS cluster"),
+        ("--path missing", Exit.USAGE, "does not exist"),
+        ("--path . --report missing/r.html", Exit.MISSING_PREREQUISITE, "create it first"),
+    ],
+)
+def test_a_mistake_is_refused_before_anything_is_created(
+    options, code, message, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    result = CliRunner().invoke(tidefs, ["stress", *options.split()])
+    assert (result.exit_code, os.listdir(tmp_path)) == (code, [])
+    assert message in result.output
