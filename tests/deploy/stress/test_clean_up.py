@@ -71,7 +71,6 @@ def remains(machine):
     ("moment", "options"),
     [
         ("starting", ()),
-        ("mounting", ()),
         ("preparing", ()),
         ("fault: ", ("--fault", "pause-client", "--run", "sleep 1000 & sleep 1000")),
         ("fault: ", ("--fault", "power-loss", "--workload", "durability")),

@@ -1,0 +1,82 @@
+"""A stress test finds deliberate bugs in a copy of the product, and shows the operations."""
+
+from typing import NamedTuple
+
+import pytest
+from tidefs.deploy.exits import Exit
+from tidefs.deploy.stress.testbed import disks
+from tidefs.tests.deploy.builds import copy_product
+from tidefs.tests.deploy.stress.browser import check_in_browser
+from tidefs.tests.deploy.stress.runs import stress, violations
+from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.tidy.packages import ROOT
+
+
+class Bug(NamedTuple):
+    """The text ``right`` in ``file`` becomes ``wrong``. ``guarantee``: words of the violated one."""
+
+    file: str
+    right: str
+    wrong: str
+    workload: str
+    fault: str
+    guarantee: str
+
+
+BUGS = {
+    "a chunkserver acknowledges before its sync": Bug(
+        "chunkserver/storage/journal.py",
+        "if self.synced >= sequence:\n            done(None)",
+        "if True:\n            done(None)",
+        *("durability", "power-loss", "synced data survives"),
+    ),
+    "a client acknowledges before its sync": Bug(
+        "client/vfs/files.py",
+        "syncing = self._contents.sync(opened, data_only=data_only)",
+        "syncing = None",
+        *("durability", "kill-client", "synced data survives"),
+    ),
+    "a checksum is not verified": Bug(
+        "chunkserver/storage/chunk.py",
+        "if expected and block_sum(part) != expected:",
+        "if False:",
+        *("durability", "bitflip", "only data that was written"),
+    ),
+    "a replaced file is left out of the trash": Bug(
+        "metaserver/state/operations/rename.py",
+        "tables.trash.record_removal(",
+        "False and tables.trash.record_removal(",
+        *("mixed", "none", "trash"),
+    ),
+    "an offline write ignores its base version": Bug(
+        "client/coda/reintegration/files.py",
+        "if before.data_version == now.data_version:",
+        "if True:",
+        *("mixed", "none", "version"),
+    ),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_the_text_to_break_exists_once(bug):
+    assert (ROOT / bug.file).read_text().count(bug.right) == 1
+
+
+@pytest.mark.full
+@pytest.mark.mount
+@needs_fuse
+@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS)
+def test_the_bug_is_found(bug, tmp_path):
+    if bug.fault == "power-loss" and (reason := disks.obstacle()):
+        pytest.skip(reason)
+    broken = copy_product(tmp_path / "build" / "tidefs") / bug.file
+    broken.write_text(broken.read_text().replace(bug.right, bug.wrong))
+    options = "--workload", bug.workload, "--fault", bug.fault, "--duration", "5m"
+    report = tmp_path / "report.html"
+    code, result = stress(tmp_path, *options, "--report", report, build=tmp_path / "build")
+    assert code == Exit.FAILURE
+    (violation,) = violations(result)
+    assert bug.guarantee in violation["guarantee"]
+    assert 1 <= len(violation["steps"]) <= 12
+    for view in check_in_browser(report):
+        assert all(step["operation"] in view["text"] for step in violation["steps"])
