@@ -44,6 +44,7 @@ nav:
       - guides/check-health.md
       - guides/monitor.md
       - guides/find-load.md
+      - guides/stress.md
       - guides/benchmark.md
       - guides/locks-and-clients.md
       - guides/fsck.md

@@ -2,7 +2,6 @@
 
 import itertools
 import json
-import os
 from collections.abc import Sequence
 from contextlib import nullcontext
 from datetime import UTC, datetime
@@ -24,6 +23,7 @@ from ..exits import Exit, Failure
 from ..interruption import interruption
 from ..local_cluster.cluster_directory import write_safely
 from ..local_cluster.mount_refs import use_cluster
+from ..report_file import check_writable
 from ..semantics import tables
 from ..semantics.as_json import as_json
 from ..semantics.catalogue import CATALOGUE
@@ -135,7 +135,7 @@ def semantics(
         )
     check_machine()
     if report is not None:
-        _check_writable(report)
+        check_writable(report)
     directory = None if target.cluster is None else target.cluster.directory
     with (
         interruption.caught(),
@@ -178,21 +178,6 @@ def _checked(wanted: Selection) -> Selection:
         Exit.USAGE,
         f"{names}: only mode {', '.join(able)} can do that; leave out --modes and --as-if",
     )
-
-
-def _check_writable(report: Path) -> None:
-    """Check that the report can be written, before any time is spent on tests."""
-    directory = report.absolute().parent
-    if not directory.is_dir():
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"--report: the directory {directory} does not exist; create it first",
-        )
-    if not os.access(directory, os.W_OK):
-        raise Failure(
-            Exit.MISSING_PREREQUISITE,
-            f"--report: no permission to write to {directory}; choose another directory",
-        )
 
 
 def _check_has_leader(target: Target) -> None:

@@ -13,7 +13,8 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 class Bug(NamedTuple):
-    """The text ``right`` in ``file`` becomes ``wrong``. ``guarantee``: words of the violated one."""
+    """The text ``right`` in ``file`` becomes ``wrong``. ``guarantee``: words of the violated
+    one."""
 
     file: str
     right: str
@@ -35,6 +36,12 @@ BUGS = {
         "syncing = self._contents.sync(opened, data_only=data_only)",
         "syncing = None",
         *("durability", "kill-client", "synced data survives"),
+    ),
+    "a recall is skipped": Bug(
+        "metaserver/sessions/coherence.py",
+        "            or leases.conflicts(session, pending.inodes)\n",
+        "",
+        *("registers", "none", "read"),
     ),
     "a checksum is not verified": Bug(
         "chunkserver/storage/chunk.py",
