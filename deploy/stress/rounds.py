@@ -23,7 +23,7 @@ from .time_source import now_s
 from .workload_process import COMPLETES
 
 DIRECTORY_PREFIX = "tidefs-stress-"
-LOAD_MAX_S = 40.0
+LOAD_MAX_S = 60.0
 LOAD_MIN_S = 10.0
 """No further round begins if less time is left."""
 STUCK_S = 150.0
@@ -58,9 +58,12 @@ class Rounds:
                 await self._round(setting, min(left_s, LOAD_MAX_S))
             finally:
                 self._testbed.note_files(None)
-            if self._has_violation() or self._deadline_s - now_s() < LOAD_MIN_S:
+            if self._is_over():
                 return
             number += 1
+
+    def _is_over(self) -> bool:
+        return self._has_violation() or self._deadline_s - now_s() < LOAD_MIN_S
 
     def _setting(self, number: int) -> Setting:
         testbed = self._testbed
@@ -91,7 +94,7 @@ class Rounds:
                 await self._run_alone("agreement_process", setting, TREE_MAX_S)
                 self._display.phase(setting.number, "checking the servers")
                 self._outcome.add(await self._testbed.check())
-            if not (self._has_violation() and self._plan.is_temporary):
+            if not (self._plan.is_temporary and self._is_over()):
                 self._display.phase(setting.number, "removing the files")
                 await self._run_alone("removal_process", setting, TREE_MAX_S)
         except BaseException:

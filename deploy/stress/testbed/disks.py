@@ -93,6 +93,9 @@ class Disk:
     def _take_over(self) -> None:
         self._data.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._data.symlink_to(shutil.move(self._data, self._point))
+        self._sync()
+
+    def _sync(self) -> None:
         descriptor = os.open(self._point, os.O_RDONLY)
         try:
             linux.syncfs(descriptor)
@@ -126,8 +129,14 @@ class Disk:
     async def reboot(self) -> None:
         """Mount the disk again after ``cut_power``, once its server has exited. Failure."""
         await _run("umount", self._point)
+        # A mount namespace that another program has created meanwhile holds a copy of the mount,
+        # and mount(8) would reuse its failed file system. Removing the mount point detaches such
+        # copies (mount_namespaces(7), "Restrictions on mount namespaces").
+        self._point.rmdir()
+        self._point.mkdir(mode=0o700)
         await self._mount()
         self._age_boot_ids()
+        await trio.to_thread.run_sync(self._sync)
 
     def _age_boot_ids(self) -> None:
         """A server detects a reboot by comparing the kernel's boot id with the one that it has

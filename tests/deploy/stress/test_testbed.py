@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import tempfile
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -144,6 +145,15 @@ async def check_bitflips(bed):
     assert others[0].name in wrong.detail
 
 
+@contextmanager
+def other_mount_namespace():
+    """A process with copies of all mounts, as a container or a browser's sandbox has."""
+    line = "unshare", "--mount", "sh", "-c", "echo; cat"
+    with subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        assert process.stdout.readline()
+        yield
+
+
 @needs_disks
 @pytest.mark.full
 @pytest.mark.mount
@@ -162,8 +172,9 @@ async def test_each_fault_has_its_effect(tmp_path, temporary):
         write_synced(first.data / "large", data)
 
         (first.data / "unsynced").write_bytes(data)
-        async with effects.power_lost(servers, servers.all):
-            pass
+        with other_mount_namespace():
+            async with effects.power_lost(servers, servers.all):
+                pass
         assert (first.data / "large").read_bytes() == data
         assert not any(path.stat().st_size for path in first.data.glob("unsynced"))
         assert verdicts(await bed.settle()) == {(Verdict.PASSED, "")}
