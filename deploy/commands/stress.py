@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 import tempfile
 from collections.abc import Callable, Collection
 from pathlib import Path
@@ -16,7 +17,6 @@ from ...fs.errors import TideError
 from ...fs.ports.randomness import RealRandomness
 from ...fs.process.quantities import parse_duration
 from ..admin.sources import HELP
-from ..console import echo
 from ..exits import Exit, Failure
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import os_failures, write_safely
@@ -255,19 +255,29 @@ def _select(
 
 
 def _announce(plan: Plan, omitted: dict[str, str]) -> None:
-    echo(f"seed: {plan.seed}")
-    echo(f"workloads: {', '.join(plan.workloads)}")
-    echo(f"faults: {', '.join(plan.faults) or NONE}")
-    for name, reason in omitted.items():
-        echo(f"omitting the {name}: {reason}")
+    announced = [
+        f"seed: {plan.seed}",
+        f"workloads: {', '.join(plan.workloads)}",
+        f"faults: {', '.join(plan.faults) or NONE}",
+        *(f"omitting the {name}: {reason}" for name, reason in omitted.items()),
+    ]
+    _show("\n".join(announced), err=True)
+
+
+def _show(text: str, *, err: bool = False) -> None:
+    """Print text. A closed pipe must not replace the verdict's exit code, or prevent the report."""
+    try:
+        click.echo(text, err=err)
+    except BrokenPipeError:  # the signal module's documentation, "Note on SIGPIPE"
+        os.dup2(os.open(os.devnull, os.O_WRONLY), (sys.stderr if err else sys.stdout).fileno())
 
 
 def _finish(outcome: Outcome, report: Path | None, *, in_json: bool) -> None:
     """Show the results and exit. An interrupted test writes no report."""
-    click.echo(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
+    _show(json.dumps(as_json(outcome), indent=2) if in_json else "\n".join(lines(outcome)))
     if outcome.is_interrupted and outcome.verdict is not Verdict.VIOLATED:
         raise Failure(Exit.INTERRUPTED, "interrupted")
     if report is not None:
         write_safely(report.absolute(), page(outcome))
-        echo(f"the report is in {report}")
+        _show(f"the report is in {report}", err=True)
     raise SystemExit(EXITS[outcome.verdict])

@@ -134,3 +134,7 @@ class ViolationError(Exception):
         self.guarantee = guarantee
         self.detail = detail
         self.steps = tuple(steps)
+
+
+class CannotContinueError(Exception):
+    """The test cannot go on, for a reason that is no fault of the file system."""

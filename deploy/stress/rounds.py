@@ -33,7 +33,8 @@ TREE_MAX_S = 600.0
 """The time for comparing or removing the files of a round."""
 REMOVAL_AFTER_INTERRUPT_S = 60.0
 POLL_S = 0.1
-RETURNS = "every call returns once the faults are repaired"
+RETURNS = "every call returns once no fault is active"
+CHECKING_SERVERS = "checking the servers (fsck awaits garbage collection)"
 
 
 class Rounds:
@@ -48,7 +49,7 @@ class Rounds:
         self._deadline_s = now_s() + self._plan.duration_s
 
     async def run(self) -> None:
-        """Run rounds until the duration is over or a guarantee is violated."""
+        """Run rounds until the duration is over, a guarantee is violated or a workload fails."""
         number = 1
         while True:
             left_s = self._deadline_s - now_s()
@@ -63,7 +64,7 @@ class Rounds:
             number += 1
 
     def _is_over(self) -> bool:
-        return self._has_violation() or self._deadline_s - now_s() < LOAD_MIN_S
+        return self._has_failed() or self._deadline_s - now_s() < LOAD_MIN_S
 
     def _setting(self, number: int) -> Setting:
         testbed = self._testbed
@@ -78,8 +79,8 @@ class Rounds:
             fault_log=str(testbed.scratch / f"faults-{number}"),
         )
 
-    def _has_violation(self) -> bool:
-        return self._outcome.verdict is Verdict.VIOLATED
+    def _has_failed(self) -> bool:
+        return any(map(_ends_the_test, self._outcome.checks))
 
     async def _round(self, setting: Setting, load_s: float) -> None:
         try:
@@ -89,10 +90,11 @@ class Rounds:
                 finally:
                     self._display.end_faults()
                     self._outcome.faults += log.faults()
-            if not self._has_violation():
+            if not self._has_failed():
                 self._display.phase(setting.number, "comparing the mounts")
                 await self._run_alone("agreement_process", setting, TREE_MAX_S)
-                self._display.phase(setting.number, "checking the servers")
+                if not self._plan.paths:
+                    self._display.phase(setting.number, CHECKING_SERVERS)
                 self._outcome.add(await self._testbed.check())
             if not (self._plan.is_temporary and self._is_over()):
                 self._display.phase(setting.number, "removing the files")
@@ -118,12 +120,12 @@ class Rounds:
                 self._note_omitted(children)
                 self._display.phase(setting.number, "load", log)
                 await self._apply_load(children, setting, log, load_s)
-                if _any_violation(children) or self._has_violation():
+                if _any_failed(children) or self._has_failed():
                     return
                 self._display.phase(setting.number, "stopping the workloads")
                 await self._order(children, STOP)
                 self._outcome.add(await self._testbed.settle())
-                if _any_violation(children) or self._has_violation():
+                if _any_failed(children) or self._has_failed():
                     return
                 self._display.phase(setting.number, "checking the histories")
                 await self._order(children, CHECK)
@@ -141,7 +143,7 @@ class Rounds:
 
         async def end_on_time() -> None:
             with trio.move_on_after(load_s):
-                while not _any_violation(children):  # noqa: ASYNC110
+                while not _any_failed(children):  # noqa: ASYNC110
                     await trio.sleep(POLL_S)
             with trio.move_on_after(max(0.0, self._deadline_s - now_s())):
                 while _needs_time(children):  # noqa: ASYNC110
@@ -189,8 +191,12 @@ class Rounds:
         self._display.count(progress.latencies)
 
 
-def _any_violation(children: list[Child]) -> bool:
-    return any(check.verdict is Verdict.VIOLATED for child in children for check in child.checks)
+def _ends_the_test(check: Check) -> bool:
+    return check.verdict is Verdict.VIOLATED or check.guarantee == COMPLETES
+
+
+def _any_failed(children: list[Child]) -> bool:
+    return any(_ends_the_test(check) for child in children for check in child.checks)
 
 
 def _needs_time(children: list[Child]) -> bool:

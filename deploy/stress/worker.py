@@ -11,7 +11,7 @@ from pathlib import Path
 
 from .fault_log import FaultLog
 from .latencies import Histogram
-from .model import Fault, Mount, Setting, Step, ViolationError
+from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
 from .time_source import now_s
 
 NO_ERRORS = "calls fail only as the faults allow"
@@ -77,6 +77,7 @@ class Worker:
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
         self._meter = meter
+        self._has_space = setting.plan.is_temporary  # the testbed has checked the free space
         self._mounted_since_s = now_s()
 
     @contextmanager
@@ -85,7 +86,7 @@ class Worker:
 
         An OSError with an ``expected`` errno is raised again. An error that a fault explains raises
         InterruptedByFaultError, as does any outcome after the client was killed. Every other
-        OSError raises ViolationError.
+        OSError raises ViolationError, or CannotContinueError if another file system is full.
         """
         step = Step(self.mount.name, what, now_s())
         self.recent.append(step)
@@ -100,6 +101,8 @@ class Worker:
             if self.excuses(step.error):
                 raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
+            if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
+                raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
             raise ViolationError(NO_ERRORS, detail, self.recent) from None
         except Exception:
             self._end(step, failed=True)

@@ -13,7 +13,7 @@ from functools import partial
 from . import channel
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Done, Progress
-from .model import Check, Setting, Verdict, ViolationError
+from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
 from .time_source import now_s
 from .worker import NO_ERRORS, InterruptedByFaultError, Meter, Worker
 from .workloads.catalogue import load
@@ -107,6 +107,8 @@ class Runner:
             self._conclude(
                 [Check(self._name, NO_ERRORS, Verdict.VIOLATED, 1, detail, (error.step,))]
             )
+        except CannotContinueError as error:
+            self._conclude([Check(self._name, COMPLETES, Verdict.UNKNOWN, 0, str(error))])
         except Exception:
             detail = f"the workload has a bug:\n{traceback.format_exc()}"
             self._conclude([Check(self._name, COMPLETES, Verdict.UNKNOWN, 0, detail)])

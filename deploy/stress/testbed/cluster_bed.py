@@ -2,6 +2,7 @@
 
 import os
 import random
+import shutil
 from collections.abc import Callable
 from functools import partial
 
@@ -9,6 +10,8 @@ import trio
 
 from ....client.modes import mode_named
 from ....fs.errors import TideError
+from ....fs.limits import GIB, MIB
+from ....fs.process.quantities import format_size
 from ...admin.group_view import STATUS_TIMEOUT_MS
 from ...admin.target import Target
 from ...console import count
@@ -35,6 +38,9 @@ RECOVERY_MAX_S = 60
 CALM_MAX_S = 5
 """How long the next fault waits for the servers to find each other after the previous one."""
 REINTEGRATION_MAX_S = 150
+CACHES_BYTES = 512 * MIB
+CLUSTER_BYTES = 3 * GIB
+"""Space for three replicas of a round, above the free space that write-back needs."""
 
 
 class ClusterBed:
@@ -59,7 +65,8 @@ class ClusterBed:
 
     async def start(self, say: Callable[[str], None]) -> None:
         """Start the servers and the clients. Failure, TideError."""
-        mounts = count(len(self._clients), "mount")
+        mounts = count(len(self.mounts), "mount") + " with a laptop" * (self.laptop is not None)
+        self._check_space()
         if self._plan.is_temporary:
             say(f"starting a temporary cluster and {mounts} in {self.scratch}")
             await self._start_temporary()
@@ -71,6 +78,16 @@ class ClusterBed:
         if not await trio.to_thread.run_sync(os.access, point, os.W_OK, abandon_on_cancel=True):
             raise unwritable_root("it is not writable")
         self._schedule = self._new_schedule()
+
+    def _check_space(self) -> None:
+        """The scratch directory holds the mounts' caches, and the data of a temporary cluster."""
+        needed_bytes = CLUSTER_BYTES if self._plan.is_temporary else CACHES_BYTES
+        if (free_bytes := shutil.disk_usage(self.scratch).free) < needed_bytes:
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"{self.scratch.parent} has {format_size(free_bytes)} free, and the test needs"
+                f" {format_size(needed_bytes)}: free space, or set TMPDIR to another directory",
+            )
 
     def _new_schedule(self) -> Schedule:
         of_clients = ClientChoices(self._clients)

@@ -9,7 +9,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from ..model import Check, Fault, Mount, Setting, Step, Verdict, ViolationError
+from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
 from ..process_group import running
 from ..tree_removal import remove_tree
 from ..worker import POLL_S, InterruptedByFaultError, Worker
@@ -116,7 +116,10 @@ class Programs(Workload):
                     faults = worker.log.since(step.began_s - AFTERMATH_S)
                     if any(can_cause_errors(fault, worker.mount) for fault in faults):
                         raise InterruptedByFaultError(step, restarted=False)
-                    raise _violation(job, step, output, self.advice(job, status))
+                    failure = _violation(job, step, output, self.advice(job, status))
+                    if status in (NOT_FOUND, NOT_EXECUTABLE) and not self.passed(job.guarantee):
+                        raise CannotContinueError(failure.detail)
+                    raise failure
         except InterruptedByFaultError as error:
             if self.is_corruption(output):
                 raise _violation(job, error.step, output, "") from None

@@ -38,7 +38,7 @@ FILES = {
 }
 """The size of each file that is overwritten in place, and the chance that a close follows a
 call."""
-RENAMED, SYMLINK, XATTR = "renamed", "symlink", "xattr"
+RENAMED, SYMLINK, XATTR = "file-1", "link-1", "xattr-1"
 ATTRIBUTE = "user.value"
 WRITABLE, WRITES, SYNCS = 0.7, 0.5, 0.4
 """The chances that an open is for writing, that a call is a write, and that fsync follows it."""
@@ -206,7 +206,7 @@ class Registers(SharingWorkload):
                     new.symlink_to(str(value))
                 else:
                     new.write_bytes(data)
-        what = f"set {name} to {value}" if name == XATTR else f"rename {new.name} to {name}"
+        what = f"write {value} to {name}" + " by a rename" * (name != XATTR)
         with worker.operation(what, expected) as step:
             self._registers[name].writes.append(WriteCall(value, step, change))
             if name == XATTR:

@@ -12,7 +12,7 @@ from tidefs.deploy.cli import tidefs
 from tidefs.deploy.exits import Exit
 from tidefs.tests.deploy.builds import build_wheel, copy_product
 from tidefs.tests.deploy.stress.browser import check_in_browser
-from tidefs.tests.deploy.stress.runs import stress, violations
+from tidefs.tests.deploy.stress.runs import TIDEFS, stress, violations
 from tidefs.tests.mount.drivers import needs_fuse
 
 
@@ -103,3 +103,39 @@ def test_a_mistake_is_refused_before_anything_is_created(
     result = CliRunner().invoke(tidefs, ["stress", *options.split()])
     assert (result.exit_code, os.listdir(tmp_path)) == (code, [])
     assert message in result.output
+
+
+@pytest.fixture
+def small_directory(tmp_path):
+    """A file system of 200 KiB."""
+    if os.geteuid() != 0:
+        pytest.skip("mounts a tmpfs, as root")
+    (point := tmp_path / "small").mkdir()
+    subprocess.run(["mount", "-ttmpfs", "-osize=200k", "tmpfs", point], check=True)
+    yield point
+    subprocess.run(["umount", "-l", point], check=True)
+
+
+@pytest.mark.mount
+def test_a_full_file_system_is_no_violation(small_directory, tmp_path):
+    code, result = stress(tmp_path, "--path", small_directory, "--workload", "durability")
+    assert (code, violations(result), os.listdir(small_directory)) == (Exit.PARTIAL, [], [])
+    assert any("free space" in check["detail"] for check in result["checks"])
+
+
+@pytest.mark.mount
+@needs_fuse
+def test_a_small_temporary_directory_is_refused(small_directory):
+    environment = {**os.environ, "TMPDIR": str(small_directory)}
+    done = subprocess.run([*TIDEFS, "stress"], env=environment, capture_output=True, check=False)
+    assert (done.returncode, os.listdir(small_directory)) == (Exit.MISSING_PREREQUISITE, [])
+    assert b"set TMPDIR" in done.stderr
+
+
+def test_a_closed_pipe_changes_neither_exit_code_nor_report(tmp_path):
+    reader, writer = os.pipe()
+    os.close(reader)
+    options = "--path", tmp_path, "--run", "true", "--duration", "1s", "--report", tmp_path / "page"
+    code = subprocess.call([*TIDEFS, "stress", *options], stdout=writer, stderr=writer)
+    os.close(writer)
+    assert (code, os.listdir(tmp_path)) == (Exit.OK, ["page"])

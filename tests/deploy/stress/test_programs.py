@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from tidefs.deploy.stress.model import Fault, ViolationError
+from tidefs.deploy.stress.model import CannotContinueError, Fault, ViolationError
 from tidefs.deploy.stress.workloads import programs
 from tidefs.deploy.stress.workloads.programs import Fio, StressNg, anchored
 from tidefs.tests.deploy.stress.local_round import local_round
@@ -52,10 +52,16 @@ def test_a_relative_program_is_found_in_the_working_directory(tmp_path, monkeypa
         assert anchored(unchanged, str(origin)) == unchanged
 
 
+def test_a_mistyped_command_is_no_violation(tmp_path):
+    with commands(tmp_path, "gti status") as round_, pytest.raises(CannotContinueError) as caught:
+        round_.run(1)
+    for words in ("exit code 127", "mistake is in the command", "TIDEFS_STRESS_ORIGIN"):
+        assert words in str(caught.value)
+
+
 @pytest.mark.parametrize(
     ("line", "words"),
     [
-        ("no-such-program", ["exit code 127", "mistake is in the command", "TIDEFS_STRESS_ORIGIN"]),
         ("seq 100000; exit 3", ["exit code 3", "check the command itself", "\n99999\n100000"]),
         ("kill -9 $$", ["killed by signal 9", "printed nothing"]),
     ],
