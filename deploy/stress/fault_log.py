@@ -5,8 +5,6 @@ that a fault has affected therefore always finds that fault in the log.
 """
 
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 import msgspec
 
@@ -25,14 +23,13 @@ class FaultLog:
         """Close the file."""
         os.close(self._descriptor)
 
-    @contextmanager
-    def recorded(self, fault: Fault) -> Iterator[None]:
-        """Record the fault as lasting for the duration of the block."""
+    def begin(self, fault: Fault) -> None:
+        """Record a fault that is about to take effect."""
         self._append(fault)
-        try:
-            yield
-        finally:
-            self._append(msgspec.structs.replace(fault, ended_s=now_s()))
+
+    def end(self, fault: Fault) -> None:
+        """Record that a fault has been repaired."""
+        self._append(msgspec.structs.replace(fault, ended_s=now_s()))
 
     def _append(self, fault: Fault) -> None:
         os.write(self._descriptor, msgspec.json.encode(fault) + b"\n")

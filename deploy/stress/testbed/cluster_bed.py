@@ -34,9 +34,8 @@ from .together import together
 LAPTOP, LAPTOP_MODE = "laptop", "coda"
 RECOVERS = "the cluster recovers from the faults"
 NO_CRASH = "no server or client crashes"
-RECOVERY_MAX_S = 60
-CALM_MAX_S = 5
-"""How long the next fault waits for the servers to find each other after the previous one."""
+RECOVERY_MAX_S = 120
+"""After a power loss, the metaservers first apply their log from the last checkpoint."""
 REINTEGRATION_MAX_S = 150
 CACHES_BYTES = 512 * MIB
 CLUSTER_BYTES = 3 * GIB
@@ -96,7 +95,7 @@ class ClusterBed:
             variants |= ServerChoices(self._servers, self._health, of_clients).variants()
         return Schedule(
             {kind: variants[kind] for kind in self._plan.faults},
-            recover=partial(self._health.wait_until_up, CALM_MAX_S, self._absent_before),
+            recover=partial(self._health.wait_until_up, RECOVERY_MAX_S, self._absent_before),
             is_broken=lambda: any(process.crash() for process in self._processes()),
             must_repair=not self._plan.is_temporary,
         )

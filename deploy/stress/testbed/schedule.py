@@ -121,11 +121,13 @@ class Schedule:
 
     async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:
         fault = replace(injection.fault, began_s=now_s())
-        with log.recorded(fault), trio.move_on_after(REPAIR_MAX_S) as scope:
+        log.begin(fault)
+        with trio.move_on_after(REPAIR_MAX_S) as scope:
             scope.shield = self._must_repair
             try:
                 async with injection.effect():
                     await over.wait()
+                log.end(fault)  # an unrepaired fault continues to explain the workloads' errors
             except (Failure, TideError) as error:
                 self._failures.append(f"after the {fault.description}: {error}")
         if scope.cancelled_caught:

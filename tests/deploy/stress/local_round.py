@@ -48,8 +48,7 @@ class LocalRound:
 
     def fault(self, **effects):
         """Record a fault that has been repaired."""
-        with self.log.recorded(Fault("test", "a fault", now_s(), **effects)):
-            pass
+        self.log.end(Fault("test", "a fault", now_s(), **effects))
 
     def _attempt(self, worker, action):
         try:

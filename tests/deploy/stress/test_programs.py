@@ -144,8 +144,7 @@ def test_no_fault_excuses_a_verification_failure_of_fio(tmp_path, monkeypatch):
         round_.run(1)
         assert round_.workload.passed(Fio.VERIFIES) == 1
         monkeypatch.setattr(Fio, "job", damaging)
-        with round_.log.recorded(Fault("test", "a fault", 0, fills_disk=True)):
-            pass
+        round_.log.end(Fault("test", "a fault", 0, fills_disk=True))
         with pytest.raises(ViolationError, match="verify"):
             round_.run(1)
 

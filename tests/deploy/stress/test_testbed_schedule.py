@@ -123,6 +123,7 @@ async def test_a_failed_repair_ends_the_round(log, autojump_clock):
     broken = faults.variant("d", Part.ALL, Failure(Exit.FAILURE, "meta-1 did not start"))
     failures = await faults.round(schedule_of({"d": [broken]}), 60)
     assert failures == ["after the fault d: meta-1 did not start"]
+    assert [fault.ended_s for fault in log.faults()] == [None], "it explains later errors"
 
 
 def test_an_existing_cluster_gets_only_the_faults_that_it_tolerates(tmp_path):
