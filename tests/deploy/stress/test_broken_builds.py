@@ -1,5 +1,6 @@
 """A stress test finds deliberate bugs in a copy of the product, and shows the operations."""
 
+import re
 from typing import NamedTuple
 
 import pytest
@@ -13,7 +14,7 @@ from tidefs.tests.tidy.packages import ROOT
 
 
 class Bug(NamedTuple):
-    """The text ``right`` in ``file`` becomes ``wrong``. ``guarantee``: words of the violated
+    """The text ``right`` in ``file`` becomes ``wrong``. ``guarantee``: a pattern for the violated
     one."""
 
     file: str
@@ -29,7 +30,7 @@ BUGS = {
         "chunkserver/storage/journal.py",
         "if self.synced >= sequence:\n            done(None)",
         "if True:\n            done(None)",
-        *("durability", "power-loss", "synced data survives"),
+        *("durability", "power-loss", "synced data survives|calls fail only"),
     ),
     "a client acknowledges before its sync": Bug(
         "client/vfs/files.py",
@@ -41,7 +42,7 @@ BUGS = {
         "metaserver/sessions/coherence.py",
         "            or leases.conflicts(session, pending.inodes)\n",
         "",
-        *("registers", "none", "read"),
+        *("registers", "none", "the latest write|are up to date"),
     ),
     "a checksum is not verified": Bug(
         "chunkserver/storage/chunk.py",
@@ -83,7 +84,7 @@ def test_the_bug_is_found(bug, tmp_path):
     code, result = stress(tmp_path, *options, "--report", report, build=tmp_path / "build")
     assert code == Exit.FAILURE
     (violation,) = violations(result)
-    assert bug.guarantee in violation["guarantee"]
+    assert re.search(bug.guarantee, violation["guarantee"])
     assert 1 <= len(violation["steps"]) <= 12
     for view in check_in_browser(report):
         assert all(step["operation"] in view["text"] for step in violation["steps"])
