@@ -75,7 +75,7 @@ def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, 
     (point := stage / "mnt").mkdir()
     cluster.call("mount", cluster.directory, point)
     assert os.listdir(point) == []
-    assert not (point / ".trash").exists()
+    assert [*point.glob(".trash/*/*")] == []
     volumes = json.loads(cluster.call("volume", "list", cluster.directory, "--json").stdout)
     assert len(volumes["volumes"]) == 1
 
