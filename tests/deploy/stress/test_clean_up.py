@@ -93,6 +93,7 @@ def test_an_ordinary_user_is_told_which_faults_need_root(machine):
     line = sys.executable, "-m", "tidefs.deploy", "stress", "--duration", "15s", "--json"
     done = machine.user(*environment(machine), *line, "--workload", "durability,mixed")
     omitted = {one["name"]: one["reason"] for one in json.loads(done.stdout)["omitted"]}
-    assert set(omitted) == {"fault disk-full", "fault power-loss"}
+    users = "other users of the workload mixed"
+    assert set(omitted) == {"fault disk-full", "fault power-loss", users}
     assert all("root" in reason for reason in omitted.values())
     assert remains(machine) == []
