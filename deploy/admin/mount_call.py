@@ -38,6 +38,15 @@ def mount_of(path: str) -> tuple[str, str]:
     return point, "/" + "/".join(reversed(inside))
 
 
+def is_in_tidefs(path: Path) -> bool:
+    """Whether a path, which need not exist, is in a TideFS mount."""
+    try:
+        mount_of(str(path))
+    except Failure:
+        return False
+    return True
+
+
 def stats_of(point: str) -> dict[str, Any]:
     """Return the statistics of the mount at ``point``; empty if they are unavailable."""
     try:
@@ -46,10 +55,16 @@ def stats_of(point: str) -> dict[str, Any]:
         return {}
 
 
+def is_offline(path: Path) -> bool:
+    """Whether the TideFS mount above a path is disconnected."""
+    state: str = stats_of(mount_of(str(path))[0]).get("connection", {}).get("state", "")
+    return state == "disconnected"
+
+
 def check_connected(path: Path) -> None:
     """Failure if the mount above a path is disconnected: it shows no trash and no snapshots."""
-    point, _ = mount_of(str(path))
-    if stats_of(point).get("connection", {}).get("state") == "disconnected":
+    if is_offline(path):
+        point, _ = mount_of(str(path))
         raise Failure(
             Exit.UNREACHABLE,
             f"{point} is disconnected, and only the servers have the trash and the snapshots:"

@@ -9,9 +9,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...fs.codec import decode
+from ...fs.errors import TideError
 from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from .mount_call import check_connected, mount_of
+from ..exits import Failure
+from .mount_call import check_connected, is_in_tidefs, mount_of
 
 _GONE = (errno.ENOENT, errno.ESTALE)
 """The errors for a directory that was purged or restored meanwhile."""
@@ -88,6 +90,18 @@ def purge(found: Found, progress: Callable[[int], None]) -> tuple[int, int]:
             purged += item.entry.is_deleted
         progress(purged)
     return purged, kept
+
+
+def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None) -> bool:
+    """Purge what a command has deleted at and below a resolved path, in any file system. Returns
+    False if entries may remain in the trash of TideFS."""
+    if not is_in_tidefs(path):
+        return True
+    try:
+        found = search(path, progress)
+        return not (purge(found, progress)[1] or found.denied or found.unindexed)
+    except (OSError, Failure, TideError):
+        return False
 
 
 def _top_above(path: Path) -> Path | None:

@@ -1,20 +1,17 @@
 """Flushes and empties caches before a row, as far as the options allow."""
 
 import os
-import subprocess
-import tempfile
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
-from typing import NamedTuple
 
 from ...fs.linux import syncfs
-from ..console import on_one_line
-from ..exits import Exit, Failure
+from ..console import echo, on_one_line
+from .remount import remount
 
 DROP_CACHES = Path("/proc/sys/vm/drop_caches")
-REMOUNT_TIMEOUT_S = 300
 
 
 class CacheState(StrEnum):
@@ -39,21 +36,22 @@ MEANINGS = {
 }
 
 
-class Caches(NamedTuple):
+@dataclass
+class Caches:
     """The means to empty the caches of one file system. ``remount``: a shell command, or empty."""
 
     remount: str = ""
     drop: bool = False
+    _has_warned: bool = False
 
     def empty(self, directory: Path, files: Iterable[Path]) -> CacheState:
         """Empty the caches before the files are read. No files: the row reads only metadata."""
         settle(directory)
-        if self.remount:
-            _remount(self.remount, directory)
+        is_remounted = bool(self.remount) and self._remount(directory)
         if self.drop:
             DROP_CACHES.write_text("3")
-        if self.remount or self.drop:
-            return CacheState.REMOUNTED if self.remount else CacheState.DROPPED
+        if is_remounted or self.drop:
+            return CacheState.REMOUNTED if is_remounted else CacheState.DROPPED
         state = CacheState.CACHED
         for path in files:
             with open(path, "rb", buffering=0) as file:
@@ -61,6 +59,18 @@ class Caches(NamedTuple):
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
             state = CacheState.EVICTED
         return state
+
+    def _remount(self, directory: Path) -> bool:
+        is_remounted = remount(self.remount, directory)
+        if not (is_remounted or self._has_warned):
+            self._has_warned = True
+            name = on_one_line(str(directory.parent))
+            echo(
+                f"warning: the remount command did not remount {name}, so the reads do not count as"
+                " remounted: the command must unmount all mounts of that file system, and mount it"
+                " again"
+            )
+        return is_remounted
 
 
 def settle(directory: Path) -> None:
@@ -73,30 +83,3 @@ def settle(directory: Path) -> None:
                 sync(descriptor)
     finally:
         os.close(descriptor)
-
-
-def _remount(command: str, directory: Path) -> None:
-    """Run the command in its own session, so that Ctrl-C cannot leave the file system unmounted."""
-    with tempfile.TemporaryFile() as output:  # a daemon would keep a pipe open
-        try:
-            code = subprocess.call(
-                ["sh", "-c", command],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                start_new_session=True,
-                timeout=REMOUNT_TIMEOUT_S,
-            )
-        except subprocess.TimeoutExpired:
-            message = f"the remount command did not exit within {REMOUNT_TIMEOUT_S} s"
-            raise Failure(Exit.FAILURE, f"{message}: it must mount in the background") from None
-        output.seek(0)
-        said = on_one_line(output.read().decode(errors="replace").strip()) or "no output"
-    if code != 0:
-        raise Failure(Exit.FAILURE, f"the remount command failed with exit code {code}: {said}")
-    if not directory.is_dir():
-        raise Failure(
-            Exit.FAILURE,
-            f"{directory} is missing after the remount command: the command must mount the same"
-            " file system again, and wait until it is mounted",
-        )

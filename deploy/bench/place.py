@@ -3,17 +3,18 @@
 import errno
 import math
 import os
+import re
 import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ...client.fuse import mountinfo
-from ...fs.errors import TideError
 from ...fs.limits import MIB
-from ...fs.process.quantities import format_size
-from ..admin.trash import purge, search
+from ...fs.ports.randomness import RealRandomness
+from ..admin.mount_call import is_offline
+from ..admin.spare_space import spare_space
+from ..admin.trash import purge_below
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 from .caches import Caches
@@ -21,6 +22,8 @@ from .sizes import Sizes
 from .trial import Missing, Sample
 
 PREFIX = "tidefs-bench-"
+SUFFIX_BYTES = 8
+_GENERATED = re.compile(f"{PREFIX}[0-9a-f]{{{2 * SUFFIX_BYTES}}}")
 
 _REMEDIES = {
     errno.ENOENT: "give an existing directory",
@@ -64,24 +67,24 @@ class Place:
 
     def check(self, sizes: Sizes) -> int:
         """Failure unless the benchmark can work here. Returns the MiB that the stream may use."""
+        if self._is_offline():
+            echo(
+                f"warning: {self.name} is offline, so all rows, including those with fsync, measure"
+                f" only the local cache; `tidefs reconnect {on_one_line(self.point)}` connects it"
+            )
         with self.explained():
             for earlier in self.path.glob(f"{PREFIX}*"):
-                echo(
-                    f"{on_one_line(str(earlier))} is from another run; remove it if that has ended"
-                )
-            status = os.statvfs(self.path)
+                if _GENERATED.fullmatch(earlier.name):
+                    name = on_one_line(str(earlier))
+                    echo(f"{name} is from another run; remove it if that has ended")
+            wanted_mib = max(sizes.space_mib, 2 * sizes.stream_mib)
+            spare = spare_space(self.path, wanted_mib * MIB)
         with self.directory():
             pass
-        free_bytes, inodes = status.f_bavail * status.f_frsize, 2 * sizes.listed
-        # A file system that has no figure for a total reports 0.
-        if status.f_blocks and free_bytes < sizes.space_mib * MIB:
-            lack = f"{format_size(free_bytes)} free, and the benchmark needs {sizes.space_mib} MiB"
-        elif status.f_files and status.f_favail < inodes:
-            lack = f"{status.f_favail:,} free inodes, and the benchmark needs {inodes:,}"
-        else:
-            return free_bytes // 2 // MIB if status.f_blocks else sizes.stream_mib
-        message = f"{self.name} has {lack}; {_REMEDIES[errno.ENOSPC]}"
-        raise Failure(Exit.MISSING_PREREQUISITE, message)
+        needs = sizes.space_mib * MIB, 2 * sizes.listed
+        if lack := spare.lack("the benchmark", *needs, _REMEDIES[errno.ENOSPC]):
+            raise Failure(Exit.MISSING_PREREQUISITE, f"{self.name} has {lack}")
+        return int(min(spare.free_bytes / 2 / MIB, sizes.stream_mib))
 
     @contextmanager
     def directory(self) -> Iterator[Path]:
@@ -89,16 +92,21 @@ class Place:
         if not self._is_mounted():  # or the figures would be those of the disk below
             raise Failure(Exit.FAILURE, f"{self.point} was unmounted during the run")
         with self.explained():
-            directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=self.path))
+            was_offline = self._is_offline()
+            directory = self.path / (PREFIX + RealRandomness().bytes(SUFFIX_BYTES).hex())
+            directory.mkdir(mode=0o700)
             try:
                 yield directory
             finally:
-                self._remove(directory)
+                self._remove(directory, was_offline=was_offline)
 
     def _is_mounted(self) -> bool:
         return _mount_above(self.path) == (self.point, self.type)
 
-    def _remove(self, directory: Path) -> None:
+    def _is_offline(self) -> bool:
+        return self.type == mountinfo.TYPE and is_offline(self.path)
+
+    def _remove(self, directory: Path, *, was_offline: bool) -> None:
         name = on_one_line(str(directory))
         if not self._is_mounted():
             self._leave(f"{self.point} is not mounted: mount it again, and remove {name}")
@@ -111,7 +119,9 @@ class Place:
         except OSError as error:
             self._leave(f"{name} could not be removed ({error.strerror}): remove it with rm -r")
             return
-        if self.type == mountinfo.TYPE and not _purged(directory):
+        if was_offline and self._is_offline():
+            return  # the files have not reached the servers, which hold the trash
+        if not purge_below(directory):
             self._leave(f"the trash may hold files of the benchmark: `tidefs trash empty {name}`")
 
     def _leave(self, message: str) -> None:
@@ -124,11 +134,3 @@ def _mount_above(path: Path) -> tuple[str, str]:
     types = {mount.point: mount.type for mount in mountinfo.mounts()}
     points = map(str, (path, *path.parents))
     return next(((point, types[point]) for point in points if point in types), ("/", "unknown"))
-
-
-def _purged(directory: Path) -> bool:
-    try:
-        found = search(directory, lambda _: None)
-        return not (purge(found, lambda _: None)[1] or found.denied or found.unindexed)
-    except (OSError, Failure, TideError):
-        return False

@@ -50,7 +50,8 @@ def _figure(place: Place, row: str) -> Figure:
         return Figure(None, [], False, None, place.missing[row].reason)
     rates = [sample.rate for sample in samples]
     is_cut = any(sample.is_cut for sample in samples)
-    return Figure(statistics.median(rates), rates, is_cut, samples[0].caches, None)
+    warmest = min(samples, key=lambda sample: bool(sample.caches and sample.caches.is_cold))
+    return Figure(statistics.median(rates), rates, is_cut, warmest.caches, None)
 
 
 def mean_ratio(rows: Sequence[Row]) -> float | None:

@@ -69,8 +69,8 @@ class Selection(NamedTuple):
     " table of tests by modes. For each test it then lists the outcomes and their frequencies, how"
     " long stale data was visible, and how many requests to the servers the steps needed. Tests"
     " run concurrently on separate mounts. They use a new directory in the root of the file"
-    " system, which is removed afterwards.\n\nExit code 1: an outcome occurred that the mode"
-    f" forbids.\n\nSOURCE is {HELP}.",
+    " system, which is removed afterwards, also from the trash.\n\nExit code 1: an outcome"
+    f" occurred that the mode forbids.\n\nSOURCE is {HELP}.",
     epilog="\b\nTests for --only:\n"
     + "\n".join(f"{name}\n    {test.question}" for name, test in CATALOGUE.items()),
 )

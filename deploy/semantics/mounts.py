@@ -1,11 +1,12 @@
 """Mounts one cluster temporarily, several times in each mode.
 
-On exit, the test files are removed and the mounts are always unmounted.
+On exit, the test files are removed, also from the trash, and the mounts are always unmounted.
 """
 
 import os
 import shutil
 import tempfile
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ...fs.ports.randomness import RealRandomness
+from ..admin.trash import purge_below
 from ..interruption import interruption
 from ..local_cluster.client_start import starts_max, unwritable_root
 from ..local_cluster.cluster_directory import Echo
@@ -114,8 +116,20 @@ class _Resources:
         if self._directory is not None:
             _end(self._clients[1:])
             if _remove(self._directory):
-                self._directory = None
+                directory, self._directory = self._directory, None
+                self._purge(directory)
         _end(self._clients)
+
+    def _purge(self, directory: Path) -> None:
+        is_purged = False
+        try:
+            is_purged = _purge(directory)
+        finally:
+            if not is_purged:
+                self._echo(
+                    "the trash may hold files of the tests:"
+                    f" `tidefs trash empty MOUNTPOINT/{directory.name}`"
+                )
 
     def discard(self) -> None:
         """Remove what is left on this machine, without waiting for the servers."""
@@ -153,3 +167,17 @@ def _remove(directory: Path) -> bool:
         return False
     finally:
         lane.close()
+
+
+def _purge(directory: Path) -> bool:
+    """Purge the removed directory from the trash, in a thread, for as long as that progresses."""
+    lane, advanced = Lane("purge"), threading.Event()
+    purged = lane.start(lambda: purge_below(directory.resolve(), lambda count: advanced.set()))
+    lane.close()
+    while True:
+        try:
+            return purged.result(REMOVAL_MAX_S)
+        except TimeoutError:
+            if not advanced.is_set():
+                return False
+            advanced.clear()

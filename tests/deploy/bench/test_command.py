@@ -41,6 +41,20 @@ def test_the_table_says_that_no_read_was_cold(tmp_path):
     assert "No read was cold" in bench(tmp_path, "--quick", "--only", "listing").output
 
 
+def test_a_command_that_remounts_nothing_makes_no_read_cold(tmp_path):
+    output = bench(tmp_path, "--quick", "--only", "small,listing", "--remount", "true").output
+    assert output.count("did not remount") == 1
+    assert "No read was cold" in output
+
+
+def test_only_a_generated_name_is_from_another_run(tmp_path):
+    names = [f"tidefs-bench-{suffix}" for suffix in ("results", "20260301", "0123456789abcdef")]
+    for name in names:
+        (tmp_path / name).mkdir()
+    output = bench(tmp_path, "--quick", "--only", "directories").output
+    assert [name for name in names if name in output] == names[-1:]
+
+
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
@@ -133,3 +147,17 @@ def test_on_tidefs_only_the_benchmarks_files_leave_the_trash(make_cluster, tidef
     assert not os.listdir(point)
     deleted = json.loads(tidefs_command("trash", "list", point, "--json").stdout)["deleted"]
     assert [one["path"] for one in deleted] == [str(point / "mine")]
+
+
+@pytest.mark.full
+@pytest.mark.mount
+def test_an_offline_mount_is_named_and_nothing_remains(make_cluster, tidefs_command):
+    point = make_cluster().mount("laptop", "--mode", "coda")
+    assert not os.listdir(point)
+    tidefs_command("disconnect", point)
+    done = tidefs_command("bench", point, "--quick", "--only", "small,durable")
+    assert "is offline" in done.stderr.splitlines()[0]
+    assert "trash" not in done.stderr
+    tidefs_command("reconnect", point)
+    assert not os.listdir(point)
+    assert json.loads(tidefs_command("trash", "list", point, "--json").stdout)["deleted"] == []

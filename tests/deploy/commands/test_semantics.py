@@ -64,6 +64,7 @@ def nothing_is_left(tmp_path, monkeypatch):
         ]
         point = cluster.mount("look")
         assert os.listdir(point) == []
+        assert not list(point.glob(".trash/*/*"))
         cluster.umount(point)
 
     return check
