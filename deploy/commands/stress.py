@@ -165,6 +165,7 @@ def stress(
         origin=_working_directory() if commands else "",
     )
     plan, omitted = _completed(plan, workloads, kinds)
+    _check_temporary_directory()
     if not paths:
         check_machine()
     if report is not None:
@@ -185,6 +186,20 @@ def _check_texts(source: str | None, commands: Collection[str], paths: Collectio
     for text in (source or "", *commands, *paths, tempfile.gettempdir()):
         if os.fsencode(text).decode(errors="replace") != text:
             raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+
+
+def _check_temporary_directory() -> None:
+    """``tempfile`` would silently pass over a TMPDIR in which it cannot write."""
+    if directory := os.environ.get("TMPDIR"):
+        try:
+            with tempfile.TemporaryFile(buffering=0, dir=directory) as file:
+                file.write(b"test")
+        except OSError as error:
+            raise Failure(
+                Exit.MISSING_PREREQUISITE,
+                f"TMPDIR: cannot create a file in {directory!r} ({error.strerror}); set TMPDIR to a"
+                " writable directory, or unset it",
+            ) from None
 
 
 def _working_directory() -> str:

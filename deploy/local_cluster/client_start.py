@@ -53,5 +53,6 @@ def unwritable_root(reason: str) -> Failure:
     return Failure(
         Exit.MISSING_PREREQUISITE,
         f"cannot create a directory in the root of the file system ({reason}): run the command as a"
-        " user who may write there",
+        " user who may write there; if the access of this machine is limited with --user, as that"
+        " user",
     )

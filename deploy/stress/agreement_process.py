@@ -11,11 +11,12 @@ import xxhash
 
 from ...fs.limits import NFS_TTL_MAX_MS
 from . import channel
-from .model import Check, Mount, Setting, Step, Verdict
+from .model import MOUNTS, Check, Mount, Setting, Step, Verdict
 from .time_source import now_s
 
-SUBJECT = "cluster"
 AGREE = "all mounts show the same tree at the end"
+READABLE = "the tree is readable at the end"
+"""All that can be checked with one mount."""
 STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
 RETRY_S = 1.0
 PIECE_BYTES = 1 << 20
@@ -76,7 +77,7 @@ def check(setting: Setting) -> Check:
         paths = sorted({path for tree in trees for path in tree})
         wrong = [path for path in paths if _is_wrong([tree.get(path, MISSING) for tree in trees])]
         if not wrong:
-            return Check(SUBJECT, AGREE, Verdict.PASSED, len(paths))
+            return Check(MOUNTS, AGREE if len(mounts) > 1 else READABLE, Verdict.PASSED, len(paths))
         if began_s >= deadline_s:
             return _violation(mounts, trees, wrong, began_s)
         threading.Event().wait(RETRY_S)
@@ -94,9 +95,11 @@ def _violation(
         Step(mount.name, f"read {path}", began_s, ended_s, tree.get(path, MISSING))
         for mount, tree in zip(mounts, trees, strict=True)
     )
-    others = f", and so do {len(wrong) - 1} other entries" if len(wrong) > 1 else ""
-    detail = f"{path} differs between the mounts or cannot be read{others}"
-    return Check(SUBJECT, AGREE, Verdict.VIOLATED, len(wrong), detail, steps)
+    others = f" (and {len(wrong) - 1} other entries)" if len(wrong) > 1 else ""
+    guarantee, defect = AGREE, "differs between the mounts or cannot be read"
+    if len(mounts) == 1:
+        guarantee, defect = READABLE, "cannot be read"
+    return Check(MOUNTS, guarantee, Verdict.VIOLATED, len(wrong), f"{path} {defect}{others}", steps)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,10 @@ from enum import Enum
 
 from msgspec import Struct
 
+DIRECTORY_PREFIX = "tidefs-stress-"
+MOUNTS, CLUSTER = "mounts", "cluster"
+"""The subjects of the checks that belong to no workload."""
+
 
 class Plan(Struct, frozen=True):
     """What the user has asked for.
@@ -110,7 +114,7 @@ def worst(verdicts: Iterable[Verdict]) -> Verdict:
 class Check(Struct, frozen=True):
     """The outcome of checking one guarantee.
 
-    ``subject``: a workload, or "cluster". ``guarantee``: what must hold, as a short sentence
+    ``subject``: a workload, MOUNTS or CLUSTER. ``guarantee``: what must hold, as a short sentence
     without a full stop; the same in every round. ``count``: how many results were checked.
     ``detail``: what contradicts the guarantee, or why the check could not finish. ``steps``: the
     few operations that show a violation, in order. ``if_unchecked``: the ``detail`` if ``count``

@@ -11,9 +11,9 @@ from .model import Check, Fault, Plan, Verdict, worst
 class Outcome:
     """The results of all rounds.
 
-    ``started_at``: the wall clock at ``began_s``, in seconds since 1970. ``omitted``: the workloads
-    and faults that could not be used, with the reason. ``rounds``: when the load of each round
-    began and ended. ``is_interrupted``: the user ended the test early.
+    ``started_at``: the wall clock at ``began_s``, in seconds since 1970. ``omitted``: the
+    workloads, faults and checks that could not be used, with the reason. ``rounds``: when the load
+    of each round began and ended. ``is_interrupted``: the user ended the test early.
     """
 
     def __init__(

@@ -11,18 +11,16 @@ from contextlib import AsyncExitStack, closing
 import trio
 
 from ...fs.ports.randomness import RealRandomness
-from .agreement_process import SUBJECT
 from .child import Child, started
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Progress
-from .model import Check, Setting, Verdict
+from .model import DIRECTORY_PREFIX, MOUNTS, Check, Setting, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
 from .testbed.base import Testbed
 from .time_source import now_s
 from .workload_process import COMPLETES
 
-DIRECTORY_PREFIX = "tidefs-stress-"
 LOAD_MAX_S = 60.0
 LOAD_MIN_S = 10.0
 """No further round begins if less time is left."""
@@ -91,11 +89,14 @@ class Rounds:
                     self._display.end_faults()
                     self._outcome.faults += log.faults()
             if not self._has_failed():
-                self._display.phase(setting.number, "comparing the mounts")
+                is_alone = len(setting.mounts) == 1 and setting.laptop is None
+                phase = "reading the files" if is_alone else "comparing the mounts"
+                self._display.phase(setting.number, phase)
                 await self._run_alone("agreement_process", setting, TREE_MAX_S)
                 if not self._plan.paths:
                     self._display.phase(setting.number, CHECKING_SERVERS)
                 self._outcome.add(await self._testbed.check())
+                self._note_omitted(self._testbed.omitted)
             if not (self._plan.is_temporary and self._is_over()):
                 self._display.phase(setting.number, "removing the files")
                 await self._run_alone("removal_process", setting, TREE_MAX_S)
@@ -117,7 +118,8 @@ class Rounds:
             ]
             try:
                 await self._wait_until_done(children)
-                self._note_omitted(children)
+                for child in children:
+                    self._note_omitted(child.omitted)
                 self._display.phase(setting.number, "load", log)
                 await self._apply_load(children, setting, log, load_s)
                 if _any_failed(children) or self._has_failed():
@@ -130,7 +132,7 @@ class Rounds:
                 self._display.phase(setting.number, "checking the histories")
                 await self._order(children, CHECK)
                 if not any(check.guarantee == RETURNS for one in children for check in one.checks):
-                    self._outcome.add([Check(SUBJECT, RETURNS, Verdict.PASSED, len(children))])
+                    self._outcome.add([Check(MOUNTS, RETURNS, Verdict.PASSED, len(children))])
             finally:
                 self._outcome.add(check for child in children for check in child.checks)
 
@@ -172,19 +174,19 @@ class Rounds:
             await trio.sleep(POLL_S)
 
     async def _run_alone(self, module: str, setting: Setting, timeout_s: float) -> None:
-        async with started(SUBJECT, module, setting) as child:
+        async with started(MOUNTS, module, setting) as child:
             with trio.move_on_after(timeout_s):
                 await child.concluded.wait()
             detail = f"the files in {setting.directory} were not processed in {timeout_s:.0f} s"
-            child.abandon(Check(SUBJECT, COMPLETES, Verdict.UNKNOWN, 0, detail))
+            child.abandon(Check(MOUNTS, COMPLETES, Verdict.UNKNOWN, 0, detail))
             self._outcome.add(child.checks)
+            self._note_omitted(child.omitted)
 
-    def _note_omitted(self, children: list[Child]) -> None:
-        for child in children:
-            for name, reason in child.omitted.items():
-                if name not in self._outcome.omitted:
-                    self._outcome.omitted[name] = reason
-                    self._display.say(f"omitting the {name}: {reason}")
+    def _note_omitted(self, omitted: dict[str, str]) -> None:
+        for name, reason in omitted.items():
+            if name not in self._outcome.omitted:
+                self._outcome.omitted[name] = reason
+                self._display.say(f"omitting the {name}: {reason}")
 
     def _note_progress(self, workload: str, progress: Progress) -> None:
         self._outcome.series.add(workload, progress.at_s, progress.latencies)
@@ -210,4 +212,4 @@ def _stuck(child: Child) -> Check:
         detail = f"the workload did not finish within {STUCK_S:.0f} s"
         return Check(child.subject, COMPLETES, Verdict.UNKNOWN, 0, detail)
     detail = f"no call of {child.subject} has returned for {STUCK_S:.0f} s"
-    return Check(SUBJECT, RETURNS, Verdict.VIOLATED, 1, detail, tuple(child.pending))
+    return Check(MOUNTS, RETURNS, Verdict.VIOLATED, 1, detail, tuple(child.pending))

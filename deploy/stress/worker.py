@@ -81,12 +81,15 @@ class Worker:
         self._mounted_since_s = now_s()
 
     @contextmanager
-    def operation(self, what: str, expected: Collection[int] = ()) -> Iterator[Step]:
+    def operation(
+        self, what: str, expected: Collection[int] = (), *, counted: bool = True
+    ) -> Iterator[Step]:
         """Time and record the calls in the block, which may set the ``result`` of the step.
 
         An OSError with an ``expected`` errno is raised again. An error that a fault explains raises
         InterruptedByFaultError, as does any outcome after the client was killed. Every other
         OSError raises ViolationError, or CannotContinueError if another file system is full.
+        ``counted``: the block counts among the workload's operations and latencies.
         """
         step = Step(self.mount.name, what, now_s())
         self.recent.append(step)
@@ -95,7 +98,7 @@ class Worker:
         except OSError as error:
             step.error = error.errno or errno.EIO
             step.result = errno.errorcode.get(step.error, str(step.error))
-            self._end(step, failed=step.error not in expected)
+            self._end(step, failed=step.error not in expected, counted=counted)
             if step.error in expected:
                 raise
             if self.excuses(step.error):
@@ -105,14 +108,15 @@ class Worker:
                 raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
             raise ViolationError(NO_ERRORS, detail, self.recent) from None
         except Exception:
-            self._end(step, failed=True)
+            self._end(step, failed=True, counted=counted)
             raise
-        self._end(step, failed=False)
+        self._end(step, failed=False, counted=counted)
 
-    def _end(self, step: Step, *, failed: bool) -> None:
+    def _end(self, step: Step, *, failed: bool, counted: bool) -> None:
         step.ended_s = now_s()
         restarted = bool(self._restarts())
-        self._meter.observe(step.ended_s - step.began_s, failed=failed or restarted)
+        if counted:
+            self._meter.observe(step.ended_s - step.began_s, failed=failed or restarted)
         if restarted:
             step.result = "the client was killed"
             raise InterruptedByFaultError(step, restarted=True) from None

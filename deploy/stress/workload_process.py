@@ -63,7 +63,7 @@ class Runner:
 
     def _prepare(self) -> None:
         first = self._workers[0]
-        with first.operation(f"mkdir {self._name}"):
+        with first.operation(f"mkdir {self._name}", counted=False):
             first.directory.mkdir(parents=True)
             descriptor = os.open(first.directory, os.O_RDONLY)
             os.fsync(descriptor)

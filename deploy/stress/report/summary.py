@@ -87,7 +87,9 @@ def check_table(outcome: Outcome) -> Table:
     """The checks. Workloads that passed the same check share a row."""
     groups: dict[tuple[str, str], list[Check]] = {}
     order = {name: at for at, name in enumerate(outcome.plan.workloads)}
-    for check in sorted(outcome.checks, key=lambda one: order.get(one.subject, len(order))):
+    for check in sorted(
+        outcome.checks, key=lambda one: (order.get(one.subject, len(order)), one.subject)
+    ):
         is_shared = check.verdict is Verdict.PASSED and check.subject in order
         groups.setdefault((check.guarantee, "" if is_shared else check.subject), []).append(check)
     rows = [

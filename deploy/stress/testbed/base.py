@@ -20,6 +20,8 @@ class Testbed(Protocol):
     laptop: Mount | None
     source: str
     scratch: Path
+    omitted: dict[str, str]
+    """The checks that have proved impossible, with the reason."""
 
     def note_files(self, setting: Setting | None) -> None:
         """Name the round whose files must be removed if the command is killed; None: no round."""

@@ -1,6 +1,5 @@
 """The testbed of a TideFS cluster, temporary or existing, with mounts of its own."""
 
-import os
 import random
 import shutil
 from collections.abc import Callable
@@ -18,14 +17,14 @@ from ...console import count
 from ...exits import Exit, Failure
 from ...fsck.run import Options
 from ...local_cluster.client_start import starts_max, unwritable_root
-from ..agreement_process import SUBJECT
 from ..fault_log import FaultLog
-from ..model import Check, Mount, Plan, Setting, Verdict
+from ..model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from ..workloads.catalogue import MIXED
 from .choices import ClientChoices, ServerChoices
 from .clients import Client
 from .health import Health
 from .janitor import Janitor
+from .preflight import check_file_system
 from .process import Process
 from .schedule import Schedule
 from .servers import Servers
@@ -33,6 +32,12 @@ from .together import together
 
 LAPTOP, LAPTOP_MODE = "laptop", "coda"
 RECOVERS = "the cluster recovers from the faults"
+STAYS_UP = "the cluster is available after the load"
+"""Replaces RECOVERS if the plan has no faults."""
+NO_FAULT = (
+    "no fault was injected: give a longer --duration, and check that the cluster can do without the"
+    " servers concerned"
+)
 NO_CRASH = "no server or client crashes"
 RECOVERY_MAX_S = 120
 """After a power loss, the metaservers first apply their log from the last checkpoint."""
@@ -56,11 +61,15 @@ class ClusterBed:
         mounts = {client.name: client.mount for client in self._clients}
         self.laptop: Mount | None = mounts.pop(LAPTOP, None)
         self.mounts = [*mounts.values()]
+        self.omitted: dict[str, str] = {}
         self._plan = plan
         self._janitor = janitor
         self._servers: Servers | None = None
         self._absent_before: set[str] = set()
         self._is_checked = False
+        self._directory = ""
+        self._injected = 0
+        """The directory of the round, and the number of its faults."""
 
     async def start(self, say: Callable[[str], None]) -> None:
         """Start the servers and the clients. Failure, TideError."""
@@ -73,9 +82,11 @@ class ClusterBed:
             say(f"starting {mounts} of {self.source}")
             await self._join_existing()
         await together((client.start for client in self._clients), starts_max())
-        point = self.mounts[0].point
-        if not await trio.to_thread.run_sync(os.access, point, os.W_OK, abandon_on_cancel=True):
-            raise unwritable_root("it is not writable")
+        if not self._plan.is_temporary:
+            try:
+                await check_file_system(self._plan, self.mounts[:1], self._janitor)
+            except OSError as error:
+                raise unwritable_root(error.strerror or str(error)) from None
         self._schedule = self._new_schedule()
 
     def _check_space(self) -> None:
@@ -131,13 +142,15 @@ class ClusterBed:
 
     def note_files(self, setting: Setting | None) -> None:
         """See ``Testbed``."""
+        self._directory = "" if setting is None else setting.directory
         self._janitor.duties.round = setting
         self._janitor.update()
 
     async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
         """See ``Testbed``."""
         failures = await self._schedule.run(log, dice, until)
-        checks = [Check(SUBJECT, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
+        self._injected = len(log.faults())
+        checks = [Check(CLUSTER, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
         return checks + self._crashes()
 
     async def settle(self) -> list[Check]:
@@ -149,7 +162,11 @@ class ClusterBed:
         else:
             detail = await self._reintegrate()
         verdict = Verdict.VIOLATED if detail else Verdict.PASSED
-        return [Check(SUBJECT, RECOVERS, verdict, 1, detail), *self._crashes()]
+        if self._plan.faults:
+            check = Check(CLUSTER, RECOVERS, verdict, self._injected, detail, if_unchecked=NO_FAULT)
+        else:
+            check = Check(CLUSTER, STAYS_UP, verdict, 1, detail)
+        return [check, *self._crashes()]
 
     async def _reintegrate(self) -> str:
         """Returns why a mount still has offline changes; empty if none has."""
@@ -172,10 +189,13 @@ class ClusterBed:
             checks.append(await self._read_and_repair())
             checks.append(await self._health.compare_states())
         elif not self._is_checked:
-            checks.append(await self._health.fsck(Options(read=False, repair=False)))
+            if (check := await self._health.fsck_of_shared(self._directory)) is None:
+                self.omitted["check with fsck"] = "this machine's access is limited"
+            else:
+                checks.append(check)
         self._is_checked = True
         processes = self._processes()
-        checks += self._crashes() or [Check(SUBJECT, NO_CRASH, Verdict.PASSED, len(processes))]
+        checks += self._crashes() or [Check(CLUSTER, NO_CRASH, Verdict.PASSED, len(processes))]
         for process in processes if self._plan.is_temporary else self._clients:
             process.rotate_log()
         return checks
@@ -192,4 +212,4 @@ class ClusterBed:
 
     def _crashes(self) -> list[Check]:
         details = [process.traceback() or process.crash() for process in self._processes()]
-        return [Check(SUBJECT, NO_CRASH, Verdict.VIOLATED, 1, one) for one in details if one]
+        return [Check(CLUSTER, NO_CRASH, Verdict.VIOLATED, 1, one) for one in details if one]

@@ -5,7 +5,7 @@ from typing import NamedTuple, TypeVar
 
 import trio
 
-from ....fs.errors import TideError
+from ....fs.errors import Code, TideError
 from ....fs.messages.check import CheckCopies
 from ....fs.messages.hello import CHUNKSERVER
 from ....fs.messages.meta import GetStatus
@@ -13,14 +13,18 @@ from ...admin.group_view import GroupObserver
 from ...admin.rpc_client import with_client
 from ...admin.state_digests import compare
 from ...admin.target import Target
+from ...exits import failure_of
 from ...fsck import messages
 from ...fsck.report import BYTES, COPIES, Finding, Report
 from ...fsck.run import Options, Run
-from ..agreement_process import SUBJECT
-from ..model import Check, Verdict
+from ..model import CLUSTER, Check, Verdict
 from .faults import GROUP_MIN
 
 FSCK_IS_CLEAN = "fsck finds no errors"
+METADATA_IS_CLEAN = "fsck finds no errors in metadata and replica counts"
+ELSEWHERE = (
+    "fsck reports errors that it does not attribute to the files of this test; run `tidefs fsck`:"
+)
 STATES_AGREE = "all metaservers have the same state"
 POLL_S = 0.2
 ELECTION_MAX_MS = 2_000
@@ -122,30 +126,56 @@ class Health:
         async def work(observer: GroupObserver) -> Check:
             found = await compare(self.target, observer, await observer.wait_leader())
             if found.agree is None:
-                return Check(SUBJECT, STATES_AGREE, Verdict.UNKNOWN, 0, found.sentence)
+                return Check(CLUSTER, STATES_AGREE, Verdict.UNKNOWN, 0, found.sentence)
             if not found.agree:
-                return Check(SUBJECT, STATES_AGREE, Verdict.VIOLATED, 1, found.sentence)
-            return Check(SUBJECT, STATES_AGREE, Verdict.PASSED, len(found.digests))
+                return Check(CLUSTER, STATES_AGREE, Verdict.VIOLATED, 1, found.sentence)
+            return Check(CLUSTER, STATES_AGREE, Verdict.PASSED, len(found.digests))
 
         try:
             return await self.ask(work)
         except TideError as error:
-            return Check(SUBJECT, STATES_AGREE, Verdict.UNKNOWN, 0, str(error))
+            return Check(CLUSTER, STATES_AGREE, Verdict.UNKNOWN, 0, str(error))
 
     async def fsck(self, options: Options, damaged: Collection[int] = ()) -> Check:
         """Run fsck. Replicas that the cluster restores by itself are no error, nor are repaired
         blocks on the chunkservers ``damaged``."""
-        report = Report(self.target.name)
         try:
-            await self.ask(lambda observer: Run(observer, report, options, lambda text: None).run())
+            report = await self._run_fsck(options)
         except TideError as error:
-            return Check(SUBJECT, FSCK_IS_CLEAN, Verdict.UNKNOWN, 0, str(error))
+            return Check(CLUSTER, FSCK_IS_CLEAN, Verdict.UNKNOWN, 0, str(error))
+        wrong = [one for one in report.findings if not _is_expected(one, damaged)]
+        return self._judged(FSCK_IS_CLEAN, report, wrong, [])
+
+    async def fsck_of_shared(self, directory: str) -> Check | None:
+        """Run fsck on a cluster that has other users, without reading or repairing data. Only an
+        error in ``directory`` is a violation. None if this machine's access is limited."""
+        try:
+            report = await self._run_fsck(Options(read=False, repair=False))
+        except TideError as error:
+            if error.code is Code.WRONG_ROLE:
+                return None
+            return Check(CLUSTER, METADATA_IS_CLEAN, Verdict.UNKNOWN, 0, failure_of(error).message)
+        own = [one for one in report.findings if f"/{directory}/" in one.thing]
+        return self._judged(METADATA_IS_CLEAN, report, own, report.findings)
+
+    async def _run_fsck(self, options: Options) -> Report:
+        report = Report(self.target.name)
+        await self.ask(lambda observer: Run(observer, report, options, lambda text: None).run())
+        return report
+
+    def _judged(
+        self, guarantee: str, report: Report, wrong: list[Finding], doubtful: list[Finding]
+    ) -> Check:
         count = report.records + report.chunks
-        if wrong := [one.sentence() for one in report.findings if not _is_expected(one, damaged)]:
-            return Check(SUBJECT, FSCK_IS_CLEAN, Verdict.VIOLATED, count, self._summary(wrong))
+        if wrong:
+            detail = self._summary([one.sentence() for one in wrong])
+            return Check(CLUSTER, guarantee, Verdict.VIOLATED, count, detail)
+        if doubtful:
+            detail = f"{ELSEWHERE}\n{self._summary([one.sentence() for one in doubtful])}"
+            return Check(CLUSTER, guarantee, Verdict.UNKNOWN, count, detail)
         if skipped := [f"not checked: {one.sentence()}" for one in report.skipped]:
-            return Check(SUBJECT, FSCK_IS_CLEAN, Verdict.UNKNOWN, count, self._summary(skipped))
-        return Check(SUBJECT, FSCK_IS_CLEAN, Verdict.PASSED, count)
+            return Check(CLUSTER, guarantee, Verdict.UNKNOWN, count, self._summary(skipped))
+        return Check(CLUSTER, guarantee, Verdict.PASSED, count)
 
     def _summary(self, sentences: list[str]) -> str:
         more = len(sentences) - FINDINGS_SHOWN

@@ -4,11 +4,14 @@ import shutil
 from importlib import import_module
 from typing import NamedTuple
 
+from ....fs.limits import CHUNK_BYTES
 from ..model import Plan
 from .base import Workload
 
 RUN = "run"
 """The workload of ``--run``."""
+HOLE_BYTES = {"data": CHUNK_BYTES}
+"""The holes that a workload creates within chunks, which count against a quota."""
 MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
 
@@ -50,7 +53,7 @@ def obstacle(name: str, plan: Plan) -> str:
     if program and shutil.which(program) is None:
         return f"{program} is not installed"
     if name == MIXED and plan.paths:
-        return "it needs a TideFS cluster, not --path"
+        return "it needs TideFS mounts of its own, not --path"
     return ""
 
 

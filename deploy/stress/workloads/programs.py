@@ -3,11 +3,12 @@
 import errno
 import os
 import re
+import tempfile
 from collections import Counter
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
 from ..process_group import running
@@ -35,9 +36,12 @@ class Job(NamedTuple):
 
 
 class Programs(Workload):
-    """Runs one job after another on each mount, each in a new directory."""
+    """Runs one job after another on each mount, each in a new directory. Only the jobs count as
+    operations."""
 
     STEPS_PER_S = 5.0
+    RUNS_ANYWHERE: ClassVar[bool] = False
+    """Whether a job that also fails on the local disk shows that the program is unusable."""
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
@@ -75,7 +79,7 @@ class Programs(Workload):
 
     def prepare(self) -> None:
         for worker in self.workers:
-            with worker.operation(f"mkdir {worker.mount.name}"):
+            with worker.operation(f"mkdir {worker.mount.name}", counted=False):
                 (worker.directory / worker.mount.name).mkdir()
                 descriptor = os.open(worker.directory, os.O_RDONLY)
                 os.fsync(descriptor)
@@ -86,7 +90,7 @@ class Programs(Workload):
         number = next(self._numbers[worker])
         directory = worker.directory / worker.mount.name / f"run-{number + 1}"
         self._leftovers[worker].append(directory)
-        with worker.operation(f"mkdir {directory.name}"):
+        with worker.operation(f"mkdir {directory.name}", counted=False):
             directory.mkdir()
         self._run(worker, self.job(worker, number), directory)
 
@@ -119,12 +123,26 @@ class Programs(Workload):
                     failure = _violation(job, step, output, self.advice(job, status))
                     if status in (NOT_FOUND, NOT_EXECUTABLE) and not self.passed(job.guarantee):
                         raise CannotContinueError(failure.detail)
+                    if self.RUNS_ANYWHERE and not self.is_corruption(output):
+                        self._check_usable(worker, job)
                     raise failure
         except InterruptedByFaultError as error:
             if self.is_corruption(output):
                 raise _violation(job, error.step, output, "") from None
             raise
         self._passed[worker][job.guarantee] += status == 0
+
+    def _check_usable(self, worker: Worker, job: Job) -> None:
+        """CannotContinueError if the job also fails outside the file system under test."""
+        scratch = self.setting.scratch
+        with tempfile.TemporaryDirectory(dir=scratch, ignore_cleanup_errors=True) as directory:
+            status, output = self._execute(worker, job, Path(directory))
+        if status is not None and self.has_failed(status, output):
+            sentence = (
+                f"{job.title} also fails in the temporary directory ({_ending(status)}): repair its"
+                " installation, or choose other workloads with --workload."
+            )
+            raise CannotContinueError(_with_output(sentence, output))
 
     def _execute(self, worker: Worker, job: Job, directory: Path) -> tuple[int | None, str]:
         """Return the exit code, or None if the program had to be terminated, and the output."""
@@ -139,7 +157,8 @@ class Programs(Workload):
         """A killed background process can still change the directory; the next call retries."""
         for directory in [*self._leftovers[worker]]:
             races = errno.ENOENT, errno.ENOTEMPTY
-            with suppress(OSError), worker.operation(f"rm -r {directory.name}", races):
+            what = f"rm -r {directory.name}"
+            with suppress(OSError), worker.operation(what, races, counted=False):
                 if os.path.lexists(directory):
                     remove_tree(directory)
                 self._leftovers[worker].remove(directory)
@@ -159,12 +178,14 @@ def _ending(status: int | None) -> str:
 
 
 def _violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
+    sentences = f"{job.title} failed on {step.mount} ({step.result}). {advice}".rstrip()
+    return ViolationError(job.guarantee, _with_output(sentences, output), [step])
+
+
+def _with_output(sentences: str, output: str) -> str:
     lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
     heading = "Its output ends with:" if lines else "It printed nothing."
-    sentences = f"{job.title} failed on {step.mount} ({step.result}).", advice, heading
-    return ViolationError(
-        job.guarantee, "\n".join([" ".join(filter(None, sentences)), *lines]), [step]
-    )
+    return "\n".join([f"{sentences} {heading}", *lines])
 
 
 class Commands(Programs):
@@ -174,7 +195,7 @@ class Commands(Programs):
         return [*dict.fromkeys(map(_exits_with_0, self.setting.plan.commands))]
 
     def prepare(self) -> None:
-        with self.workers[0].operation("mkdir shared"):
+        with self.workers[0].operation("mkdir shared", counted=False):
             (self.workers[0].directory / "shared").mkdir()
         super().prepare()
 
@@ -226,6 +247,7 @@ class Fio(Programs):
     """Random reads and writes. fio syncs the file, and then verifies each written block."""
 
     STEPS_PER_S = 1 / 8
+    RUNS_ANYWHERE = True
     VERIFIES = "fio reads back what it has written"
     _MISMATCH = re.compile(r"verify: bad|verify failed|bad magic header")
 
@@ -251,6 +273,7 @@ class StressNg(Programs):
     """The file system stressors of stress-ng, one at a time, on another mount in each round."""
 
     STEPS_PER_S = 1 / 6
+    RUNS_ANYWHERE = True
     SUCCEEDS = "the stressors of stress-ng find no error"
     SKIPPED = 3, 4
     """The exit codes for a lack of resources and for a missing feature (stress-ng(1))."""

@@ -91,7 +91,7 @@ def test_an_existing_cluster_gets_no_faults_and_is_left_as_it_was(make_cluster, 
         ("--fault none,all", Exit.USAGE, "excludes other values"),
         ("--path . --mode nfs", Exit.USAGE, "--as-if selects the guarantees"),
         ("--path . --fault partition", Exit.MISSING_PREREQUISITE, "--fault partition: "),
-        ("--path . --workload mixed", Exit.MISSING_PREREQUISITE, "needs a TideFS cluster"),
+        ("--path . --workload mixed", Exit.MISSING_PREREQUISITE, "needs TideFS mounts of its own"),
         ("--path missing", Exit.USAGE, "does not exist"),
         ("--path . --report missing/r.html", Exit.MISSING_PREREQUISITE, "create it first"),
     ],
@@ -139,3 +139,24 @@ def test_a_closed_pipe_changes_neither_exit_code_nor_report(tmp_path):
     code = subprocess.call([*TIDEFS, "stress", *options], stdout=writer, stderr=writer)
     os.close(writer)
     assert (code, os.listdir(tmp_path)) == (Exit.OK, ["page"])
+
+
+@pytest.mark.parametrize("name", ["missing", "file"])
+def test_an_unusable_temporary_directory_is_refused(name, tmp_path, monkeypatch):
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("TMPDIR", str(tmp_path / name))
+    options = "--path", str(tmp_path), "--run", "true", "--duration", "1s"
+    result = CliRunner().invoke(tidefs, ["stress", *options])
+    assert result.exit_code == Exit.MISSING_PREREQUISITE
+    assert "set TMPDIR" in result.output
+
+
+def test_one_path_is_no_cluster_and_only_runs_are_operations(tmp_path, capfd):
+    log = tmp_path / "runs"
+    code, result = stress(tmp_path, "--path", tmp_path, "--run", f"echo >> {log}", "--duration=1s")
+    assert (code, result["workloads"]["run"]["operations"]) == (Exit.OK, len(log.read_text()))
+    output = json.dumps(result) + capfd.readouterr().err
+    output = output.replace(str(tmp_path), "")
+    assert [
+        word for word in ("cluster", "server", "same tree", "comparing") if word in output
+    ] == []

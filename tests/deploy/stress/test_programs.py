@@ -1,5 +1,6 @@
 """The workloads that run programs, on a local directory."""
 
+import os
 import shutil
 import subprocess
 import sys
@@ -71,6 +72,25 @@ def test_a_failure_is_explained(tmp_path, line, words):
         round_.run(1)
     assert all(word in caught.value.detail for word in words), caught.value.detail
     assert len(caught.value.detail) < 1000
+
+
+@pytest.mark.parametrize("name", ["fio", "stress-ng"])
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [("exit 1", CannotContinueError), ('case "$PWD" in */run-1) exit 1; esac', ViolationError)],
+)
+def test_a_program_that_fails_everywhere_is_no_violation(
+    name, script, error, tmp_path, monkeypatch
+):
+    (programs_directory := tmp_path / "bin").mkdir()
+    (programs_directory / name).write_text(f"#!/bin/sh\necho cannot start\n{script}\n")
+    (programs_directory / name).chmod(0o755)
+    monkeypatch.setenv("PATH", f"{programs_directory}:{os.environ['PATH']}")
+    with (
+        local_round(name, tmp_path, mounts=1) as round_,
+        pytest.raises(error, match="cannot start"),
+    ):
+        round_.run(1)
 
 
 @pytest.mark.parametrize(
