@@ -285,7 +285,9 @@ class PagedFiles:
                 Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
                 f"{length} bytes for inode {file.inode}: {space.free_bytes} are free",
             )
-        if size > file.size:
+        # Without a lease, another mount may have truncated the file since ``file.size`` was read.
+        is_current = self._attributes.get_valid(file.inode) is not None
+        if size > file.size or (size and not is_current):
             await self.zero(opened, size, size, size)
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:

@@ -154,6 +154,15 @@ async def test_allocate(autojump_clock, cluster, on):
         assert (await mount.getattr(inode, None)).attributes.size == MIB + 10
 
 
+@pytest.mark.parametrize("mode", ["strict", "uncached"])
+async def test_allocate_after_another_mount_has_truncated(mode, autojump_clock, cluster, on):
+    async with on(mode) as mount, on(mode) as other:
+        inode, handle = await new_file(mount, bytes(50_000))
+        await other.setattr(inode, NewAttributes(size=16_743), None)
+        await mount.fallocate(handle, 0, 16_863, 168)
+        assert (await other.getattr(inode, None)).attributes.size == 17_031
+
+
 async def test_an_extension_beyond_dirty_data(autojump_clock, cluster, on):
     async with on("nfs") as mount:
         inode, handle = await new_file(mount)
