@@ -2,6 +2,7 @@
 
 import trio
 import trio.testing
+from tidefs.client.coda.disconnected.servers import DisconnectableServers
 from tidefs.client.wholefile.recovery import Recovery
 from tidefs.tests.client.reintegration.conftest import laptops
 
@@ -19,7 +20,9 @@ async def test_an_open_waits_for_the_recovery_of_synced_bytes(autojump_clock, mo
         anna.cluster.weather.slowest_s = 0  # only the held recovery can block the read
         file = await anna.user.create((b"file",), 0o644)
         await file.write(0, b"synced")
-        await file.fsync()
+        with monkeypatch.context() as patch:  # the fsync of release 0.2 records nothing
+            patch.setattr(DisconnectableServers, "catch_up", lambda self: None)
+            await file.fsync()
         anna.kill()
         await anna.start()
         assert [container.inode for container in anna.containers.left] == [file.inode]
