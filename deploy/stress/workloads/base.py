@@ -10,6 +10,7 @@ class Workload:
     """A workload in one round. It has one thread for each worker, and a process of its own.
 
     Every method may raise ViolationError. Every call on a mount belongs in ``Worker.operation``.
+    ``SharingWorkload`` and ``Programs`` implement the same interface for their subclasses.
     """
 
     STEPS_PER_S: ClassVar[float] = 20

@@ -14,7 +14,6 @@ from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Ver
 from ..process_group import running
 from ..tree_removal import remove_tree
 from ..worker import POLL_S, InterruptedByFaultError, Worker
-from .base import Workload
 
 FINISH_S = 30
 """The time that a running program gets after the end of the load."""
@@ -35,16 +34,18 @@ class Job(NamedTuple):
     line: list[str]
 
 
-class Programs(Workload):
+class Programs:
     """Runs one job after another on each mount, each in a new directory. Only the jobs count as
     operations."""
 
-    STEPS_PER_S = 5.0
+    STEPS_PER_S: ClassVar[float] = 5.0
     RUNS_ANYWHERE: ClassVar[bool] = False
     """Whether a job that also fails on the local disk shows that the program is unusable."""
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
-        super().__init__(setting, workers)
+        self.setting = setting
+        self.workers = workers
+        self.omitted: dict[str, str] = {}
         self._numbers = {worker: count() for worker in workers}
         self._leftovers: dict[Worker, list[Path]] = {worker: [] for worker in workers}
         self._passed: dict[Worker, Counter[str]] = {worker: Counter() for worker in workers}
@@ -162,6 +163,22 @@ class Programs(Workload):
                 if os.path.lexists(directory):
                     remove_tree(directory)
                 self._leftovers[worker].remove(directory)
+
+    @classmethod
+    def mounts(cls, setting: Setting) -> list[Mount]:
+        """See ``Workload``."""
+        return setting.mounts
+
+    def needs_time(self) -> bool:
+        """See ``Workload``."""
+        return False
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        """See ``Workload``."""
+
+    @classmethod
+    def clean(cls, setting: Setting) -> None:
+        """See ``Workload``."""
 
 
 def can_cause_errors(fault: Fault, mount: Mount) -> bool:

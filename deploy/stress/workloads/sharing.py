@@ -4,10 +4,11 @@ import os
 from contextlib import suppress
 from math import inf
 from pathlib import Path
+from typing import ClassVar
 
 from ..checkers.exposure import Change, Exposure
 from ..connection import Connection
-from ..model import Setting, Step
+from ..model import Check, Mount, Setting, Step
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
@@ -16,12 +17,16 @@ INLINE_MAX_BYTES = 16 * 1024
 """Larger files are stored on chunkservers (docs/reference/guarantees.md)."""
 
 
-class SharingWorkload(Workload):
+class SharingWorkload:
     """Tracks the descriptors, the uncommitted changes and the connection of each worker. An
     interrupted worker closes all its descriptors."""
 
+    STEPS_PER_S: ClassVar[float] = Workload.STEPS_PER_S
+
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
-        super().__init__(setting, workers)
+        self.setting = setting
+        self.workers = workers
+        self.omitted: dict[str, str] = {}
         self.connections = {worker.mount.name: Connection(worker) for worker in workers}
         self._descriptors: dict[Worker, dict[int, Step]] = {worker: {} for worker in workers}
         self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
@@ -105,6 +110,29 @@ class SharingWorkload(Workload):
             names = [entry.name for entry in worker.directory.iterdir()]
         prefix = f"{path.stem} (conflict"
         return sorted(one for one in names if one.startswith(prefix) and one.endswith(path.suffix))
+
+    @classmethod
+    def mounts(cls, setting: Setting) -> list[Mount]:
+        """See ``Workload``."""
+        return setting.mounts
+
+    def prepare(self) -> None:
+        """See ``Workload``."""
+
+    def needs_time(self) -> bool:
+        """See ``Workload``."""
+        return False
+
+    def finish(self, worker: Worker) -> None:
+        """See ``Workload``."""
+
+    def check(self) -> list[Check]:
+        """See ``Workload``."""
+        raise NotImplementedError
+
+    @classmethod
+    def clean(cls, setting: Setting) -> None:
+        """See ``Workload``."""
 
 
 def _sync(directory: Path) -> None:
