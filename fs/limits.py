@@ -256,6 +256,9 @@ LOG_BATCH_MAX_ENTRIES = 1_024
 in one batch."""
 CHECKPOINT_ENTRIES = 100_000
 """The default number of entries of the operation log between two checkpoints."""
+CHECKPOINT_REPLAY_MS = 5_000
+"""A checkpoint is due earlier if replaying the log since the last one would take this long: one
+entry can carry hundreds of changes. The other members of a group wait up to twice as long."""
 FREE_SPACE_RESERVE_BYTES = 32 * MIB
 """The reserve: the space that a server leaves free on each disk, so that files can still be
 deleted. A disk below 640 MiB reserves a twentieth of its size."""

@@ -58,6 +58,8 @@ class Applier:
         self._some_uncommitted = trio.Event()
         self.applied_count = 0
         """The number of entries applied since the process started."""
+        self.applied_ns = 0
+        """The time that was spent on applying them."""
         self.replaced_count = 0
         """How often the state was replaced since the process started."""
 
@@ -81,12 +83,14 @@ class Applier:
         if first > last:
             return
         records = self._tail.get(first, last) or await self._log.read(first, last)
-        until_ns = self._clock.monotonic_ns() + SLICE_NS
+        now_ns = began_ns = self._clock.monotonic_ns()
         for record in records:
             self._apply(record)
             self.applied_count += 1
-            if self._clock.monotonic_ns() >= until_ns:
+            now_ns = self._clock.monotonic_ns()
+            if now_ns >= began_ns + SLICE_NS:
                 break
+        self.applied_ns += now_ns - began_ns
 
     def _apply(self, record: Record) -> None:
         # Decode the logged bytes, as a replay does, so that exactly what was logged is applied.

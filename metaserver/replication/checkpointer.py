@@ -11,7 +11,7 @@ from collections.abc import Callable
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import MIB, SPACE_CHECK_MS
+from ...fs.limits import CHECKPOINT_REPLAY_MS, MIB, SPACE_CHECK_MS
 from ...fs.log import WarningLimiter
 from ...fs.ports.clock import Clock
 from ..storage.recovery import Recovered
@@ -23,6 +23,8 @@ COPY_BYTES_FOR_LOG = 2
 this."""
 HELD_MAX = 10
 """The most checkpoint intervals for which the log is retained for the receiver of a snapshot."""
+SAMPLE_PARTS = 10
+"""The replay time is estimated once this fraction of its limit has been measured."""
 
 log = logging.getLogger(__name__)
 
@@ -74,9 +76,23 @@ class Checkpointer:
         position = voters.index(self._server) if self._server in voters else 0
         every, offset = self._every_entries, position * self._every_entries // max(1, len(voters))
         self._due_index = offset + ((self.checkpoint_index - offset) // every + 1) * every
+        replay_ns = CHECKPOINT_REPLAY_MS * 10**6
+        self._replay_max_ns = replay_ns + position * replay_ns // max(1, len(voters))
+        self._planned_count, self._planned_ns = self._driver.applied_count, self._driver.applied_ns
 
     def _is_due(self) -> bool:
-        return self._driver.state.totals.applied_index >= self._due_index
+        index = self._driver.state.totals.applied_index
+        return index >= self._due_index or self._is_replay_long(index - self.checkpoint_index)
+
+    def _is_replay_long(self, entries: int) -> bool:
+        """Whether a restart after a power loss would take too long to replay ``entries`` entries.
+        An earlier process may have applied some of them, so the time is extrapolated."""
+        measured_ns = self._driver.applied_ns - self._planned_ns
+        measured_count = self._driver.applied_count - self._planned_count
+        return (
+            measured_ns * SAMPLE_PARTS >= self._replay_max_ns
+            and measured_ns * entries >= self._replay_max_ns * measured_count
+        )
 
     def _has_work(self) -> bool:
         return self._is_due() or self._driver.installed_count > self._installed_count

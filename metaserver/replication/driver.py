@@ -111,6 +111,11 @@ class Driver:
         return self._applier.applied_count
 
     @property
+    def applied_ns(self) -> int:
+        """The time spent on applying entries since the process started."""
+        return self._applier.applied_ns
+
+    @property
     def installed_count(self) -> int:
         """The number of checkpoints installed from a leader since the process started."""
         return self._applier.replaced_count

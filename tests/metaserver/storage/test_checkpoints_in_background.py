@@ -1,6 +1,8 @@
 """Checkpoints and digests of large states do not delay requests."""
 
 import trio
+from tidefs.fs.limits import CHECKPOINT_REPLAY_MS
+from tidefs.metaserver.replication.driver import Driver
 from tidefs.metaserver.state.kv import digest_of
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.storage import kv_lmdb, store_lmdb
@@ -73,3 +75,21 @@ async def test_a_digest_yields_to_the_event_loop(tmp_path, monkeypatch):
     assert (await store.digest()).digest == digest_of(kv.scan(b""))
     assert len(turns) == 10
     store.close()
+
+
+async def test_entries_that_are_slow_to_apply_bring_the_checkpoint_forward(
+    tmp_path, nursery, monkeypatch
+):
+    group = await LiveGroup(tmp_path, nursery, 1).start()
+    client, [member] = await group.client(), group.up()
+    await client.create("first")
+    assert not member.disk.exists("checkpoints") or not member.disk.names("checkpoints")
+    entry_ns = CHECKPOINT_REPLAY_MS * 10**6 // 20
+    monkeypatch.setattr(Driver, "applied_ns", property(lambda self: self.applied_count * entry_ns))
+    for number in range(25):
+        await client.create(f"f{number}")
+
+    async def made():
+        return member.disk.exists("checkpoints") and member.disk.names("checkpoints")
+
+    await eventually(made)
