@@ -20,7 +20,8 @@ class Delivery:
     ``leaves_s``: the change cannot reach the servers earlier. ``arrived_s``: the servers had
     processed it by then. ``is_complete``: all calls succeeded. ``is_void``: the first call failed,
     and changed nothing. ``is_direct``: the mount was connected throughout. ``is_doubtful``: a fault
-    may have undone or damaged the change.
+    may have undone or damaged the change. ``syncs_data``: the file was synced, and not only its
+    directory.
     """
 
     step: Step
@@ -31,6 +32,7 @@ class Delivery:
     is_void: bool = False
     is_direct: bool = False
     is_doubtful: bool = False
+    syncs_data: bool = True
 
     def overlaps(self, began_s: float, ended_s: float) -> bool:
         """Whether the change may have reached the servers within the period."""
@@ -40,7 +42,7 @@ class Delivery:
         """Set ``is_doubtful``. ``publishes``: the mount sends whole files after close(2), so it can
         report their refusal late, and does not sync them (docs/reference/guarantees.md)."""
         self.is_doubtful = not (self.is_complete or self.is_void) or (
-            publishes and any(map(self._is_exposed_to, faults))
+            (publishes or not self.syncs_data) and any(map(self._is_exposed_to, faults))
         )
 
     def _is_exposed_to(self, fault: Fault) -> bool:

@@ -109,6 +109,14 @@ def test_a_fault_makes_few_complete_changes_doubtful(effects, began_s, size, pub
     assert delivery.is_doubtful == expected
 
 
+def test_a_power_loss_makes_unsynced_data_doubtful_in_any_mode():
+    for syncs_data in True, False:
+        delivery = direct(0, 20_000)
+        delivery.syncs_data = syncs_data
+        delivery.assess([Fault("test", "", 5, 6, loses_power=True)], publishes=False)
+        assert delivery.is_doubtful != syncs_data
+
+
 QUOTAS = [Quota(None, 100), Quota(1, 50)]
 
 

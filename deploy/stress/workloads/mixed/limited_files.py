@@ -56,6 +56,7 @@ class LimitedFiles:
         """Create a file. Without fsync(2), ``afs`` discards the data that the servers refuse."""
         user, name = actor.dice.choice(self._layout.users), f"file-{next(self._numbers)}"
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
+        delivery.syncs_data = False
         charge = Charge(name, user, delivery)
         self._charges.append(charge)
         self._live[actor].append(charge)
