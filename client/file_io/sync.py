@@ -6,6 +6,7 @@ loses power in between, the writes since its last sync may be lost. The chunkser
 cached is then written again. Only evicted data is lost, and that is reported as an error, once.
 """
 
+import logging
 from collections.abc import Awaitable, Callable
 
 import trio
@@ -21,6 +22,8 @@ from .file import File
 from .layout import PLACEMENT_ERRORS
 from .push import Pusher
 from .unstable_writes import UnsyncedChunk
+
+log = logging.getLogger(__name__)
 
 
 class Syncer:
@@ -134,4 +137,5 @@ def _report_lost(file: File, index: int, error: TideError) -> None:
             f"bytes {start} to {end} of inode {file.inode} were not synced when all servers that"
             f" had them lost power ({error.detail})"
         )
+        log.error("%s", detail)
         raise TideError(Code.DEVICE_ERROR, detail)

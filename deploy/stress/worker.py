@@ -7,6 +7,7 @@ import threading
 from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from math import inf
 from pathlib import Path
 
 from .fault_log import FaultLog
@@ -82,7 +83,12 @@ class Worker:
 
     @contextmanager
     def operation(
-        self, what: str, expected: Collection[int] = (), *, counted: bool = True
+        self,
+        what: str,
+        expected: Collection[int] = (),
+        *,
+        counted: bool = True,
+        syncs_since_s: float = inf,
     ) -> Iterator[Step]:
         """Time and record the calls in the block, which may set the ``result`` of the step.
 
@@ -90,6 +96,7 @@ class Worker:
         InterruptedByFaultError, as does any outcome after the client was killed. Every other
         OSError raises ViolationError, or CannotContinueError if another file system is full.
         ``counted``: the block counts among the workload's operations and latencies.
+        ``syncs_since_s``: the block syncs data that may have been written since that time.
         """
         step = Step(self.mount.name, what, now_s())
         self.recent.append(step)
@@ -101,7 +108,7 @@ class Worker:
             self._end(step, failed=step.error not in expected, counted=counted)
             if step.error in expected:
                 raise
-            if self.excuses(step.error):
+            if self.excuses(step.error, syncs_since_s):
                 raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
             if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
@@ -122,14 +129,19 @@ class Worker:
             raise InterruptedByFaultError(step, restarted=True) from None
         self.succeeded += not failed
 
-    def excuses(self, error: int) -> bool:
+    def excuses(self, error: int, syncs_since_s: float = inf) -> bool:
         """Whether a fault of this round can cause the errno on this mount. The error of a buffered
-        change is reported at a later call, so the fault need not last until the call."""
+        change is reported at a later call, so the fault need not last until the call. A sync
+        reports unsynced data that a power loss may have destroyed, unless the mount can write that
+        data again (docs/reference/guarantees.md)."""
         faults = self.log.faults()
         if error == errno.ENOSPC:
             return any(fault.fills_disk for fault in faults)
         if error == errno.EIO:
-            return any(self.mount.name in fault.isolates for fault in faults)
+            lost_power = syncs_since_s < inf and any(
+                fault.loses_power for fault in self.log.since(syncs_since_s)
+            )
+            return lost_power or any(self.mount.name in fault.isolates for fault in faults)
         return error == errno.ENONET and self.mount.mode == "coda" and bool(faults)
 
     def _restarts(self) -> list[Fault]:

@@ -66,7 +66,7 @@ class Appends(SharingWorkload):
             commit([change], synced=False)
         handle.is_synced = dice.random() < SYNCS
         if handle.is_synced:
-            with worker.operation(f"fsync {name}"):
+            with worker.operation(f"fsync {name}", syncs_since_s=0):
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit([append.change for append in handle.appends], synced=True)

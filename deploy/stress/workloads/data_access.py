@@ -5,6 +5,7 @@ import fcntl
 import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
+from math import inf
 
 from ....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
 from ....fs.linux import fallocate
@@ -107,7 +108,7 @@ class Access:
             data, descriptor = self._dice.randbytes(length), self._open("O_RDWR")
             what = f"write {self._range(offset, length)} through a mapping"
             contents = overwritten(self.file.contents, offset, data)
-            with suppress(OSError), self._change(what, contents, UNSUPPORTED):
+            with suppress(OSError), self._change(what, contents, UNSUPPORTED, syncs=True):
                 file_calls.write_mapped(descriptor, data, self.file.base + offset, self._scratch)
 
     def read_mapped(self) -> None:
@@ -150,7 +151,7 @@ class Access:
     def sync(self) -> None:
         """Call fsync(2). With sessions, it covers only a copy that has been written."""
         descriptor = self._open("O_RDWR")
-        with self._operation("fsync"):
+        with self._operation("fsync", syncs=True):
             os.fsync(descriptor)
         self.file.note_faults(self._worker.log)
         if self._has_written or not self._has_sessions:
@@ -161,7 +162,7 @@ class Access:
         data of a failed client remains beyond the end (posix.md, "Known exceptions")."""
         data = self._dice.randbytes(max(1, *map(len, self.file.versions)))
         descriptor, began_s = self._open("O_RDWR"), now_s()
-        with self._change(f"write {self._range(0, len(data))}, fsync", data):
+        with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
             file_calls.write_all(descriptor, data, self.file.base)
             os.fsync(descriptor)
         self.file.note_rewrite(self._mount, began_s, is_local=self._syncs_locally)
@@ -207,7 +208,9 @@ class Access:
         (offset, length), descriptor = self._extent(), self._open(kind)
         data = self._dice.randbytes(length)
         contents = overwritten(self.file.contents, offset, data)
-        with self._change(f"write {self._range(offset, length)} with {kind}", contents):
+        with self._change(
+            f"write {self._range(offset, length)} with {kind}", contents, syncs=kind == "O_DSYNC"
+        ):
             file_calls.write_all(descriptor, data, self.file.base + offset)
         self._has_written = True
 
@@ -251,16 +254,21 @@ class Access:
             raise ViolationError(READS, detail, self.file.steps)
 
     @contextmanager
-    def _operation(self, what: str, expected: Collection[int] = ()) -> Iterator[Step]:
-        with self._worker.operation(f"{self.file.name}: {what}", expected) as step:
+    def _operation(
+        self, what: str, expected: Collection[int] = (), *, syncs: bool = False
+    ) -> Iterator[Step]:
+        what, since_s = f"{self.file.name}: {what}", 0 if syncs else inf
+        with self._worker.operation(what, expected, syncs_since_s=since_s) as step:
             self.file.steps.append(step)
             yield step
 
     @contextmanager
-    def _change(self, what: str, contents: bytes, expected: Collection[int] = ()) -> Iterator[None]:
+    def _change(
+        self, what: str, contents: bytes, expected: Collection[int] = (), *, syncs: bool = False
+    ) -> Iterator[None]:
         self.file.change(self._mount, contents)
         try:
-            with self._operation(what, expected):
+            with self._operation(what, expected, syncs=syncs):
                 yield
         except OSError:
             self.file.retract()

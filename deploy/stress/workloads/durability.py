@@ -184,7 +184,9 @@ class Durability(Workload):
         self, worker: Worker, record: Record, verb: str, flags: int, data: bytes, offset: int | None
     ) -> None:
         record.is_atomic = False
-        with worker.operation(f"{verb} {len(data)} bytes, fsync, close") as step:
+        with worker.operation(
+            f"{verb} {len(data)} bytes, fsync, close", syncs_since_s=now_s()
+        ) as step:
             record.steps.append(step)
             with opened(worker.directory / record.name, os.O_WRONLY | flags) as descriptor:
                 write_all(descriptor, data, offset)
@@ -199,7 +201,7 @@ class Durability(Workload):
         what = (
             f"write {len(data)} bytes, fsync, close, rename to {record.name}, fsync the directory"
         )
-        with worker.operation(what) as step:
+        with worker.operation(what, syncs_since_s=now_s()) as step:
             record.steps.append(step)
             with opened(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
                 write_all(descriptor, data, 0)

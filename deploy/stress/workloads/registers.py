@@ -179,7 +179,7 @@ class Registers(SharingWorkload):
             commit([change], synced=False)
         handle.is_synced = worker.dice.random() < SYNCS
         if handle.is_synced:
-            with worker.operation(f"fsync {name}"):
+            with worker.operation(f"fsync {name}", syncs_since_s=0):
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit(handle.changes, synced=True)

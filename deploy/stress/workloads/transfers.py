@@ -20,6 +20,7 @@ from pathlib import Path
 
 from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure
 from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..time_source import now_s
 from ..worker import Worker
 from .sharing import SharingWorkload, commit
 
@@ -144,7 +145,10 @@ class Transfers(SharingWorkload):
         locked."""
         uri = f"{(worker.directory / name).absolute().as_uri()}?mode=rw"
         try:
-            with worker.operation(what, expected) as step, _as_os_errors(worker, step):
+            with (
+                worker.operation(what, expected, syncs_since_s=now_s()) as step,
+                _as_os_errors(worker, step),
+            ):
                 opened = sqlite3.connect(uri, BUSY_TIMEOUT_S, isolation_level=None, uri=True)
                 with closing(opened) as connection:
                     connection.execute(f"pragma journal_mode = {self._journal}")

@@ -112,11 +112,18 @@ class Actor:
 
     @contextmanager
     def calls(
-        self, what: str, directory: Path, user: int | None = None, expected: Collection[int] = ()
+        self,
+        what: str,
+        directory: Path,
+        user: int | None = None,
+        expected: Collection[int] = (),
+        syncs_since_s: float = inf,
     ) -> Iterator[Directory]:
         """One operation of the worker in ``directory``, which is relative to the workload's. The
         laptop also expects ENONET."""
-        with self.worker.operation(what, [*expected, *[errno.ENONET] * self.is_laptop]):
+        with self.worker.operation(
+            what, [*expected, *[errno.ENONET] * self.is_laptop], syncs_since_s=syncs_since_s
+        ):
             descriptor = os.open(self.worker.directory / directory, os.O_DIRECTORY)
             try:
                 with acting_as(user):
@@ -145,7 +152,7 @@ class Actor:
         which the change depends."""
         opened: Directory | None = None
         try:
-            with self.calls(delivery.step.what, directory, user, expected) as opened:
+            with self.calls(delivery.step.what, directory, user, expected, now_s()) as opened:
                 delivery.step = self.worker.recent[-1]
                 yield opened
                 os.fsync(opened.descriptor)
