@@ -27,6 +27,7 @@ from ..servers.interface import ChunkServers, MetaServers
 from .attributes import InodeAttributes
 from .directories import Directories
 from .directory_modes import DirectoryModes
+from .directory_pages import DirectoryPages
 from .free_space import FreeSpace
 from .kernel import Kernel, KernelPages
 from .leases import Leases
@@ -36,11 +37,13 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .prefetch import Prefetch
 from .privileges import Privileges
 from .recalls import Recalls
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
+from .write_leases import WriteLeases
 from .xattrs import ExtendedAttributes
 
 CHUNKS_TIMEOUT_MS = 4_000
@@ -134,9 +137,10 @@ class Core:
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         self.deferred_writes = DeferredWrites(self.backend, self.writer)
         self.reintegrator.stage = self.deferred_writes.stage
-        self.local_changes = LocalChanges(
+        self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator
         )
+        self.local_changes = LocalChanges(self.metadata, self.write_leases, self.reintegrator)
         self.recalls = Recalls(
             nursery,
             self.files,
@@ -144,7 +148,7 @@ class Core:
             self.open_files,
             self.kernel,
             self.leases,
-            self.local_changes,
+            self.write_leases,
             self.reintegrator,
             self.writer,
         )
@@ -196,6 +200,8 @@ class Core:
             SnapshotXattrs(meta, environment.local),
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)
+        self.pages = DirectoryPages(meta, mode, self.metadata)
+        self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages)
         self.directories = Directories(
             meta,
             clock,
@@ -207,6 +213,8 @@ class Core:
             self.files.errors,
             self.reintegrator,
             environment.local,
+            self.pages,
+            self.prefetch,
         )
         self.names = Names(
             meta,
@@ -215,6 +223,6 @@ class Core:
             self.open_files,
             self.kernel,
             self.local_changes,
-            self.directories,
+            self.prefetch,
             exclusive,
         )

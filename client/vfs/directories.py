@@ -2,32 +2,30 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Awaitable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from contextlib import AbstractContextManager, nullcontext
 
 import trio
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import READDIR_ENTRIES_MAX
-from ...fs.messages.meta import DirectoryEntry, GetAttributes, Listing, Node, ReadDirectory
+from ...fs.messages.meta import DirectoryEntry, GetAttributes, Node
 from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import is_in_trash
 from ..cache.attributes import NS_PER_MS
-from ..cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups, Page
+from ..cache.listings import Page
 from ..file_io.writeback_errors import WritebackErrors
 from ..modes import Mode, ValidityBasis
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .directory_streams import DirectoryStream, NewPage, PageAhead
+from .directory_pages import DirectoryPages, fetch_ahead
+from .directory_streams import NewPage, PageAhead
 from .interface import Known, OpenedDirectory
 from .kernel import Kernel
 from .local_servers import LocalServers
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
-from .tree_walks import TreeWalks
+from .prefetch import Prefetch
 
 
 class Directories:
@@ -45,6 +43,8 @@ class Directories:
         errors: WritebackErrors,
         reintegrator: Reintegrator,
         local: LocalServers | None,
+        pages: DirectoryPages,
+        prefetch: Prefetch,
     ) -> None:
         self._meta = meta
         self._clock = clock
@@ -61,10 +61,8 @@ class Directories:
         self._errors = errors
         self._reintegrator = reintegrator
         self._local = local
-        self._lookups = Lookups()
-        self._walks = TreeWalks(self._names, self._listings)
-        self._learning: set[int] = set()
-        """Directories whose names are all being fetched."""
+        self._pages = pages
+        self._prefetch = prefetch
 
     def opendir(self, inode: int) -> MaybeAwaitable[OpenedDirectory]:
         """Open a directory. No request is needed if it is leased, or if it is known and the kernel
@@ -135,7 +133,7 @@ class Directories:
         if entries is not None:
             return self._reply(directory, entries)
         if not cookie:
-            directory.ahead = self._walks.coming.get(directory.inode)
+            directory.ahead = self._prefetch.before_listing(directory.inode)
         version = directory.stream.listed if cookie else self._cached_version(directory)
         if version is not None and directory.ahead is None:
             with self._coming(directory):
@@ -173,22 +171,8 @@ class Directories:
         """Advance to another page. Returns the part of it that is shown."""
         if cookie == 0:
             self._metadata.was_read(directory.inode)
-            self._prefetch_walk(directory.inode, page)
+            self._prefetch.listed(directory.inode, page)
         return directory.stream.advance(cookie, page)
-
-    def _prefetch_walk(self, inode: int, page: Page) -> None:
-        """Prefetch the directories that a tree walk may list after this one. The requests are sent
-        immediately, together."""
-        if not (self._mode.leases and self._meta.is_linked):
-            return
-        for following in self._walks.listed(inode, page):
-            self._nursery.start_soon(self._fetch_next, following, self._fetch_whole(following))
-
-    async def _fetch_next(self, inode: int, pending: Awaitable[NewPage]) -> None:
-        try:
-            await self._fetch_ahead(pending, self._walks.coming[inode])
-        finally:
-            del self._walks.coming[inode]
 
     async def _readdir(
         self, directory: OpenDirectory, cookie: int, version: int | None
@@ -202,8 +186,8 @@ class Directories:
                     version = await self._fetch_version(inode) if version is None else version
                     page = self._page_again(directory, cookie, version)
                 if page is None:
-                    new = new or await self._fetch(inode, cookie)
-                    page = self._note_page(inode, stream, cookie, new)
+                    new = new or await self._pages.fetch(inode, cookie)
+                    page = self._pages.note(inode, stream, cookie, new)
         except TideError as error:
             self._metadata.failed(inode, error)
             if error.code is Code.STALE_HANDLE:
@@ -212,9 +196,9 @@ class Directories:
         page = self._advance(directory, cookie, page)
         if new and not page.end and self._mode.leases:
             # Send the request now: tasks run only when the kernel has no more requests.
-            pending = self._fetch(inode, page.last)
+            pending = self._pages.fetch(inode, page.last)
             directory.ahead = PageAhead(page.last)
-            self._nursery.start_soon(self._fetch_ahead, pending, directory.ahead)
+            self._nursery.start_soon(fetch_ahead, pending, directory.ahead)
         return self._reply(directory, stream.behind(cookie) or [])
 
     def _coming(self, directory: OpenDirectory) -> AbstractContextManager[None]:
@@ -256,15 +240,6 @@ class Directories:
 
         return then(self._meta.start(GetAttributes(inode)), learn)
 
-    async def _fetch_ahead(self, pending: Awaitable[NewPage], ahead: PageAhead) -> None:
-        """Await a prefetched page, which the metaserver collects while the previous page is
-        read."""
-        try:
-            with suppress(TideError):  # a reader of this page fetches it again, and gets the error
-                ahead.page = await pending
-        finally:
-            ahead.arrived.set()
-
     async def _fetched_ahead(self, directory: OpenDirectory, cookie: int) -> NewPage | None:
         """The page after ``cookie``, if it was prefetched and everything in it is still valid."""
         ahead, directory.ahead = directory.ahead, None
@@ -275,94 +250,6 @@ class Directories:
         if new is None or new.version != self._names.version(directory.inode):
             return None
         return new if self._attributes.all_valid(new.page.inodes) else None
-
-    def _fetch(self, inode: int, cookie: int) -> Awaitable[NewPage]:
-        """Fetch a page, and update all caches from it."""
-        pending = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
-        return then(pending, lambda reply: self._fetched(cookie, reply))
-
-    def _fetched(self, cookie: int, reply: Listing) -> NewPage:
-        inode, version = reply.directory.inode, reply.directory.data_version
-        self._metadata.absorb(reply.directory, leased=reply.leased)
-        collection = self._names.collection(inode)
-        for entry in reply.entries:
-            self._metadata.absorb(entry.attributes, leased=reply.leased)
-            self._names.put(inode, entry.name, entry.attributes.inode, version)
-            self._metadata.is_in(inode, entry.attributes)
-        inodes = [entry.attributes.inode for entry in reply.entries]
-        # Inside an hourly trash directory, a directory's size is not its number of entries.
-        count = sys.maxsize if is_in_trash(inode) else reply.directory.size
-        page = Page(cookie, reply.entries, reply.end, inodes, count)
-        if self._mode.cache_data:
-            self._listings.put(inode, version, page)
-        return NewPage(version, collection, page)
-
-    def _note_page(self, inode: int, stream: DirectoryStream, cookie: int, new: NewPage) -> Page:
-        """Update a stream's version for a newly fetched page, and note a complete listing."""
-        version, collection, page = new
-        is_same = (stream.version, stream.collection) == (version, collection)
-        if cookie == 0 or (is_same and stream.ends_at(cookie)):
-            stream.version, stream.collection = version, collection
-            if page.end:
-                self._names.is_complete(inode, version, collection)
-        else:
-            stream.version = 0
-        stream.listed = version
-        return page
-
-    def is_listed_first(self, inode: int) -> bool:
-        """Whether to list a directory before looking up a name in it: it has few entries, and none
-        is cached. A program that looks up one entry usually continues with the others. (Not while
-        offline: an emulated listing may lack names that the servers have.)"""
-        is_online = self._mode.leases and self._meta.is_linked
-        directory = self._attributes.get_valid(inode) if is_online else None
-        return (
-            directory is not None
-            and 0 < directory.attributes.size <= SMALL_DIRECTORY_ENTRIES
-            and self._names.has_no_entries(inode)
-        )
-
-    def list_unhindered(self, inode: int) -> Awaitable[None]:
-        """Fetch the listing of a small directory, unless that would wait for other clients."""
-        coming = self._walks.coming.get(inode)
-        if coming is not None:
-            return coming.arrived.wait()
-        return then(self._fetch_whole(inode), lambda new: self._prefetch_walk(inode, new.page))
-
-    def _fetch_whole(self, inode: int) -> Awaitable[NewPage]:
-        def learn(reply: Listing) -> NewPage:
-            new = self._fetched(0, reply)
-            self._note_page(inode, DirectoryStream(), 0, new)
-            return new
-
-        request = ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
-        return then(self._meta.start(request), learn)
-
-    def looked_up(self, inode: int) -> None:
-        """Record that a name in a directory had to be looked up on the servers."""
-        directory = self._attributes.get_valid(inode) if self._mode.leases else None
-        if directory is None or inode in self._learning:
-            return
-        if self._lookups.should_list(inode, directory.attributes.size):
-            self._learning.add(inode)
-            self._nursery.start_soon(self._learn_names, inode)
-
-    async def _learn_names(self, inode: int) -> None:
-        try:
-            with suppress(TideError):
-                await self.fetch_names(inode)
-        finally:
-            self._learning.discard(inode)
-
-    async def fetch_names(self, inode: int) -> None:
-        """Fetch the whole listing of a directory."""
-        stream, cookie = DirectoryStream(), 0
-        while True:
-            new = await self._fetch(inode, cookie)
-            page = stream.advance(cookie, self._note_page(inode, stream, cookie, new))
-            if page.end:
-                return
-            cookie = page.last
 
     def releasedir(self, handle: int) -> None:
         directory = self._open.pop(handle)

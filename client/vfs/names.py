@@ -39,12 +39,12 @@ from ..modlog.predict import ExclusiveView
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .directories import Directories
 from .interface import Caller, Known
 from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
+from .prefetch import Prefetch
 from .restoring import Restoring
 
 DOTS = (b".", b"..")
@@ -61,7 +61,7 @@ class Names:
         open_files: OpenFiles,
         kernel: Kernel,
         local_changes: LocalChanges,
-        directories: Directories,
+        prefetch: Prefetch,
         exclusive: ExclusiveView,
     ) -> None:
         self._meta = meta
@@ -72,7 +72,7 @@ class Names:
         self._open_files = open_files
         self._kernel = kernel
         self._local_changes = local_changes
-        self._directories = directories
+        self._prefetch = prefetch
         self._exclusive = exclusive
         self._restoring = Restoring(meta, metadata, kernel)
 
@@ -81,10 +81,10 @@ class Names:
         known = self._lookup_cached(parent, name)
         if known is not None:
             return known
-        if name in DOTS or not self._directories.is_listed_first(parent):
+        if name in DOTS or not self._prefetch.is_listed_first(parent):
             return self._lookup(parent, name)
         return then(
-            self._directories.list_unhindered(parent),
+            self._prefetch.list_unhindered(parent),
             lambda _: self._lookup_cached(parent, name) or self._lookup(parent, name),
             lambda _: self._lookup(parent, name),
         )
@@ -135,7 +135,7 @@ class Names:
 
         def learn(reply: Entry) -> Known:
             self._metadata.absorb(reply.parent, leased=reply.leased)
-            self._directories.looked_up(parent)
+            self._prefetch.looked_up(parent)
             return self._learned(parent, name, reply)
 
         def failed(error: TideError) -> None:

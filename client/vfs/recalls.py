@@ -20,9 +20,9 @@ from ..file_io.writeback import Writer
 from ..modlog.reintegrate import Reintegrator
 from .kernel import Kernel
 from .leases import Leases
-from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
+from .write_leases import WriteLeases
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +38,7 @@ class Recalls:
         open_files: OpenFiles,
         kernel: Kernel,
         leases: Leases,
-        local_changes: LocalChanges,
+        write_leases: WriteLeases,
         reintegrator: Reintegrator,
         writer: Writer,
     ) -> None:
@@ -48,7 +48,7 @@ class Recalls:
         self._open_files = open_files
         self._kernel = kernel
         self._leases = leases
-        self._local_changes = local_changes
+        self._write_leases = write_leases
         self._reintegrator = reintegrator
         self._writer = writer
         self._kept: list[int] = []
@@ -61,7 +61,7 @@ class Recalls:
         has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
         has_unsent = has_unsent or self._may_lead_to_deletions(inodes)
         for inode in inodes:
-            self._local_changes.recalled(inode)
+            self._write_leases.recalled(inode)
             has_unsent = has_unsent or self._reintegrator.touches(inode)
             file = self._files.peek(inode)
             if file is not None and file.modified and self._attributes.owned(inode):

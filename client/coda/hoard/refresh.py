@@ -62,7 +62,7 @@ class Refresher:
 
     async def names(self, directory: int) -> None:
         """List a directory, which also fetches the attributes of its entries."""
-        await self._vfs.core.directories.fetch_names(directory)
+        await self._vfs.core.pages.fetch_names(directory)
         self._servers.catch_up()
 
     async def volumes(self) -> None:

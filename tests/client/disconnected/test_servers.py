@@ -145,7 +145,7 @@ async def test_open_files_remain_usable(autojump_clock, cluster, away_first):
 
 
 async def test_a_listing_continues_across_transitions(autojump_clock, cluster, monkeypatch):
-    monkeypatch.setattr("tidefs.client.vfs.directories.READDIR_ENTRIES_MAX", 5)
+    monkeypatch.setattr("tidefs.client.vfs.directory_pages.READDIR_ENTRIES_MAX", 5)
     async with on_a_link(cluster) as mount:
         expected = [b"file%02d" % number for number in range(23)]
         for name in expected:

@@ -32,7 +32,7 @@ async def has_alone(mount):
         await mount.write_file(ROOT, b"try%d" % number, b"")
         await mount.unlink(ROOT, b"try%d" % number)
         if log.is_any:
-            await mount.vfs.core.directories.fetch_names(ROOT)
+            await mount.vfs.core.pages.fetch_names(ROOT)
             await trio.sleep(WRITE_LEASE_BACKOFF_MS / 1000)
             for name in (b"old", b"moved"):  # acquires write leases on the entries too
                 with suppress(TideError):
