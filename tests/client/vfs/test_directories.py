@@ -6,7 +6,7 @@ import random
 import pytest
 import trio
 from tidefs.client.modes import MODES
-from tidefs.client.vfs import directories
+from tidefs.client.vfs import directory_pages
 from tidefs.client.vfs.interface import Caller, NewAttributes
 
 ME = Caller(1000, 1000, 1, 0o022)
@@ -16,7 +16,7 @@ ENTRIES = 50
 
 @pytest.fixture(autouse=True)
 def _short_pages(monkeypatch):
-    monkeypatch.setattr(directories, "READDIR_ENTRIES_MAX", PAGE_ENTRIES)
+    monkeypatch.setattr(directory_pages, "READDIR_ENTRIES_MAX", PAGE_ENTRIES)
 
 
 async def new_directory(mount, entries=ENTRIES):
