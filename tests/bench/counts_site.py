@@ -1,0 +1,144 @@
+"""A temporary cluster of one build of the product, and the counted mounts of `counts.py`."""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgspec
+from tidefs.deploy.local_cluster.cluster import open_cluster
+from tidefs.deploy.stress.testbed import relay_process
+from tidefs.tests.campaign.stage import TIDEFS, CampaignError, run, wait_until
+
+CLIENT = Path(__file__).with_name("counts_client.py")
+QUIET_S = 0.25
+"""The client has finished its background work if it sends no request for this long."""
+
+
+class Cost(NamedTuple):
+    """The cost of a workload. The keys of ``calls`` are those of `counts_client.py`."""
+
+    seconds: float
+    requests: Counter[str]
+    round_trips: Counter[str]
+    calls: Counter[str]
+
+
+class Mount:
+    """A mount whose client process is `counts_client.py`."""
+
+    def __init__(self, point: Path, client: subprocess.Popen[bytes], quiet_s: float) -> None:
+        self.point = point
+        self._client = client
+        self._quiet_s = quiet_s
+
+    def measure(self, work: Callable[[], object]) -> Cost:
+        """Count what ``work`` causes, including the write-back; ``seconds`` covers only itself."""
+        self.settle()
+        before = self.ask("calls")
+        began = time.perf_counter()
+        work()
+        seconds = time.perf_counter() - began
+        self.settle()
+        after = self.ask("calls")
+        return Cost(seconds, *(Counter(after[k]) - Counter(before[k]) for k in Cost._fields[1:]))
+
+    def settle(self) -> None:
+        """Write back all changes, and wait until the kernel and the client send no requests."""
+        if not os.statvfs(self.point).f_flag & os.ST_RDONLY:
+            run("sync", self.point)
+        earlier = None
+        while (counts := self.ask("requests")) != earlier:
+            earlier = counts
+            time.sleep(self._quiet_s)
+
+    def ask(self, question: str) -> dict[str, Any]:
+        """The cumulative counts; with the question "calls", also those of calls."""
+        return json.loads(_exchange(self._client, question.encode()))
+
+
+class Site:
+    """One metaserver and one chunkserver of the product in ``build``, while ``stack`` is open."""
+
+    def __init__(self, stack: ExitStack, build: Path, mode: str | None) -> None:
+        self.build = build
+        self._stack = stack
+        self._mode = ["--mode", mode] if mode else []
+        self._quiet_s = QUIET_S
+        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(".tidefs-counts")))
+        self._directory.chmod(0o755)  # the owner of the tree reads the mount
+        self._cluster = self._directory / "cluster"
+        for name in ("path", "mnt", "remote"):
+            (self._directory / name).mkdir()
+        (self._directory / "path" / "tidefs").symlink_to(build)
+        self._environment = ("env", f"PYTHONPATH={self._directory}/path")
+        stack.callback(self.tidefs, "down", "--force", self._cluster)
+        sizes = ("--metaservers", "1", "--chunkservers", "1", "--replicas", "1")
+        self.tidefs("up", self._cluster, *sizes)
+
+    def tidefs(self, *arguments: str | Path) -> None:
+        """Run the `tidefs` command of this build."""
+        run(*self._environment, *TIDEFS, *arguments)
+
+    @contextmanager
+    def mount(self, kind: str, snapshot: str = "") -> Iterator[Mount]:
+        """A new mount with empty caches. ``kind``: see `counts_client.py`."""
+        point, log = self._directory / "mnt", self._directory / "client.log"
+        with tempfile.TemporaryDirectory(dir=self._directory) as cache, log.open("w") as errors:
+            options = (
+                ["--snapshot", snapshot] if snapshot else [*self._mode, f"-ocache_dir={cache}"]
+            )
+            command = (CLIENT, kind, "mount", self._cluster, point, "--foreground", *options)
+            with subprocess.Popen(
+                [*self._environment, sys.executable, "-P", *command],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                cwd=self._directory / ("remote" if kind == "remote" else ""),
+            ) as client:
+                try:
+                    wait_until(
+                        lambda: client.poll() is not None or "mounted on" in log.read_text(),
+                        "the client has mounted",
+                    )
+                    if client.poll() is not None:
+                        raise CampaignError(f"the client did not mount:\n{log.read_text()}")
+                    mount = Mount(point, client, self._quiet_s)
+                    if (imported := mount.ask("requests")["build"]) != str(self.build):
+                        raise CampaignError(f"the client runs {imported}, not {self.build}")
+                    yield mount
+                finally:
+                    client.terminate()  # the client writes back and unmounts
+                    client.wait()
+
+    def add_latency(self, round_trip_s: float) -> None:
+        """Put the relay at the servers' addresses. It delays the mounts of the kind "remote"."""
+        cluster = open_cluster(self._cluster)
+        servers = {}
+        for member in cluster.file.members:
+            front = Path(cluster.addresses(member)[0].removeprefix("unix:"))
+            servers[member.name] = (str(front), str(front.rename(front.with_suffix(".real"))))
+        command = [sys.executable, "-P", "-m", relay_process.__name__]
+        relay = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self._stack.enter_context(relay)
+        routes = relay_process.Routes(servers, {str(self._directory.resolve() / "remote"): "far"})
+        for order in (routes, [("far", name, round_trip_s / 2) for name in servers]):
+            _exchange(relay, msgspec.json.encode(order))
+        self._quiet_s += round_trip_s
+
+
+def _exchange(process: subprocess.Popen[bytes], line: bytes) -> bytes:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(line + b"\n")
+    process.stdin.flush()
+    if not (answer := process.stdout.readline()):
+        raise CampaignError(f"{process.args} has exited")
+    return answer
