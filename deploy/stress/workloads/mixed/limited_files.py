@@ -81,12 +81,23 @@ class LimitedFiles:
     def check(self, reader: Actor, kept: Collection[bytes]) -> list[Check]:
         """Check the history and the final usage. ``kept``: the data of refused changes."""
         limits, faults = self._layout.quotas, reader.worker.log.faults()
-        return [
+        checks = [
             Check(MIXED, WITHIN, Verdict.PASSED, check_limits(limits, self._charges)),
             Check(MIXED, JUSTIFIED, Verdict.PASSED, check_refusals(limits, self._charges, faults)),
             Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, kept)),
             Check(MIXED, ACCOUNTED, Verdict.PASSED, self._check_usage(reader)),
         ]
+        # Mounts may have cached data that the servers have lost (posix.md, "Known exceptions").
+        for charge in self._charges:
+            if charge.write.is_doubtful:
+                with (
+                    suppress(FileNotFoundError),
+                    reader.calls(
+                        f"remove {charge.name}", LIMITED, None, [errno.ENOENT]
+                    ) as directory,
+                ):
+                    directory.unlink(charge.name)
+        return checks
 
     def _check_survival(self, reader: Actor, kept: Collection[bytes]) -> int:
         files = reader.read_tree(LIMITED)
