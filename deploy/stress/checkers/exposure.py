@@ -13,6 +13,8 @@ WHOLE_FILE_MODES = ("afs", "coda")
 SESSION_EXPIRY_S = 13.0
 RECONNECTION_S = 2.0
 """A session can still expire after the repair of a fault, until its client has reconnected."""
+STILL_FULL_S = 5.0
+"""The leader learns from heartbeats that a disk has space again, and refuses writes until then."""
 
 
 @dataclass
@@ -62,8 +64,14 @@ class Exposure:
     def storage_faults(self, change: Change) -> list[Fault]:
         """The power losses and full disks before the change was synced. They endanger only data on
         chunkservers."""
-        found = (fault for fault in self.faults if fault.loses_power or fault.fills_disk)
-        return [fault for fault in found if overlaps(fault, change.began_s, change.synced_s)]
+        return [
+            fault
+            for fault in self.faults
+            if (fault.loses_power and overlaps(fault, change.began_s, change.synced_s))
+            or (
+                fault.fills_disk and overlaps(fault, change.began_s - STILL_FULL_S, change.synced_s)
+            )
+        ]
 
     def may_be_offline(self, change: Change) -> bool:
         """Whether the change may have gone through an offline log."""

@@ -1,6 +1,7 @@
 """What a snapshot must hold of a file that only one mount changes. Pure."""
 
 from dataclasses import dataclass, field
+from math import inf
 from typing import NamedTuple
 
 from ..model import Step
@@ -39,6 +40,11 @@ class FileStates:
                 return None
             found = [state.content] if has_arrived else [*found, state.content]
         return found
+
+    def is_doubtful(self, until_s: float = inf) -> bool:
+        """Whether a fault may have damaged a change that can have left its mount by then."""
+        deliveries = (state.delivery for state in self.states)
+        return any(one.is_doubtful and one.leaves_s <= until_s for one in deliveries)
 
     def is_stored_before(self, removal: Delivery) -> bool:
         """Whether the servers had the latest content when the removal or replacement began."""

@@ -55,6 +55,10 @@ class Document:
         """The edit that wrote exactly this content."""
         return next((edit for edit in self.edits if edit.content == content), None)
 
+    def is_doubtful(self) -> bool:
+        """Whether a fault may have undone or damaged an edit."""
+        return any(edit.delivery.is_doubtful for edit in self._effective())
+
     def check_survival(self, files: Mapping[str, bytes], kept: Collection[bytes], end: Step) -> int:
         """Return the number of versions that were checked, or raise ViolationError.
 
@@ -62,7 +66,7 @@ class Document:
         changes. ``end``: the reading of the files.
         """
         edits = self._effective()
-        if any(edit.delivery.is_doubtful for edit in edits):
+        if self.is_doubtful():
             return 0
         for name, content in files.items():
             if self.writer_of(content) is None:

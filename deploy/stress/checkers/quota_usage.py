@@ -16,20 +16,28 @@ STEPS_MAX = 11
 
 @dataclass(eq=False)
 class Charge:
-    """One file, which is written once. ``refused``: the write failed with EDQUOT."""
+    """One file, which is written once. ``removal``: the last attempt to remove it. ``refused``: the
+    write failed with EDQUOT. ``interrupted_removal_s``: when an earlier attempt began."""
 
     name: str
     user: int
     write: Delivery
     removal: Delivery | None = None
     refused: bool = False
+    interrupted_removal_s: float = inf
+
+    def note_removal(self, removal: Delivery) -> None:
+        """Record an attempt to remove the file. An earlier attempt may have had its effect."""
+        if self.removal is not None and not self.removal.is_void:
+            self.interrupted_removal_s = min(self.interrupted_removal_s, self.removal.step.began_s)
+        self.removal = removal
 
     def surely_counts(self, at_s: float) -> bool:
         """Whether the whole file was on the servers at the time."""
         write = self.write
         is_accepted = write.is_complete and write.is_direct and not write.is_doubtful
         removed_s = inf if self.removal is None else self.removal.step.began_s
-        return is_accepted and write.arrived_s <= at_s < removed_s
+        return is_accepted and write.arrived_s <= at_s < min(removed_s, self.interrupted_removal_s)
 
     def may_count(self, began_s: float, ended_s: float) -> bool:
         """Whether any part of the file may have used space within the period."""

@@ -111,6 +111,8 @@ class RegisterChecker:
             if exposure.is_certain(write.change, in_chunks=register.in_chunks)
         }
         divergences = [*self._divergences()]
+        self.may_still_diverge = any(rewritten_s == inf for _, rewritten_s, _ in divergences)
+        """Whether replicas or caches can differ at the end of the history."""
         self._reads = [
             read
             for read in register.reads

@@ -1,12 +1,17 @@
 """What the guarantees of a mode allow, for the workloads that compare results with a model."""
 
+import errno
+import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 
 from ....fs.limits import NFS_TTL_MAX_MS
 from ..fault_log import FaultLog
 from ..model import Plan, ViolationError
 from ..time_source import now_s
+from ..worker import Worker
 
 AFTERMATH_S = 5.0
 """How long after the repair a session can still expire, or a server still report a full disk."""
@@ -51,3 +56,14 @@ def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
         except ViolationError:
             threading.Event().wait(RETRY_S)
     return verify()
+
+
+def discard_contents(worker: Worker, name: str | Path) -> None:
+    """Empty a file that its workload has checked, if the file exists. This exempts it from the
+    comparison of the mounts: after a fault has hit unsynced data, caches and replicas can differ
+    until the data is rewritten (docs/reference/posix.md, "Known exceptions")."""
+    with (
+        suppress(FileNotFoundError),
+        worker.operation(f"truncate {name} to 0 bytes", [errno.ENOENT]),
+    ):
+        os.truncate(worker.directory / name, 0)

@@ -8,6 +8,7 @@ from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker
 from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
+from .allowances import discard_contents
 from .sharing import SharingWorkload, commit
 
 NAME = "appends"
@@ -98,14 +99,17 @@ class Appends(SharingWorkload):
     def check(self) -> list[Check]:
         """Check the files and their conflict copies."""
         self.probe_connections()
-        records = 0
+        exposure, records = self.exposure(), 0
         for name, appends in self._appends.items():
-            checker = AppendChecker(appends, self.setting.plan.guarantees, self.exposure())
+            checker = AppendChecker(appends, self.setting.plan.guarantees, exposure)
             found = []
             for worker in self.workers:
                 copies = [_read(worker, copy) for copy in self.conflict_copies(worker, name)]
                 found.append(checker.check(_read(worker, name), copies))
             records += min(found)
+            if any(exposure.storage_faults(append.change) for append in appends):
+                for each in (name, *self.conflict_copies(self.workers[0], name)):
+                    discard_contents(self.workers[0], each)
         return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
 
 

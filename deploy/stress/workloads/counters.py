@@ -5,6 +5,7 @@ import fcntl
 import os
 import struct
 from contextlib import suppress
+from functools import partial
 
 from ..checkers.locked_counter import EXCLUSIVE, NO_LOST_UPDATE, TOKENS, Increment, check_counter
 from ..model import Check, Setting, Verdict
@@ -96,7 +97,7 @@ class Counters(SharingWorkload):
         """Increment once more on every mount, and check the histories."""
         for worker in self.workers:
             for name in self._increments:
-                self._increment(worker, name)
+                self.after_late_error(worker, partial(self._increment, worker, name))
             self.finish(worker)
         self.probe_connections()
         checked = [

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import has_sessions, may_go_offline, shows_writes_at_once
+from .allowances import discard_contents, has_sessions, may_go_offline, shows_writes_at_once
 from .base import Workload
 from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access
 from .data_model import FileModel
@@ -107,12 +107,10 @@ class Data(Workload):
             access.verify(is_settled=True)
             with suppress(InterruptedByFaultError):  # the late report of a lost change
                 _attempt(access, access.close)
-        # The checks of the cluster would read the long hole, and compare replicas that may differ.
-        worker = self.workers[0]
+        # The comparison of the mounts would also read the long hole.
         for file in self._files:
             if file.base or file.in_doubt:
-                with worker.operation(f"{file.name}: truncate to 0 bytes"):
-                    os.truncate(worker.directory / file.name, 0)
+                discard_contents(self.workers[0], file.name)
         return [Check("data", READS, Verdict.PASSED, sum(access.reads for access in accesses))]
 
 

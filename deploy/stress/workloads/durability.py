@@ -18,7 +18,13 @@ from ....fs.limits import INLINE_MAX_BYTES
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import has_sessions, may_go_offline, may_withhold, once_caches_expire
+from .allowances import (
+    discard_contents,
+    has_sessions,
+    may_go_offline,
+    may_withhold,
+    once_caches_expire,
+)
 from .base import Workload
 from .file_calls import opened, read_all, sync_directory, write_all
 from .versions import contradiction, first_foreign_byte, overwritten
@@ -255,12 +261,8 @@ class Durability(Workload):
         else:
             record.judge(found, record.synced)
         if record.synced < len(record.versions) - 1:
-            # The replicas of an interrupted write may differ (posix.md, "Known exceptions").
-            path = worker.directory / record.name
-            for each in (path, path.with_suffix(".new")):
-                what = f"truncate {each.name} to 0 bytes"
-                with suppress(FileNotFoundError), worker.operation(what, [errno.ENOENT]):
-                    os.truncate(each, 0)
+            for name in (record.name, f"{record.name}.new"):
+                discard_contents(worker, name)
 
     def _read_again(self, worker: Worker, record: Record) -> None:
         record.steps.pop()

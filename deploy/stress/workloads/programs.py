@@ -3,6 +3,7 @@
 import errno
 import os
 import re
+import stat
 import tempfile
 from collections import Counter
 from contextlib import suppress
@@ -10,6 +11,7 @@ from itertools import count
 from pathlib import Path
 from typing import ClassVar, NamedTuple
 
+from ....fs.limits import INLINE_MAX_BYTES
 from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
 from ..process_group import running
 from ..tree_removal import remove_tree
@@ -99,6 +101,8 @@ class Programs:
         self._remove_leftovers(worker)
 
     def check(self) -> list[Check]:
+        for worker in self.workers:  # ``finish`` does nothing if it is the first to notice a kill
+            self._remove_leftovers(worker)
         detail = (
             f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
             " after the end of the load; give a longer --duration, or fewer faults and workloads"
@@ -218,6 +222,20 @@ class Commands(Programs):
 
     def needs_time(self) -> bool:
         return not all(map(self.passed, self.guarantees()))
+
+    def check(self) -> list[Check]:
+        """Nobody knows which shared files the commands have synced, so only those that are inline
+        remain comparable after a fault that can hit unsynced data."""
+        worker = self.workers[0]
+        faults = worker.log.faults()
+        if any(one.loses_power or one.fills_disk or one.restarts for one in faults):
+            with worker.operation("remove the large files in shared", counted=False):
+                for path in [*(worker.directory / "shared").rglob("*")]:
+                    status = path.lstat()
+                    if stat.S_ISREG(status.st_mode) and status.st_size > INLINE_MAX_BYTES:
+                        with suppress(PermissionError):
+                            path.unlink()
+        return super().check()
 
     def job(self, worker: Worker, number: int) -> Job:
         plan = self.setting.plan

@@ -25,6 +25,7 @@ from ..checkers.shared_register import (
 from ..model import Check, Setting, Verdict
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
+from .allowances import discard_contents
 from .sharing import INLINE_MAX_BYTES, SharingWorkload, commit
 
 NAME = "registers"
@@ -256,7 +257,12 @@ class Registers(SharingWorkload):
                 else:
                     self._read_name(worker, name)
         self.probe_connections()
-        return self._checks()
+        checks, plan = self._checks(), self.setting.plan
+        for name in FILES:
+            register = self._registers[name]
+            if RegisterChecker(register, plan.guarantees, self.exposure()).may_still_diverge:
+                discard_contents(self.workers[0], name)
+        return checks
 
     def _checks(self) -> list[Check]:
         plan, counts, undecided = self.setting.plan, Counter[str](), {}

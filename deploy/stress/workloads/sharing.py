@@ -1,6 +1,7 @@
 """What the workloads have in common in which all mounts change the same files."""
 
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
@@ -48,6 +49,16 @@ class SharingWorkload:
         while self._descriptors[worker]:
             with suppress(OSError):
                 os.close(self._descriptors[worker].popitem()[0])
+
+    def after_late_error(self, worker: Worker, action: Callable[[], None]) -> None:
+        """Call ``action`` after the load, and again if it fails as a fault of the round allows. The
+        first write after an open reports a loss that no caller has received, once
+        (docs/reference/guarantees.md, "Errors")."""
+        try:
+            action()
+        except InterruptedByFaultError as error:
+            self.interrupted(worker, error)
+            action()
 
     def probe_connections(self) -> None:
         """Query all mounts, after the workers have finished."""

@@ -14,6 +14,7 @@ import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import count
 from math import inf
 from pathlib import Path
@@ -22,6 +23,7 @@ from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Expo
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import Worker
+from .allowances import discard_contents
 from .sharing import SharingWorkload, commit
 
 NAME = "sqlite"
@@ -33,6 +35,8 @@ ACCOUNTS, OPENING_BALANCE = 8, 1000
 AMOUNT_MAX = 100
 WRITES = 0.6
 BUSY_TIMEOUT_S = 1.0
+FINAL_BUSY_TIMEOUT_S = 4 * SESSION_EXPIRY_S
+"""A client that was killed at the end of the load holds its locks until its session expires."""
 SCHEMA = f"""
     create table accounts (id integer primary key, balance integer, padding blob);
     create table transfers (id integer primary key, source, target, amount);
@@ -139,17 +143,19 @@ class Transfers(SharingWorkload):
 
     @contextmanager
     def _connected(
-        self, worker: Worker, name: str, what: str, expected: tuple[int, ...] = (errno.EAGAIN,)
+        self, worker: Worker, name: str, what: str, *, is_final: bool = False
     ) -> Iterator[tuple[sqlite3.Connection, Step]]:
         """One operation on a new connection. Raises BlockingIOError if the database stays
-        locked."""
+        locked, except in the final check."""
+        expected = () if is_final else (errno.EAGAIN,)
+        timeout_s = FINAL_BUSY_TIMEOUT_S if is_final else BUSY_TIMEOUT_S
         uri = f"{(worker.directory / name).absolute().as_uri()}?mode=rw"
         try:
             with (
                 worker.operation(what, expected, syncs_since_s=now_s()) as step,
                 _as_os_errors(worker, step),
             ):
-                opened = sqlite3.connect(uri, BUSY_TIMEOUT_S, isolation_level=None, uri=True)
+                opened = sqlite3.connect(uri, timeout_s, isolation_level=None, uri=True)
                 with closing(opened) as connection:
                     connection.execute(f"pragma journal_mode = {self._journal}")
                     # Only EXTRA syncs the deletion of the journal, which is the commit.
@@ -186,7 +192,7 @@ class Transfers(SharingWorkload):
     def check(self) -> list[Check]:
         """Transfer once more on every mount. Check each used database, and its conflict copies."""
         for worker in self.workers:
-            self._transact(worker, writes=True)
+            self.after_late_error(worker, partial(self._transact, worker, writes=True))
         self.probe_connections()
         exposure, intact, durable = self.exposure(), 0, 0
         for database in self._databases:
@@ -204,11 +210,20 @@ class Transfers(SharingWorkload):
                 for name in self.conflict_copies(self.workers[0], database.name):
                     self._inspect(self.workers[0], name, [])
                 intact, durable = intact + len(self.workers), durable + len(committed)
+        for database in self._databases:
+            self._discard_doubtful(database, exposure)
         counts = {BALANCED: len(self._audits), INTACT: intact, DURABLE: durable}
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
 
+    def _discard_doubtful(self, database: _Database, exposure: Exposure) -> None:
+        """A rollback rewrites the pages of an interrupted transaction, but not its journal."""
+        if database.is_retired:
+            discard_contents(self.workers[0], database.name)
+        if not all(exposure.is_certain(one.change, in_chunks=True) for one in database.transfers):
+            discard_contents(self.workers[0], f"{database.name}-journal")
+
     def _inspect(self, worker: Worker, name: str, committed: list[_Transfer]) -> None:
-        with self._connected(worker, name, f"check {name}", ()) as (connection, step):
+        with self._connected(worker, name, f"check {name}", is_final=True) as (connection, step):
             (step.result,) = connection.execute("pragma integrity_check(1)").fetchone()
             balances = dict(connection.execute("select id, balance from accounts"))
             rows = connection.execute("select * from transfers").fetchall()

@@ -8,6 +8,8 @@ from tidefs.deploy.stress.checkers.file_states import FileStates, State
 from tidefs.deploy.stress.checkers.offline_edits import Action, Document, Edit
 from tidefs.deploy.stress.checkers.quota_usage import Charge, Quota, check_limits, check_refusals
 from tidefs.deploy.stress.model import Fault, Step, ViolationError
+from tidefs.deploy.stress.workloads.mixed.own_files import OwnFile
+from tidefs.deploy.stress.workloads.mixed.workload import doubtful_paths
 
 END = Step("m1", "read", 100)
 
@@ -151,3 +153,27 @@ def test_a_refusal_needs_a_used_quota(user, size, removed_s, faults, is_allowed)
     else:
         with pytest.raises(ViolationError):
             check_refusals(QUOTAS, charges, faults)
+
+
+def test_an_interrupted_removal_may_have_freed_the_space():
+    first, second = Charge("a", 2, direct(0, 70)), Charge("b", 2, direct(10, 70))
+    first.note_removal(direct(20))
+    with pytest.raises(ViolationError):
+        check_limits(QUOTAS, [first, second])
+    first.removal = Delivery(Step("m1", "remove", 5), 5)
+    first.note_removal(direct(20))
+    assert check_limits(QUOTAS, [first, second]) == 2
+
+
+def test_only_the_files_of_doubtful_changes_are_not_compared():
+    document, damaged = edited(12), direct(10)
+    document.name = "doc-1"
+    document.edits[-1].delivery.is_doubtful = damaged.is_doubtful = True
+    files = [
+        OwnFile(f"shared/file-{number}", 0, b"", FileStates([State(delivery, b"a", False)]))
+        for number, delivery in ((2, damaged), (21, direct(10)))
+    ]
+    doubtful = ["documents/doc-1", "documents/doc-1 (conflict 2).7", "shared/file-2.new"]
+    paths = [*doubtful, "documents/doc-12", "shared/file-21"]
+    assert doubtful_paths(paths, [document], files) == doubtful
+    assert not files[0].history.is_doubtful(9)

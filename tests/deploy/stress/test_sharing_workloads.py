@@ -1,18 +1,20 @@
 """The workloads in which all mounts share files, on a local directory that the tests damage."""
 
+import errno
 import json
 import os
 import sqlite3
-from contextlib import closing
+from contextlib import closing, nullcontext
 
 import pytest
 from msgspec.structs import replace
 from tidefs.deploy.stress import connection
 from tidefs.deploy.stress.checkers import appended, locked_counter, shared_register
-from tidefs.deploy.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.stress.checkers.exposure import SESSION_EXPIRY_S, Change, Exposure
 from tidefs.deploy.stress.checkers.locked_counter import Increment, check_counter
 from tidefs.deploy.stress.model import Fault, Mount, Step, ViolationError
 from tidefs.deploy.stress.time_source import now_s
+from tidefs.deploy.stress.worker import InterruptedByFaultError
 from tidefs.deploy.stress.workloads import appends, counters, registers, transfers
 from tidefs.tests.deploy.stress.local_round import local_round
 
@@ -164,3 +166,59 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
         assert probe.was_connected(began_s - 50, began_s)
         assert not probe.was_connected(began_s - 200, began_s)
         assert not probe.was_connected(began_s, offline_s)
+
+
+@pytest.mark.parametrize(
+    ("name", "module", "doubtful"),
+    [("registers", registers, {"large-1", "large-2"}), ("appends", appends, {"log-1", "log-2"})],
+)
+@pytest.mark.parametrize("syncs", [0, 1])
+def test_only_files_with_unsynced_data_at_a_power_loss_are_not_compared(
+    tmp_path, monkeypatch, name, module, doubtful, syncs
+):
+    monkeypatch.setattr(module, "SYNCS", syncs)
+    with local_round(name, tmp_path) as round_:
+        round_.run(60)
+        round_.fault(loses_power=True)
+        round_.check()
+        emptied = {path.name for path in round_.top.iterdir() if not path.lstat().st_size}
+    assert emptied - {registers.XATTR} == (set() if syncs else doubtful)
+
+
+def test_a_full_disk_endangers_writes_until_the_leader_learns_of_the_space():
+    exposure = Exposure([Fault("disk-full", "", 0, 10, fills_disk=True)])
+    assert exposure.storage_faults(Change(Mount("a", "", "strict"), 11))
+    assert not exposure.storage_faults(Change(Mount("a", "", "strict"), 30))
+
+
+@pytest.mark.parametrize("failures", [1, 2])
+def test_a_late_error_is_accepted_once_in_the_final_check(tmp_path, monkeypatch, failures):
+    errors, write = [OSError(errno.EIO, "lost")] * failures, os.pwrite
+
+    def failing(*arguments):
+        if errors:
+            raise errors.pop()
+        return write(*arguments)
+
+    with local_round("counters", tmp_path) as round_:
+        round_.fault(isolates=("m1",))
+        monkeypatch.setattr(os, "pwrite", failing)
+        with pytest.raises(InterruptedByFaultError) if failures > 1 else nullcontext():
+            round_.check()
+
+
+def test_the_final_check_of_sqlite_outwaits_the_lock_of_a_killed_client(tmp_path, monkeypatch):
+    monkeypatch.setattr(transfers, "BUSY_TIMEOUT_S", 0)
+    connect = sqlite3.connect
+    with local_round("sqlite", tmp_path) as round_:
+        round_.run(2)
+        holder = connect(round_.top / "bank-1.db", isolation_level=None)
+        holder.execute("begin exclusive")
+
+        def expiring(path, timeout_s, **named):
+            if timeout_s > SESSION_EXPIRY_S:
+                holder.close()
+            return connect(path, timeout_s, **named)
+
+        monkeypatch.setattr(sqlite3, "connect", expiring)
+        assert round_.check()[transfers.INTACT]

@@ -70,7 +70,7 @@ class LimitedFiles:
 
     def _remove(self, actor: Actor, charge: Charge) -> None:
         removal = actor.plan(f"remove {LIMITED}/{charge.name}")
-        charge.removal = removal
+        charge.note_removal(removal)
         with (
             actor.change(removal, LIMITED, charge.user, [errno.EDQUOT]) as directory,
             suppress(FileNotFoundError),  # the servers have refused the file

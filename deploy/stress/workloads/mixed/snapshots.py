@@ -146,7 +146,8 @@ class Snapshots:
         return decided
 
     def _check_constancy(self, snapshot: Snapshot, reader: Actor) -> int:
-        """A crash can change data that was unsynced at the creation, as in the live file."""
+        """A crash can change data that was unsynced at the creation, as in the live file. The
+        replicas of an interrupted write can differ."""
         creation, compared = snapshot.creation, 0
         ended_s = creation.ended_s or now_s()
         faults = faults_near(reader.worker.log.faults(), creation.began_s, ended_s + UNSYNCED_S)
@@ -156,10 +157,11 @@ class Snapshots:
             for file in self._files.all
             if file.history.possible(creation.began_s, ended_s) is not None
         }
+        doubtful = {file.path for file in self._files.all if file.history.is_doubtful(ended_s)}
         first: dict[str, Reading] = {}
         for reading in snapshot.readings:
             for path, content in reading.contents.items():
-                if has_crashed and path not in synced:
+                if path in doubtful or (has_crashed and path not in synced):
                     continue
                 earlier = first.setdefault(path, reading)
                 compared += earlier is not reading

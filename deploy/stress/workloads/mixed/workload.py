@@ -1,15 +1,17 @@
 """Chooses what each mount does next, and takes the laptop offline and back."""
 
 import os
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 
 from .....fs.errors import TideError
-from ...checkers.offline_edits import HAS_CAUSE, SURVIVES
+from ...checkers.offline_edits import HAS_CAUSE, SURVIVES, Document
 from ...model import Check, Mount, Setting, Verdict, ViolationError
 from ...time_source import now_s
 from ...worker import InterruptedByFaultError, Worker
+from ..allowances import discard_contents
 from ..base import Workload
 from ..catalogue import MIXED
 from . import conflicts, layout
@@ -17,7 +19,7 @@ from .actor import Actor, label_of
 from .documents import Documents, document_in
 from .layout import DOCUMENTS, FILES, LIMITED, Layout
 from .limited_files import LimitedFiles
-from .own_files import PRIVATE, OwnFiles
+from .own_files import PRIVATE, OwnFile, OwnFiles
 from .snapshots import Snapshots
 from .trash import Trash, is_nearly_full
 
@@ -25,6 +27,7 @@ ONLINE_S = 0.5, 2.0
 OFFLINE_S = 1.5, 3.5
 REINTEGRATING_MAX_S = 8
 """After this time the laptop is disconnected even if it has not sent everything."""
+_NAME = re.compile(r"(?:doc|file)-\d+")
 
 
 class Mixed(Workload):
@@ -156,7 +159,8 @@ class Mixed(Workload):
             for one in conflicts.listed_by(actor, self.setting)
         ]
         kept = {content for conflict in listed for content in conflict.kept}
-        checks = [Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, kept))]
+        tree = reader.read_tree(FILES)
+        checks = [Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, tree, kept))]
         documents = {document.name: document for document in self._documents.all}
         for conflict in listed:
             conflicts.check_cause(conflict, documents)
@@ -170,11 +174,12 @@ class Mixed(Workload):
             checks += self._snapshots.check(reader)
         if self._layout.quotas:
             checks += self._limited.check(reader, kept)
+        for path in doubtful_paths(tree, self._documents.all, self._files.all):
+            discard_contents(reader.worker, FILES / path)
         return checks
 
-    def _check_survival(self, reader: Actor, kept: set[bytes]) -> int:
-        tree, count = reader.read_tree(FILES), 0
-        end = reader.worker.recent[-1]
+    def _check_survival(self, reader: Actor, tree: dict[str, bytes], kept: set[bytes]) -> int:
+        end, count = reader.worker.recent[-1], 0
         for document in self._documents.all:
             files = {
                 path.removeprefix(f"{DOCUMENTS}/"): content
@@ -193,3 +198,13 @@ class Mixed(Workload):
             count += possible is not None
         end.result = ""
         return count
+
+
+def doubtful_paths(
+    paths: Iterable[str], documents: Iterable[Document], files: Iterable[OwnFile]
+) -> list[str]:
+    """The paths of the files that a fault may have damaged, including their temporary files and
+    conflict copies."""
+    names = {document.name for document in documents if document.is_doubtful()}
+    names |= {file.place[1] for file in files if file.history.is_doubtful()}
+    return [path for path in paths if names.intersection(_NAME.findall(os.path.basename(path)))]
