@@ -1,0 +1,41 @@
+"""`counts.py` runs with the current product, on a small tree."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tidefs.tests.bench.archive import library_archive
+from tidefs.tests.mount.drivers import needs_fuse
+
+pytestmark = [
+    *(pytest.mark.full, pytest.mark.mount, needs_fuse),
+    pytest.mark.skipif(os.geteuid() != 0, reason="unpacks files of another user, as root"),
+]
+
+
+def counts(*options):
+    script = Path(__file__).with_name("counts.py")
+    tree = ("--tar", library_archive(quick=True), "--entries", "12")
+    report = json.loads(
+        subprocess.check_output([sys.executable, script, *tree, "--json", *options])
+    )
+    assert report["entries"] == 12
+    return report["build"]
+
+
+def test_requests_round_trips_and_calls_are_counted():
+    found = counts("--only", "untar,read-idle,rm-cold", "--idle", "0", "--profile", "3")
+    assert list(found) == ["untar", "read-idle", "rm-cold"]
+    untar = found["untar"]
+    assert untar["requests"]["CREATE"] == found["rm-cold"]["requests"]["UNLINK"] == 10
+    assert untar["calls"]["CREATE"] > 10
+    assert untar["calls"]["background"] > 0
+    assert untar["round_trips"]
+    assert len(untar["functions"]) == 3
+
+
+def test_the_relay_adds_latency():
+    assert counts("--latency", "200")["read-cold"]["seconds"] > 0.2
