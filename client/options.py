@@ -79,6 +79,8 @@ class MountOptions(NamedTuple):
     """Mode coda: the program to run for conflicts, with its first arguments."""
     metrics: MetricsAddress | None = None
     """The address of the HTTP endpoint for Prometheus."""
+    access_log: str = ""
+    """The file that gets one line for each request of the kernel; empty: none."""
 
 
 class SnapshotName(NamedTuple):
@@ -132,6 +134,14 @@ def _absolute(text: str) -> str:
     if not text.startswith("/"):
         raise TideError(Code.INVALID, "give an absolute path")
     return text
+
+
+def _path(text: str) -> str:
+    """Enclosing double quotes only protect the commas of a path."""
+    path = text[1:-1] if re.fullmatch(r'"[^"]*"', text) else text
+    if not path:
+        raise TideError(Code.INVALID, "name a file")
+    return path
 
 
 def _snapshot(text: str) -> str:
@@ -235,6 +245,9 @@ OPTIONS: dict[str, _Option] = {
         None,
         "serve metrics over HTTP at HOST:PORT, or at PORT on 127.0.0.1",
     ),
+    "access_log": _Option(
+        "access_log", _path, None, "append one line for each operation, with its latency, to a file"
+    ),
     "ro": _Option("read_only", None, True, "mount read-only"),
     "rw": _Option("read_only", None, False, "mount read-write (default)"),
     "allow_other": _Option(
@@ -337,11 +350,7 @@ def parse_options(
         if given.get(name, value) != value:
             raise TideError(Code.INVALID, f"-o {word}: {name} was also given as {given[name]!r}")
         given[name] = value
-    for one, other in combinations(given, 2):
-        if _contradict(one, other):
-            raise TideError(Code.INVALID, f"-o {one},{other}: one excludes the other")
-    if "timeout" in given and "soft" not in given:
-        raise TideError(Code.INVALID, "-o timeout: only soft mounts have a timeout; add soft")
+    _check_combination(given)
     # "timeout" follows "soft" in the table, and therefore takes precedence.
     fields: dict[str, Any] = {}
     for name, option in OPTIONS.items():
@@ -349,6 +358,18 @@ def parse_options(
             fields[option.field] = _value(name, option, given[name])
     options = MountOptions(**fields, is_mode_asked="mode" in given)
     return _for_snapshot(options, given) if options.snapshot else options
+
+
+def _check_combination(given: dict[str, str]) -> None:
+    for one, other in combinations(given, 2):
+        if _contradict(one, other):
+            raise TideError(Code.INVALID, f"-o {one},{other}: one excludes the other")
+    if "timeout" in given and "soft" not in given:
+        raise TideError(Code.INVALID, "-o timeout: only soft mounts have a timeout; add soft")
+    if "access_log" in given and given.get("driver") == DriverName.PYFUSE3:
+        raise TideError(
+            Code.INVALID, "-o access_log: needs the built-in driver; omit driver=pyfuse3"
+        )
 
 
 def _for_snapshot(options: MountOptions, given: Iterable[str]) -> MountOptions:

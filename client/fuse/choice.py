@@ -9,15 +9,19 @@ import importlib
 import os
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..options import DriverName, MountOptions
 from ..vfs.interface import Driver, FileSystem, KernelCaches
+from .access_format import AccessFormat
 from .attach import attach, check_rights, fuse_options
+from .device import Device
 from .directory_modes import OpenMode
 from .kernel_driver import KernelDriver
+from .logged_device import AccessSink, LoggedDevice
 from .st_ino import live_st_ino_of, st_ino_of
 
 
@@ -48,6 +52,7 @@ class MountTarget(NamedTuple):
     options: MountOptions
     root: int = ROOT
     open_mode: OpenMode | None = None
+    access_log: AccessSink | None = None
 
 
 def candidates(options: MountOptions) -> Sequence[DriverName]:
@@ -91,6 +96,10 @@ def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
     mode, numbering = target.options.mode, st_ino_of
     if target.options.snapshot:  # immutable, so the kernel's caches are never invalidated
         mode, numbering = mode._replace(leases=False), live_st_ino_of
+    open_device: Callable[[int], Device] = Device
+    if target.access_log is not None:
+        formats = AccessFormat(target.root, numbering)
+        open_device = partial(LoggedDevice, sink=target.access_log, formats=formats)
     driver = KernelDriver(
         file_system,
         device,
@@ -99,6 +108,7 @@ def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
         open_mode=target.open_mode,
         root=target.root,
         numbering=numbering,
+        open_device=open_device,
     )
     return Opened(driver, driver.caches)
 
@@ -106,6 +116,8 @@ def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
 def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:
     if target.root != ROOT:
         raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot mount a single volume or snapshot")
+    if target.access_log is not None:
+        raise TideError(Code.NOT_SUPPORTED, "pyfuse3 cannot write an access log")
     if problem := _pyfuse3_problem():
         raise TideError(Code.NOT_SUPPORTED, problem)
     from .pyfuse3_driver import Invalidation, Pyfuse3Driver  # noqa: PLC0415 - optional dependency

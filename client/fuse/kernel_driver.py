@@ -17,12 +17,15 @@
     st_ino.py               the inode numbers that programs see
     directory_modes.py      per-directory consistency modes
     device.py               reads and writes on /dev/fuse, and their errors
+    logged_device.py        the device of a mount with an access log
+    access_format.py        the lines of that log
     protocol/               the messages
 
 The table of operations is built first, and each layer above it adds a step to some entries.
 """
 
 import logging
+from collections.abc import Callable
 from functools import partial
 
 import trio
@@ -64,12 +67,13 @@ class KernelDriver:
         open_mode: OpenMode | None = None,
         root: int = ROOT,
         numbering: Numbering = st_ino_of,
+        open_device: Callable[[int], Device] = Device,
     ) -> None:
         """``device`` is a descriptor that ``serve_forever`` closes on exit. ``mode`` is the
         consistency mode of ``file_system``. ``open_mode`` opens per-directory modes; with None they
         are ignored. ``root`` is the inode at the mount point."""
         self.negotiated: Negotiated | None = None
-        self._device = Device(device)
+        self._device = open_device(device)
         self.caches = KernelNotifier(device, root)
         self._point = point
         self._detached = False

@@ -34,11 +34,13 @@ from ..coda.disconnected.connectivity import Order
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
 from ..fuse.choice import MountedDriver, MountTarget, candidates, open_driver
+from ..fuse.logged_device import AccessSink
 from ..modes import Mode
 from ..options import DriverName, MountOptions
 from ..servers.counters import Counters
 from ..wholefile.cache_dir import cache_directory, directory_of
 from . import sd_notify
+from .access_log import AccessFile, AccessLog
 from .clients import Clients
 from .conflict_notifier import ConflictNotifier, log_other_caches
 from .control import Control
@@ -107,6 +109,11 @@ async def _mount_and_serve(
     )
     counters = Counters()
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
+    access: AccessSink | None = None
+    if path := request.options.access_log:
+        access_log = AccessLog(AccessFile(path, request.point), counters)
+        nursery.start_soon(access_log.write_forever)
+        access = AccessSink(access_log.add, ports.clock)
     network = client_network(ports, request.identity)
     ports = ports._replace(network=network)
     nursery.start_soon(network.keep_renewed, request.addresses)
@@ -143,7 +150,7 @@ async def _mount_and_serve(
             # Before mounting: the mount may cover a cache, and this process must not read its own
             # mount.
             await log_other_caches(_offline_directory(request) if clients.disconnectable else "")
-            await _Mounting(clients, request, ready, end, progress, ports).serve()
+            await _Mounting(clients, request, ready, end, progress, ports, access).serve()
         finally:
             progress.set_ending()
             await _close(clients, progress)
@@ -239,6 +246,7 @@ class _Mounting:
         end: _End,
         progress: Progress,
         ports: Ports,
+        access_log: AccessSink | None,
     ) -> None:
         self._clients = clients
         self._request = request
@@ -246,6 +254,7 @@ class _Mounting:
         self._end = end
         self._progress = progress
         self._ports = ports
+        self._access_log = access_log
         self._reasons: list[str] = []
         self._snapshot: Attributes | None = None
         """The root of the snapshot, if the mount shows one."""
@@ -268,13 +277,14 @@ class _Mounting:
 
     def _open_driver(self, name: DriverName) -> MountedDriver:
         point, options, vfs = self._request.point, self._request.options, self._clients.own.vfs
+        target = MountTarget(point, self._request.name, options, access_log=self._access_log)
         if self._snapshot is not None:
-            target = MountTarget(point, self._request.name, options, self._snapshot.inode)
+            target = target._replace(root=self._snapshot.inode)
             view = SnapshotView(vfs, self._snapshot, options.snapshot)
             return open_driver(name, view, target).driver
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._clients.open_mode
-        target = MountTarget(point, self._request.name, options, self._request.root, open_mode)
+        target = target._replace(root=self._request.root, open_mode=open_mode)
         driver, vfs.kernel = open_driver(name, vfs, target)
         return driver
 

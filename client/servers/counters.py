@@ -25,6 +25,7 @@ class Counters:
     answered from memory. ``round_trips``: requests to servers, by message name; each attempt
     counts. ``recalls``: inodes whose lease was recalled. ``delta_saved_bytes``: bytes of whole
     files that an upload or a fetch took from a basis instead of the network.
+    ``access_log_lost_lines``: lines that did not reach the file of ``-o access_log``.
     """
 
     def __init__(self) -> None:
@@ -34,6 +35,7 @@ class Counters:
         self.recalls = 0
         self.timings: Timings | None = None
         self.delta_saved_bytes = {"upload": 0, "fetch": 0}
+        self.access_log_lost_lines = 0
 
     def count_request(self, request: Request[Any]) -> None:
         """Count a request that is being sent."""
@@ -47,4 +49,5 @@ class Counters:
             "round_trips": dict(self.round_trips),
             "recalls": self.recalls,
             "delta_saved_bytes": dict(self.delta_saved_bytes),
+            "access_log_lost_lines": self.access_log_lost_lines,
         }

@@ -21,6 +21,7 @@ from ...client.coda.disconnected.connectivity import Order, State
 from ...client.fuse.choice import fallback_warning
 from ...client.fuse.mountinfo import mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
+from ...client.mount.access_log import AccessFile
 from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
 from ...client.mount.status_file import runtime_directory
@@ -88,6 +89,7 @@ log = logging.getLogger(__name__)
 @click.option("--ready-descriptor", type=int, hidden=True)
 @click.option("--root", type=int, hidden=True)
 @click.option("--unless-told", type=click.Choice(list(MODES)), hidden=True)
+@click.option("--access-log", hidden=True)
 def mount(
     source_text: str,
     mount_point: str,
@@ -99,6 +101,7 @@ def mount(
     ready_descriptor: int | None,
     root: int | None,
     unless_told: str | None,
+    access_log: str | None,
 ) -> None:
     """Mount the file system. Arguments are validated before anything is created or started."""
     if REMOUNT in split_words(words):
@@ -123,6 +126,7 @@ def mount(
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
+    options = _with_access_log(options, access_log, point)
     # A background process leaves this report to the command that started it.
     reporting = _naming_unsent_work(options, point) if ready_descriptor is None else nullcontext()
     with reporting, _servers_of(source, point) as (addresses, name, identity):
@@ -143,6 +147,7 @@ def mount(
             asked = [how, chosen.mode.name, "--root", str(chosen.root)]
             asked += [f"-o{word}" for word in words]
             asked += [] if snapshot is None else [f"--snapshot={snapshot}"]
+            asked += [f"--access-log={options.access_log}"] if options.access_log else []
             _serve_in_background([name, point, *asked], _log_of(source, point))
             is_limited = limits.read_only and not options.snapshot
             only = ", read-only, as this machine has read-only access" * is_limited
@@ -192,6 +197,21 @@ def _options(
                 f"warning: on_conflict: {click.format_filename(command)} is not an executable file"
             )
     return options
+
+
+def _with_access_log(options: MountOptions, absolute: str | None, point: str) -> MountOptions:
+    """Check the access log, and make its path absolute. A background process runs in the root
+    directory, and gets the ``absolute`` path from the command that started it."""
+    if not options.access_log:
+        return options
+    try:
+        path = absolute or str(Path(options.access_log).absolute())
+    except FileNotFoundError:
+        raise Failure(
+            Exit.USAGE, "-o access_log: the working directory was removed; give an absolute path"
+        ) from None
+    AccessFile(path, point).close()
+    return options._replace(access_log=path)
 
 
 def _report_offline_state(point: str) -> None:

@@ -76,6 +76,7 @@ def lines(found: Statistics) -> list[str]:
         f" {found['dirty_bytes']:,} bytes not yet on the servers, {found['recalls']:,} recalls",
         *connection_lines(found.get("connection")),
         *_delta_lines(found),
+        *_access_log_lines(found),
         "",
         *table(asked),
         "",
@@ -88,6 +89,11 @@ def _delta_lines(found: Statistics) -> list[str]:
     if not any(saved.values()):
         return []
     return [f"delta transfers saved {saved['upload']:,} bytes up and {saved['fetch']:,} bytes down"]
+
+
+def _access_log_lines(found: Statistics) -> list[str]:
+    lost = found.get("access_log_lost_lines")  # a mount of release 0.2 has none
+    return [f"the access log has lost {lost:,} lines; the mount's log says why"] if lost else []
 
 
 def _part(asked: int, waited: int) -> str:
