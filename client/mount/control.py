@@ -166,7 +166,9 @@ class Control:
         return status
 
     def _flush(self, request: FlushLog) -> ConnectionStatus:
-        self._parts.servers.connectivity.is_flushing = bool(self._parts.local.log)
+        connectivity = self._parts.servers.connectivity
+        connectivity.is_flushing = bool(self._parts.local.log)
+        connectivity.expedite()
         return self._status()
 
     def _list_synced_open(self, request: ListSyncedOpen) -> OpenPaths:

@@ -17,7 +17,7 @@ Two rules prevent flapping on a marginal link:
   weakly connected state has hysteresis, and lasts as long as replies are being lost.
 - The servers count as reachable after they have replied for STEADY_MS without two consecutive
   misses. Each time the link fails again soon, this period doubles, up to STEADY_MAX_MS (like route
-  flap damping, RFC 2439).
+  flap damping, RFC 2439). A command that waits for the connection resets the period.
 
 All times come from a clock that stops while the machine is suspended.
 """
@@ -112,6 +112,10 @@ class Connectivity:
         self.is_missing = True
         if self.state is State.DISCONNECTED:
             self._steady_since_ns = None
+
+    def expedite(self) -> None:
+        """Record that a user waits for the connection. The next attempt is not damped."""
+        self._steady_ms = STEADY_MS
 
     # --- transitions
 

@@ -96,6 +96,17 @@ def test_the_mount_reconnects_soon_after_an_unstable_period():
     assert states[-1][0] < 600 + 2 * STEADY_MAX_MS / 1000
 
 
+@pytest.mark.parametrize(("is_awaited", "state"), [(False, DISCONNECTED), (True, CONNECTED)])
+def test_a_waiting_command_ends_the_damping(is_awaited, state):
+    connectivity = Connectivity(0)
+    assert drive(lambda at: 20 if at % 12 < 6 else None, 119, connectivity)[-1][1] is DISCONNECTED
+    if is_awaited:
+        connectivity.expedite()
+    for second in 120, 121, 122:
+        connectivity.answered(second * 1000 * NS_PER_MS, 20)
+    assert connectivity.next_state(122_000 * NS_PER_MS, unsent=False) is state
+
+
 def test_a_forced_state_lasts_until_it_is_cancelled():
     states = drive(lambda at: 2, 100, order_at=(50, Order.DISCONNECT))
     assert kinds(states) == [CONNECTED, DISCONNECTED]
