@@ -9,15 +9,14 @@ from pathlib import Path
 
 import xxhash
 
-from ...fs.limits import NFS_TTL_MAX_MS
 from . import channel
+from .checkers.exposure import STALE_MAX_S
 from .model import MOUNTS, Check, Mount, Setting, Step, Verdict
 from .time_source import now_s
 
 AGREE = "all mounts show the same tree at the end"
 READABLE = "the tree is readable at the end"
 """All that can be checked with one mount."""
-STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
 RETRY_S = 1.0
 PIECE_BYTES = 1 << 20
 MISSING = "no such entry"

@@ -155,8 +155,8 @@ class Rounds:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(end_on_time)
-                dice = random.Random(f"{self._plan.seed} {setting.number}")
-                self._outcome.add(await self._testbed.inject(log, dice, over))
+                rng = random.Random(f"{self._plan.seed} {setting.number}")
+                self._outcome.add(await self._testbed.inject(log, rng, over))
                 nursery.cancel_scope.cancel()
         finally:
             self._outcome.rounds.append((began_s, now_s()))

@@ -57,7 +57,7 @@ class Meter:
 class Worker:
     """The view of one thread of a workload.
 
-    ``directory``: the workload's directory on this mount, which all its workers share. ``dice``:
+    ``directory``: the workload's directory on this mount, which all its workers share. ``rng``:
     the worker's random numbers, from the seed. ``stopping`` is set at the end of the round.
     """
 
@@ -72,7 +72,7 @@ class Worker:
     ) -> None:
         self.mount = mount
         self.directory = Path(mount.point, setting.directory, workload)
-        self.dice = random.Random(f"{setting.plan.seed} {setting.number} {workload} {mount.name}")
+        self.rng = random.Random(f"{setting.plan.seed} {setting.number} {workload} {mount.name}")
         self.log = log
         self.stopping = stopping
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)

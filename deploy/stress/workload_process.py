@@ -3,7 +3,6 @@
 The command itself never makes a call on a mount, so that a blocked mount cannot block it.
 """
 
-import os
 import sys
 import threading
 import traceback
@@ -17,6 +16,7 @@ from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
 from .time_source import now_s
 from .worker import NO_ERRORS, InterruptedByFaultError, Meter, Worker
 from .workloads.catalogue import load
+from .workloads.file_calls import sync_directory
 
 REPORT_S = 0.5
 AFTER_ERROR_S = 0.2
@@ -65,14 +65,12 @@ class Runner:
         first = self._workers[0]
         with first.operation(f"mkdir {self._name}", counted=False):
             first.directory.mkdir(parents=True)
-            descriptor = os.open(first.directory, os.O_RDONLY)
-            os.fsync(descriptor)
-            os.close(descriptor)
+            sync_directory(first.directory)
         self._workload.prepare()
 
     def _work(self, worker: Worker) -> None:
         while not self._stopping.is_set():
-            due_s = now_s() + worker.dice.uniform(0.5, 1.5) / self._workload.STEPS_PER_S
+            due_s = now_s() + worker.rng.uniform(0.5, 1.5) / self._workload.STEPS_PER_S
             self._attempt(worker, self._workload.step)
             worker.pause(due_s - now_s())
         self._attempt(worker, self._workload.finish)

@@ -6,9 +6,8 @@ from math import inf
 
 from ....fs.limits import INLINE_MAX_BYTES
 from ..model import Fault, Step
+from .exposure import AFTERMATH_S, overlaps
 
-AFTERMATH_S = 15
-"""How long a fault can still have effects after its repair: a session lease, and a margin."""
 UNSYNCED_S = 10
 """How long chunkservers can hold published data without syncing it, with a margin."""
 
@@ -59,9 +58,4 @@ class Delivery:
 
 def faults_near(faults: Iterable[Fault], began_s: float, ended_s: float) -> list[Fault]:
     """The faults that may have had effects within the period."""
-    return [
-        fault
-        for fault in faults
-        if fault.began_s <= ended_s
-        and (fault.ended_s is None or began_s <= fault.ended_s + AFTERMATH_S)
-    ]
+    return [fault for fault in faults if overlaps(fault, began_s - AFTERMATH_S, ended_s)]

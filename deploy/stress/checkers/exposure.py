@@ -7,14 +7,18 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
+from ....fs.limits import NFS_TTL_MAX_MS
 from ..model import Fault, Mount
 
 WHOLE_FILE_MODES = ("afs", "coda")
 SESSION_EXPIRY_S = 13.0
-RECONNECTION_S = 2.0
-"""A session can still expire after the repair of a fault, until its client has reconnected."""
-STILL_FULL_S = 5.0
-"""The leader learns from heartbeats that a disk has space again, and refuses writes until then."""
+RECOVERY_S = 5.0
+"""How long after the repair of a fault a session can still expire, because its client has not
+reconnected, or the leader still takes a disk for full."""
+AFTERMATH_S = 15.0
+"""How long a fault can have any effect after its repair: a session lease, and a margin."""
+STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
+"""How long mode ``nfs`` can show old names and attributes, with a margin."""
 
 
 @dataclass
@@ -54,7 +58,7 @@ class Exposure:
     def isolations(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
         """The faults that can have ended the session of a running client in the period."""
         isolating = (fault for fault in self.faults if mount.name in fault.isolates)
-        return [one for one in isolating if overlaps(one, began_s - RECONNECTION_S, ended_s)]
+        return [one for one in isolating if overlaps(one, began_s - RECOVERY_S, ended_s)]
 
     def client_faults(self, change: Change) -> list[Fault]:
         """The faults that hit the client before it had committed the change."""
@@ -67,10 +71,8 @@ class Exposure:
         return [
             fault
             for fault in self.faults
-            if (fault.loses_power and overlaps(fault, change.began_s, change.synced_s))
-            or (
-                fault.fills_disk and overlaps(fault, change.began_s - STILL_FULL_S, change.synced_s)
-            )
+            if (fault.loses_power or fault.fills_disk)
+            and overlaps(fault, change.began_s - RECOVERY_S * fault.fills_disk, change.synced_s)
         ]
 
     def may_be_offline(self, change: Change) -> bool:

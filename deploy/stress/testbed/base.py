@@ -27,7 +27,7 @@ class Testbed(Protocol):
         """Name the round whose files must be removed if the command is killed; None: no round."""
         ...
 
-    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
+    async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
         """Inject the faults of the plan until ``until`` is set, and return when all of them have
         been repaired. The result names a server or mount that did not start again."""
         ...

@@ -22,13 +22,13 @@ PAGE_BYTES = 4096
 """Each page of a damaged block gets a flipped bit, so that short reads are affected too."""
 
 
-def choose(data: Path, others: Sequence[Path], dice: random.Random) -> dict[int, list[int]]:
+def choose(data: Path, others: Sequence[Path], rng: random.Random) -> dict[int, list[int]]:
     """Choose blocks, by chunk handle, that are intact and identical in the data directory ``data``
     and in all ``others``. Half of the chunks are the most recent ones."""
     names = (path.name for path in data.glob(f"{CHUNKS}/*/*"))
     handles = sorted((handle for name in names if (handle := handle_of(name))), reverse=True)
     older = handles[CHUNKS_MAX // 2 :]
-    dice.shuffle(older)
+    rng.shuffle(older)
     chosen: dict[int, list[int]] = {}
     for handle in [*handles[: CHUNKS_MAX // 2], *older]:
         found = _intact_blocks(data / chunk_path(handle))
@@ -65,13 +65,13 @@ def _read(descriptor: int, block: int) -> bytes:
     return os.pread(descriptor, BLOCK_BYTES, DATA_START + block * BLOCK_BYTES)
 
 
-def flip(data: Path, handle: int, blocks: Iterable[int], dice: random.Random) -> None:
+def flip(data: Path, handle: int, blocks: Iterable[int], rng: random.Random) -> None:
     """Damage those of the blocks that are still intact. The chunkserver must be paused."""
     path = data / chunk_path(handle)
     for block in sorted({block for _, block, _ in _intact_blocks(path)}.intersection(blocks)):
         with path.open("r+b", buffering=0) as file:
             content = bytearray(_read(file.fileno(), block))
             for start in range(0, len(content), PAGE_BYTES):
-                at = dice.randrange(start, min(start + PAGE_BYTES, len(content)))
-                content[at] ^= 1 << dice.randrange(8)
+                at = rng.randrange(start, min(start + PAGE_BYTES, len(content)))
+                content[at] ^= 1 << rng.randrange(8)
             os.pwrite(file.fileno(), content, DATA_START + block * BLOCK_BYTES)

@@ -79,18 +79,18 @@ class ClientChoices:
         short, long = partial(self._pause, 0), partial(self._pause, ISOLATION_S)
         return {"kill-client": [self._kill], "pause-client": [short, short, long]}
 
-    def rested(self, dice: random.Random) -> Client | None:
+    def rested(self, rng: random.Random) -> Client | None:
         """A client that has had no fault recently."""
         found = [one for one in self.clients if now_s() - one.disturbed_s > CLIENT_REST_S]
-        return dice.choice(found) if found else None
+        return rng.choice(found) if found else None
 
-    async def _kill(self, dice: random.Random) -> Injection:
-        client = dice.choice(self.clients)
+    async def _kill(self, rng: random.Random) -> Injection:
+        client = rng.choice(self.clients)
         fault = _fault(f"kill -9 of the client of {client.name}", restarts=(client.name,))
         return Injection(fault, Part.CLIENTS, partial(effects.client_killed, client), 0, client)
 
-    async def _pause(self, duration_s: float, dice: random.Random) -> Injection | None:
-        if (client := self.rested(dice)) is None:
+    async def _pause(self, duration_s: float, rng: random.Random) -> Injection | None:
+        if (client := self.rested(rng)) is None:
             return None
         fault = _of_client(f"pause of the client of {client.name}", client, duration_s)
         return Injection(fault, Part.CLIENTS, partial(effects.paused, client), duration_s, client)
@@ -133,7 +133,7 @@ class ServerChoices:
             "power-loss": [*[self._cut_all_power] * 3, self._cut_power],
         }
 
-    async def _victim(self, role: str, dice: random.Random) -> tuple[Server, str] | None:
+    async def _victim(self, role: str, rng: random.Random) -> tuple[Server, str] | None:
         """A server that the cluster can do without, and its description."""
         spare = await self._health.spare()
         if spare is None or not (spare.chunkserver if role == CHUNKSERVER else spare.metaserver):
@@ -145,22 +145,22 @@ class ServerChoices:
         ]
         if not found:
             return None
-        server = dice.choice(found)
+        server = rng.choice(found)
         return server, f"{'the' if role == LEADER else 'a'} {role}, {server.name}"
 
-    async def _kill(self, role: str, dice: random.Random) -> Injection | None:
-        if (victim := await self._victim(role, dice)) is None:
+    async def _kill(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
         effect = partial(effects.servers_killed, self._servers, [server])
         return Injection(_fault(f"kill -9 of {name}"), _part_of(server), effect)
 
-    async def _kill_all(self, dice: random.Random) -> Injection:
+    async def _kill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.servers_killed, self._servers, self._servers.all)
         return Injection(_fault("kill -9 of all servers"), Part.ALL, effect, OUTAGE_S)
 
-    async def _pause(self, role: str, dice: random.Random) -> Injection | None:
-        if (victim := await self._victim(role, dice)) is None:
+    async def _pause(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
         effect = partial(effects.server_paused, self._servers, server)
@@ -177,34 +177,34 @@ class ServerChoices:
         assert self._servers.network is not None
         return Injection(fault, parts, partial(self._servers.network.shaped, [*links], delay_s))
 
-    async def _cut_leader_from_peers(self, dice: random.Random) -> Injection | None:
-        if (victim := await self._victim(LEADER, dice)) is None:
+    async def _cut_leader_from_peers(self, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(LEADER, rng)) is None:
             return None
         fault = _fault(f"partition of {victim[1]}, from the other metaservers")
         links = product([victim[0].name], self._names(METASERVER))
         return self._shaped(fault, Part.METASERVERS, links, CUT)
 
-    async def _cut_server(self, role: str, dice: random.Random) -> Injection | None:
-        if (victim := await self._victim(role, dice)) is None:
+    async def _cut_server(self, role: str, rng: random.Random) -> Injection | None:
+        if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
         fault = _fault(f"partition of {name}, from all servers and clients")
         return self._shaped(fault, _part_of(server), product([server.name], self._names()), CUT)
 
-    async def _cut_client(self, duration_s: float, dice: random.Random) -> Injection | None:
-        if (client := self._clients.rested(dice)) is None:
+    async def _cut_client(self, duration_s: float, rng: random.Random) -> Injection | None:
+        if (client := self._clients.rested(rng)) is None:
             return None
         fault = _of_client(f"partition of {client.name} from all servers", client, duration_s)
         cut = self._shaped(fault, Part.CLIENTS, product([client.name], self._names()), CUT)
         return cut._replace(duration_s=duration_s, client=client)
 
-    async def _cut_client_from_chunkserver(self, dice: random.Random) -> Injection:
-        link = dice.choice(self._clients.clients).name, dice.choice(self._names(CHUNKSERVER))
+    async def _cut_client_from_chunkserver(self, rng: random.Random) -> Injection:
+        link = rng.choice(self._clients.clients).name, rng.choice(self._names(CHUNKSERVER))
         fault = _fault(f"partition of {link[0]} from {link[1]}")
         return self._shaped(fault, Part.CHUNKSERVERS, [link], CUT)
 
-    async def _cut_leader_with_client(self, dice: random.Random) -> Injection | None:
-        client, victim = self._clients.rested(dice), await self._victim(LEADER, dice)
+    async def _cut_leader_with_client(self, rng: random.Random) -> Injection | None:
+        client, victim = self._clients.rested(rng), await self._victim(LEADER, rng)
         if client is None or victim is None:
             return None
         side = [victim[0].name, client.name]
@@ -213,43 +213,43 @@ class ServerChoices:
         cut = self._shaped(fault, Part.METASERVERS | Part.CLIENTS, links, CUT)
         return cut._replace(client=client)
 
-    async def _delay(self, dice: random.Random) -> Injection:
-        slow, delay_ms = sorted(dice.sample(self._names(), 2)), dice.choice(DELAYS_MS)
+    async def _delay(self, rng: random.Random) -> Injection:
+        slow, delay_ms = sorted(rng.sample(self._names(), 2)), rng.choice(DELAYS_MS)
         fault = _fault(f"delay of {delay_ms} ms on the links of {' and '.join(slow)}")
         return self._shaped(fault, Part.LATENCY, product(slow, self._names()), delay_ms / 1000)
 
     # --- disks ---------------------------------------------------------------------------------
 
-    async def _flip(self, dice: random.Random) -> Injection | None:
+    async def _flip(self, rng: random.Random) -> Injection | None:
         chunkservers = self._servers.of(CHUNKSERVER)
-        victim = self._servers.damaged or dice.choice(chunkservers)
+        victim = self._servers.damaged or rng.choice(chunkservers)
         others = [server.data for server in chunkservers if server is not victim]
-        own_dice = random.Random(dice.random())  # the number of chunks must not affect ``dice``
-        blocks = await trio.to_thread.run_sync(bitflips.choose, victim.data, others, own_dice)
+        own_rng = random.Random(rng.random())  # the number of chunks must not affect ``rng``
+        blocks = await trio.to_thread.run_sync(bitflips.choose, victim.data, others, own_rng)
         blocks = {one: blocks[one] for one in await self._health.fully_replicated([*blocks])}
         if not blocks:
             return None
         fault = _fault(f"flipped bits in the replicas on {victim.name}")
-        effect = partial(effects.bits_flipped, self._servers, victim, blocks, own_dice)
+        effect = partial(effects.bits_flipped, self._servers, victim, blocks, own_rng)
         return Injection(fault, Part.CHUNKSERVERS, effect)
 
-    async def _fill(self, role: str, dice: random.Random) -> Injection | None:
+    async def _fill(self, role: str, rng: random.Random) -> Injection | None:
         """One full disk causes no ENOSPC (docs/guides/full-disk.md)."""
-        if (victim := await self._victim(role, dice)) is None:
+        if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
-        spare_bytes = dice.choice([0, FREE_SPACE_RESERVE_BYTES])
+        spare_bytes = rng.choice([0, FREE_SPACE_RESERVE_BYTES])
         effect = partial(effects.disks_full, self._servers, [server], spare_bytes)
         return Injection(_fault(f"full disk of {name}"), _part_of(server), effect)
 
-    async def _fill_all(self, dice: random.Random) -> Injection:
+    async def _fill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.disks_full, self._servers, self._servers.of(CHUNKSERVER), 0)
         return Injection(
             _fault("full disks of all chunkservers", fills_disk=True), Part.ALL, effect
         )
 
-    async def _cut_power(self, dice: random.Random) -> Injection | None:
-        victim = await self._victim(dice.choice([LEADER, CHUNKSERVER]), dice)
+    async def _cut_power(self, rng: random.Random) -> Injection | None:
+        victim = await self._victim(rng.choice([LEADER, CHUNKSERVER]), rng)
         if victim is None or now_s() - self._servers.powered_s < POWER_REST_S:
             return None
         server, name = victim
@@ -258,7 +258,7 @@ class ServerChoices:
         effect = partial(effects.power_lost, self._servers, [server])
         return Injection(_fault(f"power loss of {name}"), _part_of(server), effect)
 
-    async def _cut_all_power(self, dice: random.Random) -> Injection | None:
+    async def _cut_all_power(self, rng: random.Random) -> Injection | None:
         """After a power loss, a block with an unsynced write has no checksum, so a flipped bit in
         its old content would be undetectable."""
         if self._servers.damaged is not None:

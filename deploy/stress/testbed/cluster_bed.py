@@ -146,9 +146,9 @@ class ClusterBed:
         self._janitor.duties.round = setting
         self._janitor.update()
 
-    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
+    async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
         """See ``Testbed``."""
-        failures = await self._schedule.run(log, dice, until)
+        failures = await self._schedule.run(log, rng, until)
         self._injected = len(log.faults())
         checks = [Check(CLUSTER, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
         return checks + self._crashes()

@@ -81,13 +81,13 @@ async def disks_full(
 
 @asynccontextmanager
 async def bits_flipped(
-    servers: Servers, victim: Server, blocks: dict[int, list[int]], dice: random.Random
+    servers: Servers, victim: Server, blocks: dict[int, list[int]], rng: random.Random
 ) -> AsyncIterator[None]:
     """Damage blocks, given by chunk handle. The cluster must repair them by itself."""
 
     def flip_all() -> None:
         for handle, numbers in blocks.items():
-            bitflips.flip(victim.data, handle, numbers, dice)
+            bitflips.flip(victim.data, handle, numbers, rng)
 
     servers.damaged = victim
     await victim.pause()

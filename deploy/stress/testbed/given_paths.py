@@ -44,7 +44,7 @@ class GivenPaths:
         self._janitor.duties.round = setting
         self._janitor.update()
 
-    async def inject(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[Check]:
+    async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
         """Inject nothing."""
         await until.wait()
         return []

@@ -33,11 +33,11 @@ class Deck(Generic[T]):
         self._cards = cards
         self._left: list[int] = []
 
-    def offers(self, dice: random.Random) -> Iterator[int]:
+    def offers(self, rng: random.Random) -> Iterator[int]:
         """Yield the numbers of the cards, those that have waited longest first."""
         yield from [*self._left]
         fresh = [number for number in range(len(self._cards)) if number not in self._left]
-        dice.shuffle(fresh)
+        rng.shuffle(fresh)
         self._left += fresh
         yield from fresh
 
@@ -69,25 +69,25 @@ class Schedule:
         self._may_stall = True
         self._failures: list[str] = []
 
-    async def run(self, log: FaultLog, dice: random.Random, until: trio.Event) -> list[str]:
+    async def run(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[str]:
         """Inject faults for one round. Returns why faults could not be repaired."""
         self._may_stall, self._failures = True, []
         while not (self._failures or self._is_broken()):
-            await _wait(until, dice.uniform(*CALM_S))
+            await _wait(until, rng.uniform(*CALM_S))
             if until.is_set():
                 break
-            if (first := await self._draw(dice, Part(0))) is not None:
-                await self._inject_with_another(first, log, dice, until)
+            if (first := await self._draw(rng, Part(0))) is not None:
+                await self._inject_with_another(first, log, rng, until)
                 await self._recover()
         return self._failures
 
     async def _inject_with_another(
-        self, first: Injection, log: FaultLog, dice: random.Random, until: trio.Event
+        self, first: Injection, log: FaultLog, rng: random.Random, until: trio.Event
     ) -> None:
         """Overlapping faults end together, so that they cannot add up to a session lease."""
-        duration_s = first.duration_s or dice.uniform(*FAULT_S)
-        second = await self._draw(dice, first.parts) if dice.random() < OVERLAP_SHARE else None
-        offset_s = dice.uniform(0, FAULT_S[0] / 2)
+        duration_s = first.duration_s or rng.uniform(*FAULT_S)
+        second = await self._draw(rng, first.parts) if rng.random() < OVERLAP_SHARE else None
+        offset_s = rng.uniform(0, FAULT_S[0] / 2)
         over, began_s = trio.Event(), trio.current_time()
         async with trio.open_nursery() as nursery:
             try:
@@ -103,12 +103,12 @@ class Schedule:
             # Calls wait for the lost session to expire, and each election would restart its lease.
             await _wait(until, max(0, began_s + ISOLATION_S - trio.current_time()))
 
-    async def _draw(self, dice: random.Random, disturbed: Part) -> Injection | None:
+    async def _draw(self, rng: random.Random, disturbed: Part) -> Injection | None:
         """Take the first fault that is possible, also beside a fault of the parts ``disturbed``."""
-        for kind_number in self._kinds.offers(dice) if disturbed != Part.ALL else ():
+        for kind_number in self._kinds.offers(rng) if disturbed != Part.ALL else ():
             kind, variants = self._kinds[kind_number]
-            for number in variants.offers(dice):
-                found = await variants[number](dice)
+            for number in variants.offers(rng):
+                found = await variants[number](rng)
                 if found is None or found.parts & disturbed or (disturbed and found.duration_s):
                     continue
                 if found.stalls and not self._may_stall:

@@ -7,21 +7,19 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from ....fs.limits import NFS_TTL_MAX_MS
+from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
 from ..model import Plan, ViolationError
 from ..time_source import now_s
-from ..worker import Worker
+from ..worker import InterruptedByFaultError, Worker
+from .base import Workload
 
-AFTERMATH_S = 5.0
-"""How long after the repair a session can still expire, or a server still report a full disk."""
-STALE_MAX_S = NFS_TTL_MAX_MS / 1000 + 5
 RETRY_S = 1.0
 
 
 def has_sessions(plan: Plan) -> bool:
     """Whether an open file is a local copy, which close(2) publishes."""
-    return plan.guarantees in ("afs", "coda")
+    return plan.guarantees in WHOLE_FILE_MODES
 
 
 def shows_writes_at_once(plan: Plan) -> bool:
@@ -37,7 +35,7 @@ def may_go_offline(plan: Plan) -> bool:
 def may_withhold(log: FaultLog, mount: str, since_s: float) -> bool:
     """Whether a fault can have lost or delayed changes that the mount has buffered since then."""
     return any(mount in fault.restarts for fault in log.since(since_s)) or any(
-        mount in fault.isolates or fault.fills_disk for fault in log.since(since_s - AFTERMATH_S)
+        mount in fault.isolates or fault.fills_disk for fault in log.since(since_s - RECOVERY_S)
     )
 
 
@@ -67,3 +65,14 @@ def discard_contents(worker: Worker, name: str | Path) -> None:
         worker.operation(f"truncate {name} to 0 bytes", [errno.ENOENT]),
     ):
         os.truncate(worker.directory / name, 0)
+
+
+def after_late_error(workload: Workload, worker: Worker, action: Callable[[], None]) -> None:
+    """Call ``action`` after the load, and again if it fails as a fault of the round allows. The
+    first write after an open reports a loss that no caller has received, once
+    (docs/reference/guarantees.md, "Errors")."""
+    try:
+        action()
+    except InterruptedByFaultError as error:
+        workload.interrupted(worker, error)
+        action()

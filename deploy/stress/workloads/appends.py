@@ -9,7 +9,9 @@ from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import discard_contents
-from .sharing import SharingWorkload, commit
+from .base import Workload
+from .file_calls import write_all
+from .sharing import SharedFiles, commit
 
 NAME = "appends"
 FILES = {"log-1": 1.0, "log-2": 0.2}
@@ -28,13 +30,14 @@ class _Handle:
     is_synced: bool = False
 
 
-class Appends(SharingWorkload):
+class Appends(Workload):
     """The files are checked at the end of the round, on every mount."""
 
     STEPS_PER_S = 6
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
+        self._shared = SharedFiles(workers)
         self._numbers = count(1)
         self._appends: dict[str, list[Append]] = {name: [] for name in FILES}
         self._handles: dict[Worker, dict[str, _Handle]] = {worker: {} for worker in workers}
@@ -42,53 +45,53 @@ class Appends(SharingWorkload):
     def prepare(self) -> None:
         """Create the files with one record: offline appends to an empty file do not merge."""
         for name in FILES:
-            number, change = next(self._numbers), self.begin_change(self.workers[0])
+            number, change = next(self._numbers), self._shared.begin_change(self.workers[0])
             data = record(number, 0)
-            step = self.create(name, data)
+            step = self._shared.create(name, data)
             commit([change], synced=True)
             self._appends[name].append(Append(number, len(data), step, change, step))
-        self.probe_connections()
+        self._shared.probe_connections()
 
-    def act(self, worker: Worker) -> None:
+    def step(self, worker: Worker) -> None:
         """Append one record."""
-        dice, handles, mode = worker.dice, self._handles[worker], worker.mount.mode
-        name, number = dice.choice([*FILES]), next(self._numbers)
+        rng, handles, mode = worker.rng, self._handles[worker], worker.mount.mode
+        name, number = rng.choice([*FILES]), next(self._numbers)
         if name not in handles:
-            handles[name] = _Handle(self.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
-        handle, data = handles[name], record(number, dice.randrange(PADDING_MAX_BYTES))
-        change = self.begin_change(worker, handle.descriptor)
+            handles[name] = _Handle(self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
+        handle, data = handles[name], record(number, rng.randrange(PADDING_MAX_BYTES))
+        change = self._shared.begin_change(worker, handle.descriptor)
         with worker.operation(f"append record {number} to {name}") as step:
             append = Append(number, len(data), step, change)
             self._appends[name].append(append)
             handle.appends.append(append)
-            while data:
-                data = data[os.write(handle.descriptor, data) :]
+            write_all(handle.descriptor, data, None)
         if mode == "uncached":
             commit([change], synced=False)
-        handle.is_synced = dice.random() < SYNCS
+        handle.is_synced = rng.random() < SYNCS
         if handle.is_synced:
             with worker.operation(f"fsync {name}", syncs_since_s=0):
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit([append.change for append in handle.appends], synced=True)
-        if dice.random() < FILES[name]:
+        if rng.random() < FILES[name]:
             self._close(worker, name)
+        self._shared.probe_if_due(worker)
 
     def _close(self, worker: Worker, name: str) -> None:
         handle = self._handles[worker].pop(name)
-        closed = self.close(worker, name, handle.descriptor)
+        closed = self._shared.close(worker, name, handle.descriptor)
         for append in handle.appends:
             append.closed = closed
         changes = [append.change for append in handle.appends]
         if worker.mount.mode in WHOLE_FILE_MODES:
-            self.sync_directory(worker)
+            self._shared.sync_directory(worker)
             commit(changes, synced=handle.is_synced)
         elif worker.mount.mode == "nfs":
             commit(changes, synced=False)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files."""
-        super().interrupted(worker, error)
+        self._shared.abandon(worker)
         self._handles[worker].clear()
 
     def finish(self, worker: Worker) -> None:
@@ -98,17 +101,19 @@ class Appends(SharingWorkload):
 
     def check(self) -> list[Check]:
         """Check the files and their conflict copies."""
-        self.probe_connections()
-        exposure, records = self.exposure(), 0
+        self._shared.probe_connections()
+        exposure, records = self._shared.exposure(), 0
         for name, appends in self._appends.items():
             checker = AppendChecker(appends, self.setting.plan.guarantees, exposure)
             found = []
             for worker in self.workers:
-                copies = [_read(worker, copy) for copy in self.conflict_copies(worker, name)]
+                copies = [
+                    _read(worker, copy) for copy in self._shared.conflict_copies(worker, name)
+                ]
                 found.append(checker.check(_read(worker, name), copies))
             records += min(found)
             if any(exposure.storage_faults(append.change) for append in appends):
-                for each in (name, *self.conflict_copies(self.workers[0], name)):
+                for each in (name, *self._shared.conflict_copies(self.workers[0], name)):
                     discard_contents(self.workers[0], each)
         return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
 

@@ -1,16 +1,18 @@
 """What a workload implements. `deploy/stress/workload_process.py` calls these methods."""
 
+# ruff: noqa: B027 (the empty methods are optional hooks)
+
+from abc import ABC, abstractmethod
 from typing import ClassVar
 
 from ..model import Check, Mount, Setting
 from ..worker import InterruptedByFaultError, Worker
 
 
-class Workload:
+class Workload(ABC):
     """A workload in one round. It has one thread for each worker, and a process of its own.
 
     Every method may raise ViolationError. Every call on a mount belongs in ``Worker.operation``.
-    ``SharingWorkload`` and ``Programs`` implement the same interface for their subclasses.
     """
 
     STEPS_PER_S: ClassVar[float] = 20
@@ -32,9 +34,9 @@ class Workload:
         """Create the initial files, durably. The workload's directory exists, and no fault has been
         injected yet."""
 
+    @abstractmethod
     def step(self, worker: Worker) -> None:
         """Make a few calls. Called repeatedly, in the worker's thread."""
-        raise NotImplementedError
 
     def needs_time(self) -> bool:
         """Whether the load should go on, if this is the only workload and the duration allows."""
@@ -46,10 +48,10 @@ class Workload:
     def finish(self, worker: Worker) -> None:
         """Close the worker's files, in its thread, after all faults have been repaired."""
 
+    @abstractmethod
     def check(self) -> list[Check]:
         """Check the history and the final state. All workers have finished, and all mounts are
         connected and have reintegrated their changes."""
-        raise NotImplementedError
 
     @classmethod
     def clean(cls, setting: Setting) -> None:

@@ -10,7 +10,9 @@ from functools import partial
 from ..checkers.locked_counter import EXCLUSIVE, NO_LOST_UPDATE, TOKENS, Increment, check_counter
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .sharing import SharingWorkload, commit
+from .allowances import after_late_error
+from .base import Workload
+from .sharing import SharedFiles, commit
 
 NAME = "counters"
 FLOCK, FCNTL = "flock-counter", "fcntl-counter"
@@ -21,33 +23,35 @@ CLOSES, LINGERS = 0.2, 0.3
 LINGER_S = 0.02
 
 
-class Counters(SharingWorkload):
+class Counters(Workload):
     """Descriptors stay open across increments, so only the lock refreshes the cached data."""
 
     STEPS_PER_S = 5
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
+        self._shared = SharedFiles(workers)
         self._increments: dict[str, list[Increment]] = {FLOCK: [], FCNTL: []}
         self._open_files: dict[Worker, dict[str, int]] = {worker: {} for worker in workers}
 
     def prepare(self) -> None:
         """Create the counters."""
         for name in self._increments:
-            self.create(name, _encoded(0))
+            self._shared.create(name, _encoded(0))
 
-    def act(self, worker: Worker) -> None:
+    def step(self, worker: Worker) -> None:
         """Increment one counter."""
-        name = worker.dice.choice([*self._increments])
+        name = worker.rng.choice([*self._increments])
         self._increment(worker, name)
-        if worker.dice.random() < CLOSES:
-            self.close(worker, name, self._open_files[worker].pop(name))
+        if worker.rng.random() < CLOSES:
+            self._shared.close(worker, name, self._open_files[worker].pop(name))
+        self._shared.probe_if_due(worker)
 
     def _increment(self, worker: Worker, name: str) -> None:
         files = self._open_files[worker]
         if name not in files:
-            files[name], _ = self.open(worker, name, os.O_RDWR)
-        descriptor, change = files[name], self.begin_change(worker, files[name])
+            files[name], _ = self._shared.open(worker, name, os.O_RDWR)
+        descriptor, change = files[name], self._shared.begin_change(worker, files[name])
         with worker.operation(f"lock {name}") as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)
@@ -60,7 +64,7 @@ class Counters(SharingWorkload):
             value = int(data) if len(data) == DIGITS and data.isdigit() else None
             step.result = repr(data if value is None else value)
         increment.read, increment.value = step, value
-        if worker.dice.random() < LINGERS:
+        if worker.rng.random() < LINGERS:
             worker.pause(LINGER_S)
         if value is not None:
             with worker.operation(f"write {value + 1} to {name}") as increment.write:
@@ -84,26 +88,26 @@ class Counters(SharingWorkload):
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files, whose close has released their locks."""
-        super().interrupted(worker, error)
+        self._shared.abandon(worker)
         self._open_files[worker].clear()
 
     def finish(self, worker: Worker) -> None:
         """Close the worker's files."""
         files = self._open_files[worker]
         for name in [*files]:
-            self.close(worker, name, files.pop(name))
+            self._shared.close(worker, name, files.pop(name))
 
     def check(self) -> list[Check]:
         """Increment once more on every mount, and check the histories."""
         for worker in self.workers:
             for name in self._increments:
-                self.after_late_error(worker, partial(self._increment, worker, name))
+                after_late_error(self, worker, partial(self._increment, worker, name))
             self.finish(worker)
-        self.probe_connections()
+        self._shared.probe_connections()
         checked = [
             increment
             for name, increments in self._increments.items()
-            for increment in check_counter(name, increments, self.exposure())
+            for increment in check_counter(name, increments, self._shared.exposure())
         ]
         counts = {EXCLUSIVE: len(checked), NO_LOST_UPDATE: len(checked)}
         if self.setting.plan.mode:

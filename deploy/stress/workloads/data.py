@@ -58,13 +58,13 @@ class Data(Workload):
 
     def step(self, worker: Worker) -> None:
         mount = worker.mount.name
-        visits = self._shares and worker.dice.random() < VISIT_SHARE
+        visits = self._shares and worker.rng.random() < VISIT_SHARE
         choices = [
             access
             for access in self._accesses[worker]
             if visits or mount in (access.file.writer, access.file.holder)
         ]
-        access = worker.dice.choice(choices or self._accesses[worker])
+        access = worker.rng.choice(choices or self._accesses[worker])
         if access.file.lock.acquire(blocking=False):
             try:
                 if access.file.holder in ("", mount):
@@ -89,7 +89,7 @@ class Data(Workload):
         elif file.unsynced_changes > UNSYNCED_CHANGES_MAX:
             access.rewrite()
         else:
-            worker.dice.choices([*OPERATIONS], [*OPERATIONS.values()])[0](access)
+            worker.rng.choices([*OPERATIONS], [*OPERATIONS.values()])[0](access)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         if error.restarted:

@@ -45,7 +45,7 @@ class Access:
         self.reads = 0
         self._worker = worker
         self._mount = worker.mount.name
-        self._dice = worker.dice
+        self._rng = worker.rng
         self._path = worker.directory / file.name
         self._scratch = setting.scratch
         self._has_sessions = has_sessions(setting.plan)
@@ -56,13 +56,13 @@ class Access:
 
     def write(self) -> None:
         """Write anywhere, also beyond the end."""
-        self._write(self._dice.choice(("O_RDWR", "O_RDWR", "O_RDWR", "O_DSYNC")))
+        self._write(self._rng.choice(("O_RDWR", "O_RDWR", "O_RDWR", "O_DSYNC")))
 
     def write_locked(self) -> None:
         """Write under a lock. With sessions, a lock would reopen only one of the descriptors."""
         if self._has_sessions:
             return
-        descriptor, lock = self._open("O_RDWR"), self._dice.choice((fcntl.flock, fcntl.lockf))
+        descriptor, lock = self._open("O_RDWR"), self._rng.choice((fcntl.flock, fcntl.lockf))
         with suppress(OSError):
             with self._operation(lock.__name__, UNSUPPORTED):
                 lock(descriptor, fcntl.LOCK_EX)
@@ -74,7 +74,7 @@ class Access:
         """Append. With sessions, O_APPEND bypasses the local copy, so no copy may be open."""
         if self._has_sessions:
             self.close()
-        data, descriptor = self._dice.randbytes(self._length()), self._open("O_APPEND")
+        data, descriptor = self._rng.randbytes(self._length()), self._open("O_APPEND")
         with self._change(f"append {len(data)} bytes", self.file.contents + data):
             file_calls.write_all(descriptor, data, None)
         if self._has_sessions:
@@ -83,7 +83,7 @@ class Access:
     def truncate(self) -> None:
         """Shrink or extend the file."""
         size = self._offset()
-        by_name = self._is_coherent and self._dice.random() < 0.5
+        by_name = self._is_coherent and self._rng.random() < 0.5
         target = self._path if by_name else self._open("O_RDWR")
         end = self.file.base + size
         with self._change(f"truncate to {end} bytes", resized(self.file.contents, size)):
@@ -105,7 +105,7 @@ class Access:
         """Write through a shared mapping."""
         offset, length = self._prepare_mapping()
         if length:
-            data, descriptor = self._dice.randbytes(length), self._open("O_RDWR")
+            data, descriptor = self._rng.randbytes(length), self._open("O_RDWR")
             what = f"write {self._range(offset, length)} through a mapping"
             contents = overwritten(self.file.contents, offset, data)
             with suppress(OSError), self._change(what, contents, UNSUPPORTED, syncs=True):
@@ -125,7 +125,7 @@ class Access:
 
     def read(self) -> None:
         """Read anywhere, also beyond the end."""
-        self._read(self._dice.choice(("O_RDONLY", "O_RDONLY", "O_RDWR")), *self._extent())
+        self._read(self._rng.choice(("O_RDONLY", "O_RDONLY", "O_RDWR")), *self._extent())
 
     def verify(self, *, is_settled: bool = False) -> None:
         """Read the whole file. ``is_settled``: all mounts have published their synced data."""
@@ -145,8 +145,8 @@ class Access:
     def change_attributes(self) -> None:
         """Change the permissions and times, which must not affect the contents."""
         with self._operation("chmod and utimens"):
-            self._path.chmod(self._dice.choice((0o600, 0o644)))
-            os.utime(self._path, (1, self._dice.randrange(10**9)))
+            self._path.chmod(self._rng.choice((0o600, 0o644)))
+            os.utime(self._path, (1, self._rng.randrange(10**9)))
 
     def sync(self) -> None:
         """Call fsync(2). With sessions, it covers only a copy that has been written."""
@@ -160,7 +160,7 @@ class Access:
     def rewrite(self) -> None:
         """Overwrite every byte that the file can have, durably. The replicas are then equal, and no
         data of a failed client remains beyond the end (posix.md, "Known exceptions")."""
-        data = self._dice.randbytes(max(1, *map(len, self.file.versions)))
+        data = self._rng.randbytes(max(1, *map(len, self.file.versions)))
         descriptor, began_s = self._open("O_RDWR"), now_s()
         with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
             file_calls.write_all(descriptor, data, self.file.base)
@@ -172,7 +172,7 @@ class Access:
         if not self._is_coherent:
             self.close()
         elif self._descriptors:
-            self._close(self._dice.choice(sorted(self._descriptors)))
+            self._close(self._rng.choice(sorted(self._descriptors)))
 
     def close(self) -> None:
         """Close all descriptors."""
@@ -206,7 +206,7 @@ class Access:
 
     def _write(self, kind: str) -> None:
         (offset, length), descriptor = self._extent(), self._open(kind)
-        data = self._dice.randbytes(length)
+        data = self._rng.randbytes(length)
         contents = overwritten(self.file.contents, offset, data)
         with self._change(
             f"write {self._range(offset, length)} with {kind}", contents, syncs=kind == "O_DSYNC"
@@ -278,16 +278,16 @@ class Access:
         return f"{length} bytes at {self.file.base + offset}"
 
     def _length(self) -> int:
-        return self._dice.randint(1, self._dice.choice(LENGTHS))
+        return self._rng.randint(1, self._rng.choice(LENGTHS))
 
     def _offset(self) -> int:
         """An offset at a boundary, near the end of the file, or anywhere in it."""
-        dice, size = self._dice, len(self.file.contents)
-        offset = dice.choice(
+        rng, size = self._rng, len(self.file.contents)
+        offset = rng.choice(
             (
-                dice.choice(BOUNDARIES[: dice.randint(1, len(BOUNDARIES))]) + dice.randint(-1, 1),
-                size + dice.choice((-1, 0, 1)) * self._length(),
-                dice.randint(0, size),
+                rng.choice(BOUNDARIES[: rng.randint(1, len(BOUNDARIES))]) + rng.randint(-1, 1),
+                size + rng.choice((-1, 0, 1)) * self._length(),
+                rng.randint(0, size),
             )
         )
         return min(max(offset, 0), SIZE_MAX_BYTES - max(LENGTHS))

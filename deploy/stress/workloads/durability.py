@@ -78,8 +78,8 @@ class Record:
         if found in self.versions[1:]:
             step.result = f"version {self.versions.index(found)}"
         is_foreign = found is not None and first_foreign_byte(self.versions, found) is not None
-        state = f"version {self.synced} was synced" if self.synced else "no version was synced"
-        detail = f"{state}, and {step.what} on {step.mount} returned {step.result}"
+        synced = f"version {self.synced} was synced" if self.synced else "no version was synced"
+        detail = f"{synced}, and {step.what} on {step.mount} returned {step.result}"
         raise ViolationError(GENUINE if is_foreign else SURVIVES, detail, self.steps)
 
     @property
@@ -97,7 +97,7 @@ Change = Callable[[Worker, Record, bytes], None]
 
 
 @dataclass
-class Desk:
+class _WorkerState:
     """The state of one worker. ``directory``: where it creates files; empty if it needs a new one.
     ``unread``: the files of another mount that it is to read."""
 
@@ -115,21 +115,21 @@ class Durability(Workload):
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
-        self._desks = {worker: Desk() for worker in workers}
+        self._states = {worker: _WorkerState() for worker in workers}
         self._records: list[Record] = []
 
     def step(self, worker: Worker) -> None:
-        desk, dice = self._desks[worker], worker.dice
-        while desk.unread and desk.unread[0].due_s <= now_s() and not worker.stopping.is_set():
-            self._read_early(worker, desk.unread.popleft())
-        if len(desk.changeable) < OPEN_TO_CHANGE:
+        state, rng = self._states[worker], worker.rng
+        while state.unread and state.unread[0].due_s <= now_s() and not worker.stopping.is_set():
+            self._read_early(worker, state.unread.popleft())
+        if len(state.changeable) < OPEN_TO_CHANGE:
             record, change = self._new_record(worker), self._create
         else:
-            record = desk.changeable.pop(0)
-            change = dice.choice((self._overwrite, self._append, self._replace))
-        self._write(worker, record, change, dice.randint(*dice.choice(SIZES)))
+            record = state.changeable.pop(0)
+            change = rng.choice((self._overwrite, self._append, self._replace))
+        self._write(worker, record, change, rng.randint(*rng.choice(SIZES)))
         # A mount can buffer a small new file entirely, so one is the last write before each pause.
-        self._write(worker, self._new_record(worker), self._create, dice.randint(1, SMALL_BYTES))
+        self._write(worker, self._new_record(worker), self._create, rng.randint(1, SMALL_BYTES))
 
     def _write(self, worker: Worker, record: Record, change: Change, size: int) -> None:
         source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
@@ -140,36 +140,36 @@ class Durability(Workload):
                 detail = f"a name is missing after fsync: {error.detail}"
                 raise ViolationError(SURVIVES, detail, error.steps) from None
             raise
-        if record.synced < VERSIONS_MAX and worker.dice.random() < CHANGED_SHARE:
-            self._desks[worker].changeable.append(record)
+        if record.synced < VERSIONS_MAX and worker.rng.random() < CHANGED_SHARE:
+            self._states[worker].changeable.append(record)
         else:
             self._hand_to_reader(worker, record)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
-        desk = self._desks[worker]
-        desk.directory = ""
-        while desk.changeable:  # a further version could hide a loss
-            self._hand_to_reader(worker, desk.changeable.pop())
+        state = self._states[worker]
+        state.directory = ""
+        while state.changeable:  # a further version could hide a loss
+            self._hand_to_reader(worker, state.changeable.pop())
 
     def _has_synced_in(self, directory: str) -> bool:
         return any(record.synced and record.directory == directory for record in self._records)
 
     def _new_record(self, worker: Worker) -> Record:
-        desk, mount = self._desks[worker], worker.mount.name
-        desk.created += 1
-        if not desk.directory or desk.created % FILES_PER_DIRECTORY == 0:
-            desk.directory = f"{mount}.{desk.created}"
-            with worker.operation(f"mkdir {desk.directory}"):
-                (worker.directory / desk.directory).mkdir()
-        record = Record(f"{desk.directory}/file-{desk.created}", mount, now_s(), readers={mount})
+        state, mount = self._states[worker], worker.mount.name
+        state.created += 1
+        if not state.directory or state.created % FILES_PER_DIRECTORY == 0:
+            state.directory = f"{mount}.{state.created}"
+            with worker.operation(f"mkdir {state.directory}"):
+                (worker.directory / state.directory).mkdir()
+        record = Record(f"{state.directory}/file-{state.created}", mount, now_s(), readers={mount})
         self._records.append(record)
         return record
 
     def _hand_to_reader(self, worker: Worker, record: Record) -> None:
         others = [other for other in self.workers if other is not worker]
-        if len(others) > 1 or (others and worker.dice.random() < 0.5):
+        if len(others) > 1 or (others and worker.rng.random() < 0.5):
             record.due_s = now_s() + READ_AFTER_S
-            self._desks[worker.dice.choice(others)].unread.append(record)
+            self._states[worker.rng.choice(others)].unread.append(record)
 
     def _create(self, worker: Worker, record: Record, data: bytes) -> None:
         record.versions.append(data)
@@ -177,7 +177,7 @@ class Durability(Workload):
 
     def _overwrite(self, worker: Worker, record: Record, data: bytes) -> None:
         old = record.versions[-1]
-        offset = worker.dice.randrange(len(old))
+        offset = worker.rng.randrange(len(old))
         data = data[: len(old) - offset]
         record.versions.append(overwritten(old, offset, data))
         self._store(worker, record, f"overwrite {record.name} at {offset} with", 0, data, offset)
@@ -238,7 +238,7 @@ class Durability(Workload):
             with opened(worker.directory / record.name, os.O_RDONLY) as descriptor:
                 found = read_all(descriptor, record.length, 0)
             step.result = f"{len(found)} bytes"
-        self._desks[worker].reads += 1
+        self._states[worker].reads += 1
         return found
 
     def check(self) -> list[Check]:
@@ -248,7 +248,7 @@ class Durability(Workload):
             choices = cold or others or self.workers
             self._read_at_end(choices[number % len(choices)], record)
         synced = sum(record.synced for record in self._records)
-        reads = sum(desk.reads for desk in self._desks.values())
+        reads = sum(state.reads for state in self._states.values())
         return [
             Check("durability", SURVIVES, Verdict.PASSED, synced),
             Check("durability", GENUINE, Verdict.PASSED, reads),

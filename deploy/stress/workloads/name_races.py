@@ -57,7 +57,7 @@ class Races:
     def claim(self, worker: Worker, name: str) -> None:
         """Try to create the name. A win counts once it is durable."""
         top, mount = worker.directory / DIRECTORY, worker.mount.name
-        verb = worker.dice.choice(("create_exclusive", "mkdir"))
+        verb = worker.rng.choice(("create_exclusive", "mkdir"))
         what = f"{verb.replace('_', ' ')} {DIRECTORY}/{name}, fsync"
         try:
             with worker.operation(what, [errno.EEXIST]) as step:
@@ -72,8 +72,8 @@ class Races:
 
     def move_token(self, worker: Worker) -> None:
         """Rename a token, if it has the name that the worker guesses."""
-        token, top = worker.dice.randrange(TOKENS), worker.directory / DIRECTORY
-        old, new = (f"token-{token}.{place}" for place in worker.dice.sample(range(PLACES), 2))
+        token, top = worker.rng.randrange(TOKENS), worker.directory / DIRECTORY
+        old, new = (f"token-{token}.{place}" for place in worker.rng.sample(range(PLACES), 2))
         what = f"rename {DIRECTORY}/{old} to {new}"
         with suppress(OSError), worker.operation(what, [errno.ENOENT, errno.ESTALE]) as step:
             os.rename(top / old, top / new)

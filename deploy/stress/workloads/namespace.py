@@ -48,13 +48,13 @@ class Namespace(Workload):
             self._races.prepare()
 
     def step(self, worker: Worker) -> None:
-        dice = worker.dice
+        rng = worker.rng
         if self._races:
             self._races.claim_if_due(worker)
-            if dice.random() < TOKEN_SHARE:
+            if rng.random() < TOKEN_SHARE:
                 self._races.move_token(worker)
-        visits = self._visits and dice.random() < VISIT_SHARE
-        tree = self._trees[dice.choice(self.workers) if visits else worker]
+        visits = self._visits and rng.random() < VISIT_SHARE
+        tree = self._trees[rng.choice(self.workers) if visits else worker]
         if tree.lock.acquire(blocking=False):
             try:
                 self._use(worker, tree)
@@ -68,7 +68,7 @@ class Namespace(Workload):
         elif tree.candidates:
             self._recover(tree)
         else:
-            worker.dice.choices([*ACTIONS], [*ACTIONS.values()])[0](tree)
+            worker.rng.choices([*ACTIONS], [*ACTIONS.values()])[0](tree)
 
     def _recover(self, tree: PrivateTree) -> None:
         self._recoveries[tree.owner] += 1

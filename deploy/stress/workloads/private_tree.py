@@ -51,7 +51,7 @@ class PrivateTree:
 
     def change(self) -> None:
         """Make a random call."""
-        self.call(tree_calls.choose(self.state, self.owner.dice, self.omitted))
+        self.call(tree_calls.choose(self.state, self.owner.rng, self.omitted))
 
     def call(self, call: Call) -> None:
         """Make a call, and compare its result."""
@@ -75,10 +75,10 @@ class PrivateTree:
 
     def look(self) -> None:
         """Compare the attributes of a random name, or the listing of a random directory."""
-        state, dice = self.state, self.owner.dice
-        path = dice.choice([(), *state.names])
+        state, rng = self.state, self.owner.rng
+        path = rng.choice([(), *state.names])
         shown, wrong = f"{self.name}/{show_path(path)}", ""
-        if not path or (state.kind(path) == DIRECTORY and dice.random() < 0.5):
+        if not path or (state.kind(path) == DIRECTORY and rng.random() < 0.5):
             with self._operation(self.owner, f"list {shown}") as step:
                 names = sorted(os.listdir(self._top.joinpath(*path)))
                 step.result = _show_names(names)

@@ -1,227 +1,42 @@
 """Workloads that run other programs: the commands of ``--run``, fio and stress-ng."""
 
-import errno
 import os
 import re
 import stat
-import tempfile
-from collections import Counter
 from contextlib import suppress
-from itertools import count
-from pathlib import Path
-from typing import ClassVar, NamedTuple
 
 from ....fs.limits import INLINE_MAX_BYTES
-from ..model import CannotContinueError, Check, Fault, Mount, Setting, Step, Verdict, ViolationError
-from ..process_group import running
-from ..tree_removal import remove_tree
-from ..worker import POLL_S, InterruptedByFaultError, Worker
+from ..model import Check, Mount, Setting
+from ..worker import Worker
+from .base import Workload
+from .jobs import NOT_EXECUTABLE, NOT_FOUND, Job, JobRunner
 
-FINISH_S = 30
-"""The time that a running program gets after the end of the load."""
-AFTERMATH_S = 10
-"""A mount needs time after a fault to notice that its session has expired, or to reconnect."""
-LINES_SHOWN = 12
-LINE_CHARACTERS_MAX = 200
 ORIGIN = "TIDEFS_STRESS_ORIGIN"
-NOT_EXECUTABLE, NOT_FOUND = 126, 127
-"""The exit codes of the shell (POSIX, Shell Command Language, 2.8.2)."""
 
 
-class Job(NamedTuple):
-    """One run of a program. ``title``: its name in reports."""
-
-    guarantee: str
-    title: str
-    line: list[str]
-
-
-class Programs:
-    """Runs one job after another on each mount, each in a new directory. Only the jobs count as
-    operations."""
-
-    STEPS_PER_S: ClassVar[float] = 5.0
-    RUNS_ANYWHERE: ClassVar[bool] = False
-    """Whether a job that also fails on the local disk shows that the program is unusable."""
-
-    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
-        self.setting = setting
-        self.workers = workers
-        self.omitted: dict[str, str] = {}
-        self._numbers = {worker: count() for worker in workers}
-        self._leftovers: dict[Worker, list[Path]] = {worker: [] for worker in workers}
-        self._passed: dict[Worker, Counter[str]] = {worker: Counter() for worker in workers}
-
-    def guarantees(self) -> list[str]:
-        """The guarantees of all jobs."""
-        raise NotImplementedError
-
-    def job(self, worker: Worker, number: int) -> Job:
-        """The worker's run with this number, which counts from 0."""
-        raise NotImplementedError
-
-    def variables(self, worker: Worker) -> dict[str, str]:
-        """The additional environment of the next run."""
-        return {}
-
-    def is_corruption(self, output: str) -> bool:
-        """Whether the output reports a failure that no fault excuses."""
-        return False
-
-    def has_failed(self, status: int, output: str) -> bool:
-        """Whether a run has failed."""
-        return status != 0
-
-    def advice(self, job: Job, status: int) -> str:
-        """Sentences on the probable cause of a failure."""
-        return ""
-
-    def passed(self, guarantee: str) -> int:
-        """The number of successful runs in this round."""
-        return sum(counts[guarantee] for counts in self._passed.values())
-
-    def prepare(self) -> None:
-        for worker in self.workers:
-            with worker.operation(f"mkdir {worker.mount.name}", counted=False):
-                (worker.directory / worker.mount.name).mkdir()
-                descriptor = os.open(worker.directory, os.O_RDONLY)
-                os.fsync(descriptor)
-                os.close(descriptor)
-
-    def step(self, worker: Worker) -> None:
-        self._remove_leftovers(worker)
-        number = next(self._numbers[worker])
-        directory = worker.directory / worker.mount.name / f"run-{number + 1}"
-        self._leftovers[worker].append(directory)
-        with worker.operation(f"mkdir {directory.name}", counted=False):
-            directory.mkdir()
-        self._run(worker, self.job(worker, number), directory)
-
-    def finish(self, worker: Worker) -> None:
-        self._remove_leftovers(worker)
-
-    def check(self) -> list[Check]:
-        for worker in self.workers:  # ``finish`` does nothing if it is the first to notice a kill
-            self._remove_leftovers(worker)
-        detail = (
-            f"no run has completed: faults interrupted each one, or it was terminated {FINISH_S} s"
-            " after the end of the load; give a longer --duration, or fewer faults and workloads"
-        )
-        name = self.workers[0].directory.name
-        return [
-            Check(name, guarantee, Verdict.PASSED, self.passed(guarantee), if_unchecked=detail)
-            for guarantee in self.guarantees()
-        ]
-
-    def _run(self, worker: Worker, job: Job, directory: Path) -> None:
-        output = ""
-        try:
-            with worker.operation(f"run {job.title}") as step:
-                status, output = self._execute(worker, job, directory)
-                step.result = _ending(status)
-                if status is None:
-                    return
-                if self.has_failed(status, output):
-                    faults = worker.log.since(step.began_s - AFTERMATH_S)
-                    if any(can_cause_errors(fault, worker.mount) for fault in faults):
-                        raise InterruptedByFaultError(step, restarted=False)
-                    failure = _violation(job, step, output, self.advice(job, status))
-                    if status in (NOT_FOUND, NOT_EXECUTABLE) and not self.passed(job.guarantee):
-                        raise CannotContinueError(failure.detail)
-                    if self.RUNS_ANYWHERE and not self.is_corruption(output):
-                        self._check_usable(worker, job)
-                    raise failure
-        except InterruptedByFaultError as error:
-            if self.is_corruption(output):
-                raise _violation(job, error.step, output, "") from None
-            raise
-        self._passed[worker][job.guarantee] += status == 0
-
-    def _check_usable(self, worker: Worker, job: Job) -> None:
-        """CannotContinueError if the job also fails outside the file system under test."""
-        scratch = self.setting.scratch
-        with tempfile.TemporaryDirectory(dir=scratch, ignore_cleanup_errors=True) as directory:
-            status, output = self._execute(worker, job, Path(directory))
-        if status is not None and self.has_failed(status, output):
-            sentence = (
-                f"{job.title} also fails in the temporary directory ({_ending(status)}): repair its"
-                " installation, or choose other workloads with --workload."
-            )
-            raise CannotContinueError(_with_output(sentence, output))
-
-    def _execute(self, worker: Worker, job: Job, directory: Path) -> tuple[int | None, str]:
-        """Return the exit code, or None if the program had to be terminated, and the output."""
-        with running(job.line, directory, self.variables(worker)) as program:
-            while (status := program.wait(POLL_S)) is None:
-                if worker.stopping.is_set():
-                    status = program.wait(FINISH_S)
-                    break
-        return status, program.output.decode(errors="replace")
-
-    def _remove_leftovers(self, worker: Worker) -> None:
-        """A killed background process can still change the directory; the next call retries."""
-        for directory in [*self._leftovers[worker]]:
-            races = errno.ENOENT, errno.ENOTEMPTY
-            what = f"rm -r {directory.name}"
-            with suppress(OSError), worker.operation(what, races, counted=False):
-                if os.path.lexists(directory):
-                    remove_tree(directory)
-                self._leftovers[worker].remove(directory)
-
-    @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
-        """See ``Workload``."""
-        return setting.mounts
-
-    def needs_time(self) -> bool:
-        """See ``Workload``."""
-        return False
-
-    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
-        """See ``Workload``."""
-
-    @classmethod
-    def clean(cls, setting: Setting) -> None:
-        """See ``Workload``."""
-
-
-def can_cause_errors(fault: Fault, mount: Mount) -> bool:
-    """Whether a correct program on the mount can fail because of the fault. A power loss can undo
-    unsynced writes, and any fault can take a ``coda`` mount offline."""
-    is_affected = mount.name in (*fault.restarts, *fault.isolates)
-    return is_affected or fault.fills_disk or fault.loses_power or mount.mode == "coda"
-
-
-def _ending(status: int | None) -> str:
-    if status is None:
-        return "terminated at the end of the round"
-    return f"exit code {status}" if status >= 0 else f"killed by signal {-status}"
-
-
-def _violation(job: Job, step: Step, output: str, advice: str) -> ViolationError:
-    sentences = f"{job.title} failed on {step.mount} ({step.result}). {advice}".rstrip()
-    return ViolationError(job.guarantee, _with_output(sentences, output), [step])
-
-
-def _with_output(sentences: str, output: str) -> str:
-    lines = [line[:LINE_CHARACTERS_MAX] for line in output.strip().splitlines()[-LINES_SHOWN:]]
-    heading = "Its output ends with:" if lines else "It printed nothing."
-    return "\n".join([f"{sentences} {heading}", *lines])
-
-
-class Commands(Programs):
+class Commands(Workload):
     """The commands of ``--run``. Each mount runs them in turn, and starts with another one."""
 
-    def guarantees(self) -> list[str]:
-        return [*dict.fromkeys(map(_exits_with_0, self.setting.plan.commands))]
+    STEPS_PER_S = 5
+
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._runner = JobRunner(workers, self.job, setting.scratch)
+        self._guarantees = [*dict.fromkeys(map(_exits_with_0, setting.plan.commands))]
 
     def prepare(self) -> None:
         with self.workers[0].operation("mkdir shared", counted=False):
             (self.workers[0].directory / "shared").mkdir()
-        super().prepare()
+        self._runner.prepare()
+
+    def step(self, worker: Worker) -> None:
+        self._runner.run_next(worker)
+
+    def finish(self, worker: Worker) -> None:
+        self._runner.remove_leftovers(worker)
 
     def needs_time(self) -> bool:
-        return not all(map(self.passed, self.guarantees()))
+        return not all(map(self._runner.passed, self._guarantees))
 
     def check(self) -> list[Check]:
         """Nobody knows which shared files the commands have synced, so only those that are inline
@@ -235,34 +50,32 @@ class Commands(Programs):
                     if stat.S_ISREG(status.st_mode) and status.st_size > INLINE_MAX_BYTES:
                         with suppress(PermissionError):
                             path.unlink()
-        return super().check()
+        return self._runner.check(self._guarantees)
 
     def job(self, worker: Worker, number: int) -> Job:
+        """See ``JobRunner``."""
         plan = self.setting.plan
         turn = self.setting.number - 1 + self.workers.index(worker) + number
         command = plan.commands[turn % len(plan.commands)]
         line = ["sh", "-c", anchored(command, plan.origin)]
-        return Job(_exits_with_0(command), f"`{command}`", line)
-
-    def variables(self, worker: Worker) -> dict[str, str]:
-        return {
+        variables = {
             "TIDEFS_STRESS_SHARED": str(worker.directory / "shared"),
             "TIDEFS_STRESS_MOUNT": worker.mount.point,
-            "TIDEFS_STRESS_SEED": str(worker.dice.randrange(1, 1 << 31)),
+            "TIDEFS_STRESS_SEED": str(worker.rng.randrange(1, 1 << 31)),
             ORIGIN: self.setting.plan.origin,
         }
+        return Job(_exits_with_0(command), f"`{command}`", line, variables, advice=_advice)
 
-    def advice(self, job: Job, status: int) -> str:
-        if self.passed(job.guarantee):
-            return ""
-        cause = {
-            NOT_FOUND: "The mistake is in the command: the shell did not find a program.",
-            NOT_EXECUTABLE: "The mistake is in the command: a program is not executable.",
-        }.get(status, "No run has succeeded in this round, so check the command itself.")
-        return (
-            f"{cause} The command runs in an empty directory: write a path relative to your"
-            f' working directory as "${ORIGIN}"/PATH, within single quotes.'
-        )
+
+def _advice(status: int) -> str:
+    cause = {
+        NOT_FOUND: "The mistake is in the command: the shell did not find a program.",
+        NOT_EXECUTABLE: "The mistake is in the command: a program is not executable.",
+    }.get(status, "No run has succeeded in this round, so check the command itself.")
+    return (
+        f"{cause} The command runs in an empty directory: write a path relative to your"
+        f' working directory as "${ORIGIN}"/PATH, within single quotes.'
+    )
 
 
 def _exits_with_0(command: str) -> str:
@@ -278,37 +91,51 @@ def anchored(command: str, origin: str) -> str:
     return command
 
 
-class Fio(Programs):
+class Fio(Workload):
     """Random reads and writes. fio syncs the file, and then verifies each written block."""
 
     STEPS_PER_S = 1 / 8
-    RUNS_ANYWHERE = True
     VERIFIES = "fio reads back what it has written"
     _MISMATCH = re.compile(r"verify: bad|verify failed|bad magic header")
 
-    def guarantees(self) -> list[str]:
-        return [self.VERIFIES]
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._runner = JobRunner(workers, self.job, setting.scratch)
+
+    def prepare(self) -> None:
+        self._runner.prepare()
+
+    def step(self, worker: Worker) -> None:
+        self._runner.run_next(worker)
+
+    def finish(self, worker: Worker) -> None:
+        self._runner.remove_leftovers(worker)
+
+    def check(self) -> list[Check]:
+        return self._runner.check([self.VERIFIES])
 
     def job(self, worker: Worker, number: int) -> Job:
+        """See ``JobRunner``."""
         line = [
             *("fio", "--name=verify", "--filename=data", "--size=512k", "--rate_iops=20"),
             *("--rw=randrw", "--bsrange=4k-64k", "--ioengine=psync", "--fallocate=none"),
             *("--end_fsync=1", "--verify=crc32c", "--verify_fatal=1", "--verify_state_save=0"),
             "--thread",  # a job's process would leave the process group
             *("--clocksource=clock_gettime", "--eta=never", "--output=/dev/null"),
-            f"--randseed={worker.dice.randrange(1 << 31)}",
+            f"--randseed={worker.rng.randrange(1 << 31)}",
         ]
-        return Job(self.VERIFIES, "fio", line)
+        return Job(
+            self.VERIFIES, "fio", line, runs_anywhere=True, is_corruption=self._is_corruption
+        )
 
-    def is_corruption(self, output: str) -> bool:
+    def _is_corruption(self, output: str) -> bool:
         return self._MISMATCH.search(output) is not None and "fsync failed" not in output
 
 
-class StressNg(Programs):
+class StressNg(Workload):
     """The file system stressors of stress-ng, one at a time, on another mount in each round."""
 
     STEPS_PER_S = 1 / 6
-    RUNS_ANYWHERE = True
     SUCCEEDS = "the stressors of stress-ng find no error"
     SKIPPED = 3, 4
     """The exit codes for a lack of resources and for a missing feature (stress-ng(1))."""
@@ -328,17 +155,37 @@ class StressNg(Programs):
     def mounts(cls, setting: Setting) -> list[Mount]:
         return [setting.mounts[(setting.number - 1) % len(setting.mounts)]]
 
-    def guarantees(self) -> list[str]:
-        return [self.SUCCEEDS]
+    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
+        super().__init__(setting, workers)
+        self._runner = JobRunner(workers, self.job, setting.scratch)
+
+    def prepare(self) -> None:
+        self._runner.prepare()
+
+    def step(self, worker: Worker) -> None:
+        self._runner.run_next(worker)
+
+    def finish(self, worker: Worker) -> None:
+        self._runner.remove_leftovers(worker)
+
+    def check(self) -> list[Check]:
+        return self._runner.check([self.SUCCEEDS])
 
     def job(self, worker: Worker, number: int) -> Job:
+        """See ``JobRunner``."""
         turn = self.setting.plan.seed + self.setting.number + number
         name, *options = self.STRESSORS[turn % len(self.STRESSORS)].split()
         line = [
             *("stress-ng", f"--{name}", "1", *options),
             *("--verify", "--timeout", "1s", "--temp-path", "."),
         ]
-        return Job(self.SUCCEEDS, f"stress-ng --{name}", line)
+        return Job(
+            self.SUCCEEDS,
+            f"stress-ng --{name}",
+            line,
+            runs_anywhere=True,
+            has_failed=self._has_failed,
+        )
 
-    def has_failed(self, status: int, output: str) -> bool:
+    def _has_failed(self, status: int, output: str) -> bool:
         return status not in (0, *self.SKIPPED) or "stress-ng: fail:" in output

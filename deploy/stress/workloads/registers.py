@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import count, groupby
 
+from ....fs.limits import INLINE_MAX_BYTES
 from ..checkers.exposure import WHOLE_FILE_MODES, Change
 from ..checkers.shared_register import (
     UNCHANGING,
@@ -26,7 +27,8 @@ from ..model import Check, Setting, Verdict
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import discard_contents
-from .sharing import INLINE_MAX_BYTES, SharingWorkload, commit
+from .base import Workload
+from .sharing import SharedFiles, commit
 
 NAME = "registers"
 WORD_BYTES = 8
@@ -82,11 +84,12 @@ class _Handle:
     is_synced: bool = False
 
 
-class Registers(SharingWorkload):
+class Registers(Workload):
     """Each worker has at most one descriptor for a file."""
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
+        self._shared = SharedFiles(workers)
         self._values = count(1)
         self._registers = {
             name: Register(name, is_data=True, in_chunks=size > INLINE_MAX_BYTES)
@@ -101,12 +104,12 @@ class Registers(SharingWorkload):
         """Give each register its first value."""
         first = self.workers[0]
         for name, (size, _) in FILES.items():
-            value, change = next(self._values), self.begin_change(first)
-            step = self.create(name, encoded(value, size))
+            value, change = next(self._values), self._shared.begin_change(first)
+            step = self._shared.create(name, encoded(value, size))
             step.what += f" with {value}"
             commit([change], synced=True)
             self._registers[name].writes.append(WriteCall(value, step, change))
-        self.create(XATTR, b"")
+        self._shared.create(XATTR, b"")
         for name in (RENAMED, SYMLINK, XATTR):
             try:
                 self._write_name(first, name, UNSUPPORTED if self.setting.plan.paths else ())
@@ -114,25 +117,26 @@ class Registers(SharingWorkload):
                 self.omitted[f"the register {name}"] = os.strerror(error.errno or 0)
                 del self._registers[name]
         self._sync_names(first)
-        self.probe_connections()
+        self._shared.probe_connections()
 
-    def act(self, worker: Worker) -> None:
+    def step(self, worker: Worker) -> None:
         """Read or write one register."""
-        name = worker.dice.choice([*self._registers])
+        name = worker.rng.choice([*self._registers])
         if name in FILES:
             self._use_file(worker, name)
-        elif worker.dice.random() < WRITES * WRITABLE:
+        elif worker.rng.random() < WRITES * WRITABLE:
             self._write_name(worker, name)
-            if worker.dice.random() < SYNCS:
+            if worker.rng.random() < SYNCS:
                 self._sync_names(worker)
         else:
             self._read_name(worker, name)
         if worker is self.workers[0]:
             self._review_if_due()
+        self._shared.probe_if_due(worker)
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         """Forget the worker's open files."""
-        super().interrupted(worker, error)
+        self._shared.abandon(worker)
         self._handles[worker].clear()
         self._unsynced_names[worker].clear()
 
@@ -145,17 +149,17 @@ class Registers(SharingWorkload):
     # --- files that are overwritten in place -----------------------------------------------------
 
     def _use_file(self, worker: Worker, name: str) -> None:
-        dice, handle = worker.dice, self._handles[worker].get(name)
-        handle = handle or self._open(worker, name, writable=dice.random() < WRITABLE)
-        if handle.file.writable and dice.random() < WRITES:
+        rng, handle = worker.rng, self._handles[worker].get(name)
+        handle = handle or self._open(worker, name, writable=rng.random() < WRITABLE)
+        if handle.file.writable and rng.random() < WRITES:
             self._write(worker, name, handle)
         else:
             self._read(worker, name, handle)
-        if dice.random() < FILES[name][1]:
+        if rng.random() < FILES[name][1]:
             self._close(worker, name)
 
     def _open(self, worker: Worker, name: str, *, writable: bool) -> _Handle:
-        descriptor, step = self.open(worker, name, os.O_RDWR if writable else os.O_RDONLY)
+        descriptor, step = self._shared.open(worker, name, os.O_RDWR if writable else os.O_RDONLY)
         handle = self._handles[worker][name] = _Handle(descriptor, OpenFile(step, writable))
         return handle
 
@@ -170,7 +174,7 @@ class Registers(SharingWorkload):
 
     def _write(self, worker: Worker, name: str, handle: _Handle) -> None:
         value, file, mode = next(self._values), handle.file, worker.mount.mode
-        change = self.begin_change(worker, handle.descriptor)
+        change = self._shared.begin_change(worker, handle.descriptor)
         handle.changes.append(change)
         with worker.operation(f"write {value} to {name}") as step:
             file.latest = WriteCall(value, step, change, file)
@@ -178,7 +182,7 @@ class Registers(SharingWorkload):
             os.pwrite(handle.descriptor, encoded(value, FILES[name][0]), 0)
         if mode == "uncached":
             commit([change], synced=False)
-        handle.is_synced = worker.dice.random() < SYNCS
+        handle.is_synced = worker.rng.random() < SYNCS
         if handle.is_synced:
             with worker.operation(f"fsync {name}", syncs_since_s=0):
                 os.fsync(handle.descriptor)
@@ -187,7 +191,7 @@ class Registers(SharingWorkload):
 
     def _close(self, worker: Worker, name: str) -> None:
         handle = self._handles[worker].pop(name)
-        handle.file.closed = self.close(worker, name, handle.descriptor)
+        handle.file.closed = self._shared.close(worker, name, handle.descriptor)
         if worker.mount.mode == "nfs":
             commit(handle.changes, synced=False)
         elif worker.mount.mode in WHOLE_FILE_MODES:
@@ -198,7 +202,7 @@ class Registers(SharingWorkload):
     # --- names and attributes --------------------------------------------------------------------
 
     def _write_name(self, worker: Worker, name: str, expected: Collection[int] = ()) -> None:
-        value, change = next(self._values), self.begin_change(worker)
+        value, change = next(self._values), self._shared.begin_change(worker)
         path, new = worker.directory / name, worker.directory / f"new-{value}"
         data = encoded(value, WORD_BYTES)
         if name != XATTR:
@@ -233,7 +237,7 @@ class Registers(SharingWorkload):
             self._registers[name].reads.append(ReadCall(values, step, worker.mount))
 
     def _sync_names(self, worker: Worker) -> None:
-        self.sync_directory(worker)
+        self._shared.sync_directory(worker)
         commit(self._unsynced_names[worker], synced=True)
         self._unsynced_names[worker].clear()
 
@@ -256,11 +260,13 @@ class Registers(SharingWorkload):
                     self._close(worker, name)
                 else:
                     self._read_name(worker, name)
-        self.probe_connections()
+        self._shared.probe_connections()
         checks, plan = self._checks(), self.setting.plan
         for name in FILES:
             register = self._registers[name]
-            if RegisterChecker(register, plan.guarantees, self.exposure()).may_still_diverge:
+            if RegisterChecker(
+                register, plan.guarantees, self._shared.exposure()
+            ).may_still_diverge:
                 discard_contents(self.workers[0], name)
         return checks
 
@@ -270,7 +276,7 @@ class Registers(SharingWorkload):
             # In this order, the copy has the write of each read, and the log has each fault.
             reads = [*growing.reads]
             register = replace(growing, reads=reads, writes=[*growing.writes])
-            checker = RegisterChecker(register, plan.guarantees, self.exposure())
+            checker = RegisterChecker(register, plan.guarantees, self._shared.exposure())
             in_sessions = plan.guarantees in WHOLE_FILE_MODES
             if register.is_data and in_sessions:
                 counts[UNCHANGING] += checker.check_open_files()

@@ -1,48 +1,30 @@
-"""What the workloads have in common in which all mounts change the same files."""
+"""The bookkeeping of a workload in which all mounts change the same files."""
 
 import os
-from collections.abc import Callable
 from contextlib import suppress
 from math import inf
 from pathlib import Path
-from typing import ClassVar
 
 from ..checkers.exposure import Change, Exposure
 from ..connection import Connection
-from ..model import Check, Mount, Setting, Step
+from ..model import Step
 from ..time_source import now_s
-from ..worker import InterruptedByFaultError, Worker
-from .base import Workload
-
-INLINE_MAX_BYTES = 16 * 1024
-"""Larger files are stored on chunkservers (docs/reference/guarantees.md)."""
+from ..worker import Worker
+from .file_calls import sync_directory
 
 
-class SharingWorkload:
-    """Tracks the descriptors, the uncommitted changes and the connection of each worker. An
-    interrupted worker closes all its descriptors."""
+class SharedFiles:
+    """Tracks the descriptors, the uncommitted changes and the connection of each worker."""
 
-    STEPS_PER_S: ClassVar[float] = Workload.STEPS_PER_S
-
-    def __init__(self, setting: Setting, workers: list[Worker]) -> None:
-        self.setting = setting
-        self.workers = workers
-        self.omitted: dict[str, str] = {}
-        self.connections = {worker.mount.name: Connection(worker) for worker in workers}
+    def __init__(self, workers: list[Worker]) -> None:
+        self._first = workers[0]
+        self._connections = {worker.mount.name: Connection(worker) for worker in workers}
         self._descriptors: dict[Worker, dict[int, Step]] = {worker: {} for worker in workers}
         self._changes: dict[Worker, list[Change]] = {worker: [] for worker in workers}
 
-    def act(self, worker: Worker) -> None:
-        """Make the calls of one step."""
-        raise NotImplementedError
-
-    def step(self, worker: Worker) -> None:
-        """Act, and find out whether the mount is still connected."""
-        self.act(worker)
-        self.connections[worker.mount.name].probe_if_due()
-
-    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
-        """Close the worker's descriptors. The error may concern any uncommitted change."""
+    def abandon(self, worker: Worker) -> None:
+        """Close the descriptors of an interrupted worker. Its error may concern any uncommitted
+        change."""
         for change in self._changes[worker]:
             change.failed = change.committed_s == inf
         self._changes[worker].clear()
@@ -50,26 +32,22 @@ class SharingWorkload:
             with suppress(OSError):
                 os.close(self._descriptors[worker].popitem()[0])
 
-    def after_late_error(self, worker: Worker, action: Callable[[], None]) -> None:
-        """Call ``action`` after the load, and again if it fails as a fault of the round allows. The
-        first write after an open reports a loss that no caller has received, once
-        (docs/reference/guarantees.md, "Errors")."""
-        try:
-            action()
-        except InterruptedByFaultError as error:
-            self.interrupted(worker, error)
-            action()
+    def probe_if_due(self, worker: Worker) -> None:
+        """Find out whether the mount is still connected. Called after each step."""
+        self._connections[worker.mount.name].probe_if_due()
 
     def probe_connections(self) -> None:
         """Query all mounts, after the workers have finished."""
-        for connection in self.connections.values():
+        for connection in self._connections.values():
             connection.probe()
 
     def exposure(self) -> Exposure:
         """The faults and the connected periods so far."""
         return Exposure(
-            self.workers[0].log.faults(),
-            lambda mount, began_s, ended_s: self.connections[mount].was_connected(began_s, ended_s),
+            self._first.log.faults(),
+            lambda mount, began_s, ended_s: self._connections[mount].was_connected(
+                began_s, ended_s
+            ),
         )
 
     def begin_change(self, worker: Worker, descriptor: int | None = None) -> Change:
@@ -101,18 +79,18 @@ class SharingWorkload:
 
     def create(self, name: str, data: bytes) -> Step:
         """Create a file durably, through the first worker."""
-        with self.workers[0].operation(f"create {name}") as step:
-            with (self.workers[0].directory / name).open("xb", buffering=0) as file:
+        with self._first.operation(f"create {name}") as step:
+            with (self._first.directory / name).open("xb", buffering=0) as file:
                 file.write(data)
                 os.fsync(file.fileno())
-            _sync(self.workers[0].directory)
+            sync_directory(self._first.directory)
         return step
 
     def sync_directory(self, worker: Worker) -> None:
         """Commit the mount's changes of names, and in ``afs`` and ``coda`` the files that it has
         closed."""
         with worker.operation("fsync the directory"):
-            _sync(worker.directory)
+            sync_directory(worker.directory)
 
     def conflict_copies(self, worker: Worker, name: str) -> list[str]:
         """The names of a file's conflict copies (docs/reference/offline.md)."""
@@ -121,37 +99,6 @@ class SharingWorkload:
             names = [entry.name for entry in worker.directory.iterdir()]
         prefix = f"{path.stem} (conflict"
         return sorted(one for one in names if one.startswith(prefix) and one.endswith(path.suffix))
-
-    @classmethod
-    def mounts(cls, setting: Setting) -> list[Mount]:
-        """See ``Workload``."""
-        return setting.mounts
-
-    def prepare(self) -> None:
-        """See ``Workload``."""
-
-    def needs_time(self) -> bool:
-        """See ``Workload``."""
-        return False
-
-    def finish(self, worker: Worker) -> None:
-        """See ``Workload``."""
-
-    def check(self) -> list[Check]:
-        """See ``Workload``."""
-        raise NotImplementedError
-
-    @classmethod
-    def clean(cls, setting: Setting) -> None:
-        """See ``Workload``."""
-
-
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def commit(changes: list[Change], *, synced: bool) -> None:

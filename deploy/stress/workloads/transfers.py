@@ -22,9 +22,10 @@ from pathlib import Path
 from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
-from ..worker import Worker
-from .allowances import discard_contents
-from .sharing import SharingWorkload, commit
+from ..worker import InterruptedByFaultError, Worker
+from .allowances import after_late_error, discard_contents
+from .base import Workload
+from .sharing import SharedFiles, commit
 
 NAME = "sqlite"
 BALANCED = "every transaction sees the same total"
@@ -71,13 +72,14 @@ class _Database:
     is_retired: bool = False
 
 
-class Transfers(SharingWorkload):
+class Transfers(Workload):
     """Each transaction has its own connection."""
 
     STEPS_PER_S = 2
 
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
+        self._shared = SharedFiles(workers)
         spares = DATABASES if setting.plan.faults else 1
         self._databases = [_Database(f"bank-{number + 1}.db") for number in range(spares)]
         self._numbers = count(1)
@@ -92,13 +94,18 @@ class Transfers(SharingWorkload):
         data = template.read_bytes()
         template.unlink()
         for database in self._databases:
-            self.create(database.name, data)
+            self._shared.create(database.name, data)
             if self._journal != "delete":
-                self.create(f"{database.name}-journal", b"\0" * 512)
+                self._shared.create(f"{database.name}-journal", b"\0" * 512)
 
-    def act(self, worker: Worker) -> None:
+    def step(self, worker: Worker) -> None:
         """Run one transaction, unless the database stays locked."""
-        self._transact(worker, writes=worker.dice.random() < WRITES)
+        self._transact(worker, writes=worker.rng.random() < WRITES)
+        self._shared.probe_if_due(worker)
+
+    def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
+        """Note that the worker's transaction may have failed."""
+        self._shared.abandon(worker)
 
     def _transact(self, worker: Worker, *, writes: bool) -> None:
         database = next((one for one in self._databases if not one.is_retired), None)
@@ -111,12 +118,12 @@ class Transfers(SharingWorkload):
                 self._audit(worker, database.name)
 
     def _transfer(self, worker: Worker, database: _Database) -> None:
-        number, amount = next(self._numbers), worker.dice.randint(1, AMOUNT_MAX)
-        source, target = worker.dice.sample(range(ACCOUNTS), 2)
+        number, amount = next(self._numbers), worker.rng.randint(1, AMOUNT_MAX)
+        source, target = worker.rng.sample(range(ACCOUNTS), 2)
         what = f"transfer {number}: {amount} from account {source} to {target}"
         with self._connected(worker, database.name, what) as (connection, step):
             connection.execute("begin immediate")
-            change = self.begin_change(worker)
+            change = self._shared.begin_change(worker)
             database.transfers.append(_Transfer(number, step, change))
             connection.executemany(
                 "update accounts set balance = balance + ? where id = ?",
@@ -177,7 +184,7 @@ class Transfers(SharingWorkload):
 
     def _lost_lock(self, database: _Database) -> bool:
         """Whether a transaction can have continued to use the journal without its lock."""
-        exposure = self.exposure()
+        exposure = self._shared.exposure()
         for transfer in [*database.transfers]:
             mount, began_s = transfer.change.mount, transfer.change.began_s
             ended_s = transfer.step.ended_s or inf
@@ -192,9 +199,9 @@ class Transfers(SharingWorkload):
     def check(self) -> list[Check]:
         """Transfer once more on every mount. Check each used database, and its conflict copies."""
         for worker in self.workers:
-            self.after_late_error(worker, partial(self._transact, worker, writes=True))
-        self.probe_connections()
-        exposure, intact, durable = self.exposure(), 0, 0
+            after_late_error(self, worker, partial(self._transact, worker, writes=True))
+        self._shared.probe_connections()
+        exposure, intact, durable = self._shared.exposure(), 0, 0
         for database in self._databases:
             if database.is_retired or (not database.transfers and intact):
                 continue
@@ -207,7 +214,7 @@ class Transfers(SharingWorkload):
             with self._excusing_damage(database):
                 for worker in self.workers:
                     self._inspect(worker, database.name, committed)
-                for name in self.conflict_copies(self.workers[0], database.name):
+                for name in self._shared.conflict_copies(self.workers[0], database.name):
                     self._inspect(self.workers[0], name, [])
                 intact, durable = intact + len(self.workers), durable + len(committed)
         for database in self._databases:

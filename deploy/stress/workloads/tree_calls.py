@@ -86,31 +86,31 @@ def unsupported_verbs(top: Path) -> set[str]:
     return lacking
 
 
-def choose(tree: Tree, dice: random.Random, omitted: Collection[str]) -> Call:
+def choose(tree: Tree, rng: random.Random, omitted: Collection[str]) -> Call:
     """A random call, which usually succeeds."""
     growing = ADDING if len(tree.names) < ENTRIES_MAX else {}
     weights = growing | NAMING | REMOVING | SETTING
     verbs = [verb for verb in weights if verb not in omitted]
-    verb = dice.choices(verbs, [weights[verb] for verb in verbs])[0]
-    path = _choose_path(tree, dice, 0.1 if verb in ADDING else 0.9)
+    verb = rng.choices(verbs, [weights[verb] for verb in verbs])[0]
+    path = _choose_path(tree, rng, 0.1 if verb in ADDING else 0.9)
     if verb in NAMING:
-        return Call(verb, path, _choose_path(tree, dice, 0.9 if "exchange" in verb else 0.3))
+        return Call(verb, path, _choose_path(tree, rng, 0.9 if "exchange" in verb else 0.3))
     if verb == "chmod":
-        return Call(verb, path, number=0o700 | dice.randrange(0o100))
+        return Call(verb, path, number=0o700 | rng.randrange(0o100))
     has_number = verb in ("symlink", "utimens", "truncate", "setxattr")
-    return Call(verb, path, number=dice.randint(1, 999) if has_number else 0)
+    return Call(verb, path, number=rng.randint(1, 999) if has_number else 0)
 
 
-def _choose_path(tree: Tree, dice: random.Random, existing_share: float) -> Names:
-    if tree.names and dice.random() < existing_share:
-        return dice.choice([*tree.names])
-    any_kind = dice.random() < 0.05
+def _choose_path(tree: Tree, rng: random.Random, existing_share: float) -> Names:
+    if tree.names and rng.random() < existing_share:
+        return rng.choice([*tree.names])
+    any_kind = rng.random() < 0.05
     parents = [
         path
         for path in [(), *tree.names]
         if len(path) <= PARENT_DEPTH_MAX and (any_kind or tree.kind(path) == DIRECTORY)
     ]
-    return (*dice.choice(parents), dice.choice(NAMES))
+    return (*rng.choice(parents), rng.choice(NAMES))
 
 
 def look_at(path: Path, *, with_xattr: bool) -> Entry:

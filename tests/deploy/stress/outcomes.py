@@ -27,16 +27,16 @@ def empty(**plan):
 
 def healthy(seconds=60, **plan):
     """A test that passed, with rounds of 40 s and a fault in every 4 s of load."""
-    outcome, dice = empty(duration_s=float(seconds), **plan), random.Random(1)
+    outcome, rng = empty(duration_s=float(seconds), **plan), random.Random(1)
     outcome.ended_s = START_S + seconds + 6
     for began in range(3, seconds, 48):
         ended = min(began + 40, seconds + 3)
         outcome.rounds.append((START_S + began, START_S + ended))
         for at in range(began + 1, ended - 2, 4) if outcome.plan.faults else ():
-            kind, at_s = dice.choice(outcome.plan.faults), START_S + at
-            outcome.faults.append(Fault(kind, f"{kind} of meta-1", at_s, at_s + dice.uniform(0, 3)))
+            kind, at_s = rng.choice(outcome.plan.faults), START_S + at
+            outcome.faults.append(Fault(kind, f"{kind} of meta-1", at_s, at_s + rng.uniform(0, 3)))
         for at in range(began, ended, 1 + seconds // 900):
-            _add_operations(outcome, dice, START_S + at)
+            _add_operations(outcome, rng, START_S + at)
     for name in outcome.plan.workloads:
         guarantees = (NO_ERRORS, f"the files of {name} match the model")
         outcome.add(Check(name, guarantee, Verdict.PASSED, 100) for guarantee in guarantees)
@@ -44,13 +44,13 @@ def healthy(seconds=60, **plan):
     return outcome
 
 
-def _add_operations(outcome, dice, at_s):
+def _add_operations(outcome, rng, at_s):
     is_disturbed = any(one.began_s <= at_s < one.ended_s - 1 for one in outcome.faults[-10:])
     for number, name in enumerate(outcome.plan.workloads):
         histogram = Histogram()
-        for _ in range(dice.randrange(2) if is_disturbed else dice.randrange(8, 12)):
-            seconds = dice.lognormvariate(-7 + number / 4 + 5 * is_disturbed, 0.8)
-            histogram.observe(seconds, failed=is_disturbed and dice.random() < 0.3)
+        for _ in range(rng.randrange(2) if is_disturbed else rng.randrange(8, 12)):
+            seconds = rng.lognormvariate(-7 + number / 4 + 5 * is_disturbed, 0.8)
+            histogram.observe(seconds, failed=is_disturbed and rng.random() < 0.3)
         outcome.series.add(name, at_s, histogram)
 
 

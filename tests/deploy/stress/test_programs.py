@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.stress.model import CannotContinueError, Fault, ViolationError
-from tidefs.deploy.stress.workloads import programs
+from tidefs.deploy.stress.workloads import jobs
 from tidefs.deploy.stress.workloads.programs import Fio, StressNg, anchored
 from tidefs.tests.deploy.stress.local_round import local_round
 from tidefs.tests.waiting import wait_until
@@ -114,7 +114,7 @@ def test_only_a_fault_that_can_cause_errors_excuses_a_failure(tmp_path, effects,
 
 
 def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(programs, "AFTERMATH_S", 0)
+    monkeypatch.setattr(jobs, "AFTERMATH_S", 0)
     with commands(tmp_path, "false") as round_:
         round_.fault(fills_disk=True)
         with pytest.raises(ViolationError):
@@ -122,7 +122,7 @@ def test_an_old_fault_excuses_nothing(tmp_path, monkeypatch):
 
 
 def test_a_run_that_outlasts_the_round_is_terminated_with_its_children(tmp_path, monkeypatch):
-    monkeypatch.setattr(programs, "FINISH_S", 0)
+    monkeypatch.setattr(jobs, "FINISH_S", 0)
     pids = tmp_path / "pids"
     with commands(tmp_path, f"sleep 1000 & echo $! $$ > {pids}; wait") as round_:
         worker = round_.workers[0]
@@ -162,8 +162,10 @@ def test_no_fault_excuses_a_verification_failure_of_fio(tmp_path, monkeypatch):
 
     with local_round("fio", tmp_path, mounts=1) as round_:
         round_.run(1)
-        assert round_.workload.passed(Fio.VERIFIES) == 1
-        monkeypatch.setattr(Fio, "job", damaging)
+        assert round_.check()[Fio.VERIFIES] == 1
+    monkeypatch.setattr(Fio, "job", damaging)
+    (tmp_path / "second").mkdir()
+    with local_round("fio", tmp_path / "second", mounts=1) as round_:
         round_.log.end(Fault("test", "a fault", 0, fills_disk=True))
         with pytest.raises(ViolationError, match="verify"):
             round_.run(1)

@@ -188,26 +188,24 @@ def test_a_power_loss_undoes_unsynced_data_in_chunks(in_chunks, synced, rewritte
     assert (history.violation() is None) is is_valid
 
 
-def random_history(dice, length):
+def random_history(rng, length):
     """A linearizable history of overlapping calls."""
     history, value = [Operation("", Write("r", 0), -9, -8, OK)], 0
     for at in range(1, length):
-        period = at - dice.uniform(0, 4), at + dice.uniform(0, 4)
-        if dice.random() < 0.5:
+        period = at - rng.uniform(0, 4), at + rng.uniform(0, 4)
+        if rng.random() < 0.5:
             history.append(Operation("", Read("r"), *period, value))
         else:
-            value, results = at, (period[1], OK) if dice.random() < 0.8 else ()
+            value, results = at, (period[1], OK) if rng.random() < 0.8 else ()
             history.append(Operation("", Write("r", value), period[0], *results))
     return history
 
 
 def test_the_shortcuts_for_unique_values_change_no_verdict():
-    dice, plain, verdicts = random.Random(1), Model(*UNIQUE_VALUES[:3]), set()
+    rng, plain, verdicts = random.Random(1), Model(*UNIQUE_VALUES[:3]), set()
     for _ in range(400):
-        history = random_history(dice, 12)
-        history.append(
-            Operation("", Read("r"), at := dice.uniform(0, 12), at + 1, dice.randrange(9))
-        )
+        history = random_history(rng, 12)
+        history.append(Operation("", Read("r"), at := rng.uniform(0, 12), at + 1, rng.randrange(9)))
         verdicts.add(verdict := check(history, UNIQUE_VALUES))
         assert verdict is check(history, plain), history
     assert verdicts == {Verdict.OK, Verdict.VIOLATION}

@@ -129,18 +129,18 @@ async def check_partitions(bed, file, data):
 async def check_bitflips(bed):
     """Damage on the chosen server is repaired. Any other damage is a violation."""
     victim, *others = bed._servers.of(CHUNKSERVER)
-    dice, blocks = random.Random(1), {}
+    rng, blocks = random.Random(1), {}
 
     async def has_blocks():
-        blocks.update(bitflips.choose(victim.data, [one.data for one in others], dice))
+        blocks.update(bitflips.choose(victim.data, [one.data for one in others], rng))
         return blocks
 
     await until(has_blocks)
-    async with effects.bits_flipped(bed._servers, victim, blocks, dice):
-        assert bitflips.choose(victim.data, [], dice) == {}
+    async with effects.bits_flipped(bed._servers, victim, blocks, rng):
+        assert bitflips.choose(victim.data, [], rng) == {}
     assert verdicts(await bed.check()) == {(Verdict.PASSED, "")}
     for handle, numbers in blocks.items():
-        bitflips.flip(others[0].data, handle, numbers, dice)
+        bitflips.flip(others[0].data, handle, numbers, rng)
     [wrong] = [check for check in await bed.check() if check.verdict is Verdict.VIOLATED]
     assert others[0].name in wrong.detail
 

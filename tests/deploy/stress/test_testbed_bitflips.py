@@ -26,12 +26,12 @@ def test_only_blocks_with_intact_replicas_on_all_other_servers_are_damaged(tmp_p
     store(third, 2, version=0)
     store(third, 3, content=CONTENT[::-1])
     store(third, 4, clean=False)
-    dice = random.Random(1)
-    assert choose(victim, [second, third], dice) == {1: [0]}
+    rng = random.Random(1)
+    assert choose(victim, [second, third], rng) == {1: [0]}
 
-    flip(victim, 1, [0], dice)
+    flip(victim, 1, [0], rng)
     damaged = (victim / chunk_path(1)).read_bytes()[DATA_START:]
     flipped = [at for at, byte in enumerate(damaged) if byte != CONTENT[at]]
     assert [at // PAGE_BYTES for at in flipped] == [0, 1, 2]
-    assert choose(victim, [second, third], dice) == {}
-    assert choose(second, [victim, third], dice) == {}
+    assert choose(victim, [second, third], rng) == {}
+    assert choose(second, [victim, third], rng) == {}

@@ -47,7 +47,7 @@ class Faults:
             self.active -= 1
             self.spans.append((kind, began, trio.current_time()))
 
-        async def prepare(dice):
+        async def prepare(rng):
             return Injection(Fault("", f"fault {kind}", 0, **effects), parts, effect)
 
         return prepare
@@ -87,7 +87,7 @@ async def test_kinds_come_up_evenly_and_overlap_only_in_different_parts(log, aut
 
 
 async def test_an_impossible_fault_does_not_hold_up_the_others(log, autojump_clock):
-    async def impossible(dice):
+    async def impossible(rng):
         return None
 
     faults = Faults(log)

@@ -12,13 +12,14 @@ from .....client.coda.disconnected.connectivity import Order
 from .....fs.limits import INLINE_MAX_BYTES
 from .....fs.messages.mount import FlushLog
 from ...checkers.delivery import Delivery
+from ...checkers.exposure import WHOLE_FILE_MODES
 from ...model import Step
 from ...time_source import now_s
 from ...worker import Worker
+from ..file_calls import write_all
 from . import control
 from .users import acting_as
 
-PUBLISHING_MODES = "afs", control.OFFLINE_MODE
 LABEL_BYTES_MAX = 60
 
 
@@ -36,9 +37,9 @@ def label_of(content: bytes | None) -> str:
     return f"{label if is_intact else 'other data'} ({len(content)} bytes)"
 
 
-def any_size(dice: random.Random) -> int:
+def any_size(rng: random.Random) -> int:
     """Mostly the size of an inline file."""
-    return dice.randint(100, 2_000) + INLINE_MAX_BYTES * (dice.randrange(4) == 0)
+    return rng.randint(100, 2_000) + INLINE_MAX_BYTES * (rng.randrange(4) == 0)
 
 
 class Directory:
@@ -61,9 +62,7 @@ class Directory:
         descriptor = os.open(name, flags, mode or 0, dir_fd=self.descriptor)
         self.has_changed = True
         try:
-            written = 0
-            while written < len(content):
-                written += os.write(descriptor, content[written:])
+            write_all(descriptor, content, None)
             if mode is None:
                 os.ftruncate(descriptor, len(content))
             if syncs:
@@ -97,7 +96,7 @@ class Actor:
     def __init__(self, worker: Worker, *, is_laptop: bool) -> None:
         self.worker = worker
         self.name = worker.mount.name
-        self.dice = worker.dice
+        self.rng = worker.rng
         self.is_laptop = is_laptop
         self.is_offline = False
         self.cached_s = -inf
@@ -208,7 +207,7 @@ class Actor:
         self.note_arrival()
         faults = self.worker.log.faults()
         for delivery in self.deliveries:
-            delivery.assess(faults, publishes=self.worker.mount.mode in PUBLISHING_MODES)
+            delivery.assess(faults, publishes=self.worker.mount.mode in WHOLE_FILE_MODES)
 
     def read_tree(self, top: Path, expected: Collection[int] = ()) -> dict[str, bytes]:
         """Return the files in ``top`` and in its subdirectories, by their relative paths."""

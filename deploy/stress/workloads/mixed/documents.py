@@ -6,7 +6,7 @@ import re
 from contextlib import suppress
 from itertools import count
 
-from .....fs.limits import NFS_TTL_MAX_MS
+from ...checkers.exposure import STALE_MAX_S
 from ...checkers.offline_edits import Action, Document, Edit
 from ...time_source import now_s
 from .actor import Actor, Directory, any_size, content_of, label_of
@@ -40,7 +40,7 @@ class Documents:
         self._active = [self._new(owner) for owner in self._owners]
 
     def _new(self, owner: Actor) -> Document:
-        stale_s = NFS_TTL_MAX_MS / 1000 + 5 if owner.worker.mount.mode == "nfs" else 0
+        stale_s = STALE_MAX_S if owner.worker.mount.mode == "nfs" else 0
         document = Document(f"doc-{next(self._numbers)}", stale_s)
         self.all.append(document)
         return document
@@ -58,14 +58,14 @@ class Documents:
     def edit(self, actor: Actor) -> None:
         """Edit one document. The laptop must be offline."""
         slots = [at for at, owner in enumerate(self._owners) if actor.is_laptop or owner is actor]
-        slot = actor.dice.choice(slots)
+        slot = actor.rng.choice(slots)
         document = self._active[slot]
-        is_spoilt = any(
+        was_interrupted = any(
             not (edit.delivery.is_complete or edit.delivery.is_void)
             and edit.delivery.step.ended_s is not None
             for edit in document.edits
         )
-        if not actor.is_laptop and (is_spoilt or len(document.edits) >= EDITS_MAX):
+        if not actor.is_laptop and (was_interrupted or len(document.edits) >= EDITS_MAX):
             document = self._active[slot] = self._new(actor)
         self._edit(actor, document)
 
@@ -87,11 +87,11 @@ class Documents:
             if not actor.is_laptop:  # the file may be damaged: leave it for the check
                 self._active[self._active.index(document)] = self._new(actor)
             return  # the read has overlapped a write
-        action = actor.dice.choices([*ACTIONS], [*ACTIONS.values()])[0] if old else Action.CREATE
+        action = actor.rng.choices([*ACTIONS], [*ACTIONS.values()])[0] if old else Action.CREATE
         number = next(self._versions)
         content = None
         if action not in (Action.REMOVE, Action.RENAME):
-            content = content_of(f"version {number}", any_size(actor.dice))
+            content = content_of(f"version {number}", any_size(actor.rng))
         what = f"{action.value} {document.name}"
         what += f", which holds {_version(old)}" + "," * bool(content) if old else ""
         what += f" with {_version(content)}" if content else ""

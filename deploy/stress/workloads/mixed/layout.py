@@ -17,13 +17,13 @@ from .....fs.messages.volumes import ListVolumes, RemoveVolume, Settings
 from ....admin import quotas, snapshots, volumes
 from ....admin.session import Session, in_session
 from ....admin.target import Target
-from ....admin.trash import sync_directory
 from ....exits import Failure
 from ...checkers.quota_usage import Quota
 from ...model import Mount, Setting, ViolationError
 from ...time_source import now_s
 from ...worker import POLL_S, Worker
 from ..catalogue import MIXED
+from ..file_calls import sync_directory
 from . import control
 from .users import MADE_UP, can_act_as
 

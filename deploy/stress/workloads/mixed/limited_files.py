@@ -42,10 +42,10 @@ class LimitedFiles:
         live = self._live[actor]
         if live and not live[-1].write.is_complete:
             self._remove(actor, live[-1])
-        elif len(live) > actor.dice.randrange(8):
+        elif len(live) > actor.rng.randrange(8):
             self._remove(actor, live[0])
         elif now_s() >= self._rest_until_s:
-            self.write(actor, BLOCK_BYTES * actor.dice.randint(1, BLOCKS_MAX))
+            self.write(actor, BLOCK_BYTES * actor.rng.randint(1, BLOCKS_MAX))
 
     def exceed(self, actor: Actor) -> None:
         """Write a file that fits, and one that cannot fit."""
@@ -54,7 +54,7 @@ class LimitedFiles:
 
     def write(self, actor: Actor, size: int) -> None:
         """Create a file. Without fsync(2), ``afs`` discards the data that the servers refuse."""
-        user, name = actor.dice.choice(self._layout.users), f"file-{next(self._numbers)}"
+        user, name = actor.rng.choice(self._layout.users), f"file-{next(self._numbers)}"
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
         delivery.syncs_data = False
         charge = Charge(name, user, delivery)

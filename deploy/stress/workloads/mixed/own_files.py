@@ -66,16 +66,16 @@ class OwnFiles:
     def change(self, actor: Actor) -> None:
         """Change one file. A file whose change fails is left alone from then on."""
         live = self._live[actor]
-        if len(live) <= actor.dice.randrange(LIVE_MAX):
+        if len(live) <= actor.rng.randrange(LIVE_MAX):
             self.create(actor)
             return
-        file = live.pop(actor.dice.randrange(len(live)))
-        actor.dice.choice([self.remove, self.remove, self.replace, self._overwrite])(actor, file)
+        file = live.pop(actor.rng.randrange(len(live)))
+        actor.rng.choice([self.remove, self.remove, self.replace, self._overwrite])(actor, file)
 
     def create(self, actor: Actor) -> None:
         """Create a file in a shared or private directory."""
-        user = actor.dice.choice(self._layout.users)
-        file = self._new(actor, actor.dice.choice([SHARED, private(user)]), user)
+        user = actor.rng.choice(self._layout.users)
+        file = self._new(actor, actor.rng.choice([SHARED, private(user)]), user)
         self._write(actor, file)
         self._live[actor].append(file)
 
@@ -104,10 +104,10 @@ class OwnFiles:
         file.content = content
         self._live[actor].append(file)
 
-    def open_up(self, actor: Actor) -> None:
+    def unprotect_directory(self, actor: Actor) -> None:
         """Remove the only file of a private directory, and then let everyone enter the directory.
         The file must remain private in the trash."""
-        user, name = actor.dice.choice(self._layout.users), f"opened-{next(self._numbers)}"
+        user, name = actor.rng.choice(self._layout.users), f"opened-{next(self._numbers)}"
         with actor.change(actor.plan(f"mkdir {name}"), FILES / DIRECTORIES, user) as directory:
             directory.mkdir(name, 0o700)
         file = self._new(actor, f"{DIRECTORIES}/{name}", user)
@@ -132,9 +132,9 @@ class OwnFiles:
             directory.rename(source, name)
         self._live[actor].append(file)
 
-    def spy(self, actor: Actor) -> None:
+    def read_as_other_user(self, actor: Actor) -> None:
         """Try to read a recent file of any mount as another user."""
-        file = actor.dice.choice(self.all[-4 * LIVE_MAX :])
+        file = actor.rng.choice(self.all[-4 * LIVE_MAX :])
         self.expect_denial(actor, file, FILES, file.path, "", MISSING)
 
     def expect_denial(
@@ -166,7 +166,7 @@ class OwnFiles:
         return file
 
     def _content(self, actor: Actor) -> bytes:
-        return content_of(f"data {next(self._numbers)}", any_size(actor.dice))
+        return content_of(f"data {next(self._numbers)}", any_size(actor.rng))
 
     def _write(self, actor: Actor, file: OwnFile) -> None:
         """Create the file, or overwrite it in place."""

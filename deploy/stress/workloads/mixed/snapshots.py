@@ -65,7 +65,7 @@ class Snapshots:
         """Create a snapshot. Raises TideError if the servers refuse while no fault is active."""
         self._due_s = now_s() + INTERVAL_S
         name = f"snapshot-{next(self._numbers)}"
-        request = CreateOwnSnapshot(0, SUPERUSER, name.encode(), actor.dice.randbytes(NONCE_BYTES))
+        request = CreateOwnSnapshot(0, SUPERUSER, name.encode(), actor.rng.randbytes(NONCE_BYTES))
         snapshot = Snapshot(name, _relay(actor, f"create {name}", request))
         self._all.append(snapshot)
         self._idle.append(snapshot)
@@ -109,7 +109,7 @@ class Snapshots:
                     contents[file.path] = None
         snapshot.readings.append(Reading(Step(actor.name, "", began_s, now_s()), contents))
         if present := [file for file in files[:FILES_READ] if contents[file.path] is not None]:
-            file = actor.dice.choice(present)
+            file = actor.rng.choice(present)
             where = f" in {snapshot.name}"
             self._files.expect_denial(actor, file, snapshot.top, file.path, where, ())
 

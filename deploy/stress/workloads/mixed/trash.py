@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ....admin.trash import search
 from ....exits import Failure
-from ...checkers.delivery import AFTERMATH_S
+from ...checkers.exposure import AFTERMATH_S
 from ...model import Check, Fault, Step, Verdict, ViolationError
 from ..catalogue import MIXED
 from .actor import Actor, label_of
@@ -37,7 +37,7 @@ class Trash:
         recent = [one for one in recent if one.delivery.is_complete]
         if not recent:
             return False
-        deletion = actor.dice.choice(recent)
+        deletion = actor.rng.choice(recent)
         file, errors = deletion.file, _purge_errors(actor)
         for path in self._search(actor, FILES / file.path, errors).get(file.path, []):
             top = path.parents[file.path.count("/")]

@@ -90,14 +90,14 @@ class Mixed(Workload):
             if actor.is_laptop and (self._is_order_unknown or now_s() >= self._switch_s):
                 self._switch(actor)
             actions = self._actions(actor)
-            actor.dice.choices([*actions], [*actions.values()])[0](actor)
+            actor.rng.choices([*actions], [*actions.values()])[0](actor)
 
     def _actions(self, actor: Actor) -> dict[Callable[[Actor], object], float]:
         """What the mount can do now, with weights."""
         actions: dict[Callable[[Actor], object], float] = {
             self._files.change: 6,
-            self._files.open_up: 0.3,
-            self._files.spy: 1,
+            self._files.unprotect_directory: 0.3,
+            self._files.read_as_other_user: 1,
         }
         if actor.is_laptop and not (actor.is_offline or actor.has_sent_all):
             return {**actions, lambda actor: actor.poll(now_s()): 20}  # let the offline log drain
@@ -107,7 +107,7 @@ class Mixed(Workload):
             actions[self._documents.edit] = 12 if actor.is_offline else 5
         if not actor.is_offline and actor.has_sent_all:
             if self._trash is not None:
-                actions[partial(self._trash.visit, restores=actor.dice.random() < 1 / 3)] = 1
+                actions[partial(self._trash.visit, restores=actor.rng.random() < 1 / 3)] = 1
             if self._snapshots is not None:
                 actions[self._snapshots.act] = 1
         return actions
@@ -117,7 +117,7 @@ class Mixed(Workload):
         if laptop.is_offline or self._is_order_unknown:
             laptop.reconnect()
             self._is_order_unknown = False
-            self._switch_s = now_s() + laptop.dice.uniform(*ONLINE_S)
+            self._switch_s = now_s() + laptop.rng.uniform(*ONLINE_S)
             return
         began_s = now_s()
         if not laptop.poll(began_s) and began_s < self._switch_s + REINTEGRATING_MAX_S:
@@ -127,7 +127,7 @@ class Mixed(Workload):
             if laptop.poll(began_s):
                 laptop.cached_s = began_s
         laptop.disconnect()
-        self._switch_s = now_s() + laptop.dice.uniform(*OFFLINE_S)
+        self._switch_s = now_s() + laptop.rng.uniform(*OFFLINE_S)
 
     def _fill_cache(self, laptop: Actor) -> None:
         with laptop.calls("list the directories", FILES):
