@@ -22,7 +22,7 @@ from ..model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from ..workloads.catalogue import MIXED
 from .choices import ClientChoices, ServerChoices
 from .clients import Client
-from .health import Health
+from .health import Health, repeated_if_unknown
 from .janitor import Janitor
 from .preflight import check_file_system
 from .process import Process
@@ -186,8 +186,8 @@ class ClusterBed:
         metadata and replica counts."""
         checks = []
         if self._plan.is_temporary:
-            checks.append(await self._read_and_repair())
-            checks.append(await self._health.compare_states())
+            checks.append(await repeated_if_unknown(self._read_and_repair))
+            checks.append(await repeated_if_unknown(self._health.compare_states))
         elif not self._is_checked:
             if (check := await self._health.fsck_of_shared(self._directory)) is None:
                 self.omitted["check with fsck"] = "this machine's access is limited"

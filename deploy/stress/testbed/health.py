@@ -183,6 +183,13 @@ class Health:
         return self.target.with_names("\n".join(lines))
 
 
+async def repeated_if_unknown(check: Callable[[], Awaitable[Check]]) -> Check:
+    """Run a check, and once more if it could not finish. On a loaded machine, a timeout or an
+    election can interrupt a check although no fault is active."""
+    first = await check()
+    return await check() if first.verdict is Verdict.UNKNOWN else first
+
+
 def _is_expected(finding: Finding, damaged: Collection[int]) -> bool:
     if finding.part == BYTES:
         is_injected = any(messages.chunkserver(server) in finding.reason for server in damaged)

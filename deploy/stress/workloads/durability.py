@@ -9,8 +9,8 @@ import errno
 import os
 import random
 from collections import deque
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -133,13 +133,8 @@ class Durability(Workload):
 
     def _write(self, worker: Worker, record: Record, change: Change, size: int) -> None:
         source = random.Random(f"{self.setting.plan.seed} {record.name} {len(record.versions)}")
-        try:
+        with self._reporting_loss(record):
             change(worker, record, source.randbytes(size))
-        except ViolationError as error:
-            if error.steps[-1].error == errno.ENOENT and self._has_synced_in(record.directory):
-                detail = f"a name is missing after fsync: {error.detail}"
-                raise ViolationError(SURVIVES, detail, error.steps) from None
-            raise
         if record.synced < VERSIONS_MAX and worker.rng.random() < CHANGED_SHARE:
             self._states[worker].changeable.append(record)
         else:
@@ -150,6 +145,22 @@ class Durability(Workload):
         state.directory = ""
         while state.changeable:  # a further version could hide a loss
             self._hand_to_reader(worker, state.changeable.pop())
+
+    @contextmanager
+    def _reporting_loss(self, record: Record) -> Iterator[None]:
+        """Report an unexcused error as a loss if it denies access to something that was synced."""
+        was_synced = bool(record.synced)
+        try:
+            yield
+        except ViolationError as error:
+            number = error.steps[-1].error
+            if number == errno.EIO and was_synced:
+                detail = f"version {record.synced} was synced, and {error.detail}"
+                raise ViolationError(SURVIVES, detail, record.steps) from None
+            if number == errno.ENOENT and self._has_synced_in(record.directory):
+                detail = f"a name is missing after fsync: {error.detail}"
+                raise ViolationError(SURVIVES, detail, error.steps) from None
+            raise
 
     def _has_synced_in(self, directory: str) -> bool:
         return any(record.synced and record.directory == directory for record in self._records)
@@ -231,6 +242,7 @@ class Durability(Workload):
         record.readers.add(worker.mount.name)
         found = None
         with (
+            self._reporting_loss(record),
             suppress(FileNotFoundError),
             worker.operation(f"read {record.name}", [errno.ENOENT]) as step,
         ):

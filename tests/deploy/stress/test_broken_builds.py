@@ -30,7 +30,7 @@ BUGS = {
         "chunkserver/storage/journal.py",
         "if self.synced >= sequence:\n            done(None)",
         "if True:\n            done(None)",
-        *("durability", "power-loss", "synced data survives|calls fail only"),
+        *("durability", "power-loss", "synced data survives"),
     ),
     "a client acknowledges before its sync": Bug(
         "client/vfs/files.py",

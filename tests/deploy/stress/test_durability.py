@@ -1,5 +1,7 @@
 """The workload ``durability`` detects lost and invented data."""
 
+import errno
+
 import pytest
 from tidefs.deploy.stress.model import Step, ViolationError
 from tidefs.deploy.stress.workloads import durability
@@ -62,4 +64,17 @@ def test_a_writer_that_misses_a_synced_directory_reports_the_loss(tmp_path):
         (round_.top / "m1.1").rename(round_.top / "elsewhere")
         with pytest.raises(ViolationError, match="a name is missing") as caught:
             round_.run(1)
+    assert caught.value.guarantee == SURVIVES
+
+
+def test_a_synced_file_that_cannot_be_read_is_lost(tmp_path, monkeypatch):
+    def unreadable(*arguments):
+        raise OSError(errno.EIO, "no replica")
+
+    with local_round("durability", tmp_path) as round_:
+        round_.run(1)
+        round_.fault(loses_power=True)
+        monkeypatch.setattr(durability, "read_all", unreadable)
+        with pytest.raises(ViolationError, match="was synced, and read") as caught:
+            round_.check()
     assert caught.value.guarantee == SURVIVES
