@@ -152,13 +152,18 @@ def initial_permissions(
     the inode inherits the default ACL, restricted to the permissions in ``mode``.
     """
     if not inherited:
-        return InitialPermissions(mode & ~(umask & PERMISSIONS), None, None)
+        return InitialPermissions(with_umask(mode, umask), None, None)
     access = with_mode(inherited, mode & mode_bits(inherited))
     return InitialPermissions(
         (mode & ~PERMISSIONS) | mode_bits(access),
         None if is_minimal(access) else access,
         inherited if is_directory else None,
     )
+
+
+def with_umask(mode: int, umask: int) -> int:
+    """The mode of a new inode in a directory without a default ACL."""
+    return mode & ~(umask & PERMISSIONS)
 
 
 def without_privileges(mode: int) -> int:

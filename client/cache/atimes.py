@@ -26,6 +26,8 @@ class AtimeUpdates:
         self.always = rule is AccessTimes.ALWAYS
         self._directories = directories
         self._noted: dict[int, int] = {}
+        self.atime_ns: Callable[[int], int | None] = self._noted.get
+        """The unsent atime of an inode, if any."""
 
     def __len__(self) -> int:
         return len(self._noted)
@@ -47,10 +49,6 @@ class AtimeUpdates:
         atime_ns = self._noted.get(attributes.inode, attributes.atime_ns)
         changed_ns = max(attributes.mtime_ns, attributes.ctime_ns)
         return atime_ns <= changed_ns or now_ns - atime_ns >= DAY_NS
-
-    def atime_ns(self, inode: int) -> int | None:
-        """The unsent atime of an inode, if any."""
-        return self._noted.get(inode)
 
     def drop(self, inode: int) -> None:
         """Discard the update of an inode that was deleted, or whose atime was set explicitly."""

@@ -12,7 +12,7 @@ import msgspec
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.ids import ROOT
-from ...fs.limits import ATTRIBUTES_CACHED_MAX, KERNEL_LEASE_MARGIN_MS
+from ...fs.limits import ATTRIBUTES_CACHED_MAX
 from ...fs.messages.leases import Scope
 from ...fs.ports.clock import Clock
 from ..modes import Validity, ValidityBasis
@@ -87,6 +87,8 @@ class AttributesCache:
         self._lease_until_ns = lease_until_ns
         self._capacity = capacity
         self._entries: OrderedDict[int, Cached] = OrderedDict()
+        self.peek: Callable[[int], Cached | None] = self._entries.get
+        """The entry of an inode, valid or not, without changing the LRU order."""
         self.connection = 1
         """Counts the connections on which leases were granted."""
         self._write_leases = 0
@@ -136,10 +138,6 @@ class AttributesCache:
             self._entries.move_to_end(inode)
         return entry
 
-    def peek(self, inode: int) -> Cached | None:
-        """The entry of an inode, valid or not, without changing the LRU order."""
-        return self._entries.get(inode)
-
     def get_valid(self, inode: int) -> Cached | None:
         """The entry, if it is valid now."""
         entry = self._entries.get(inode)
@@ -152,16 +150,19 @@ class AttributesCache:
             return entry if is_leased and now_ns < self._lease_until_ns() else None
         return entry if entry.valid_until_ns > now_ns else None
 
-    def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
-        """Return a function that computes how long the kernel may cache an entry. The kernel counts
-        from the arrival of the reply, which may take KERNEL_LEASE_MARGIN_MS."""
+    def valid_ns(self, entry: Cached, lease_until_ns: int | None = None) -> int:
+        """How much longer an entry is valid; 0 or less if it is invalid. A caller with many entries
+        passes the end of the session lease."""
+        now_ns = self._clock.monotonic_ns()
         if not self._by_lease:
-            return lambda entry: entry.trust_ms(now_ns)
-        left_ms = (self._lease_until_ns() - now_ns) // NS_PER_MS - KERNEL_LEASE_MARGIN_MS
-        if left_ms <= 0:
-            return lambda entry: 0
-        lease = self.connection
-        return lambda entry: left_ms if entry.lease == lease and not entry.changing else 0
+            return entry.valid_until_ns - now_ns
+        if entry.lease != self.connection or entry.changing:
+            return 0
+        return (self._lease_until_ns() if lease_until_ns is None else lease_until_ns) - now_ns
+
+    def has_session_lease(self) -> bool:
+        """Whether the session lease lasts, without which no lease is valid."""
+        return self._clock.monotonic_ns() < self._lease_until_ns()
 
     def is_leased(self, inode: int) -> bool:
         """Whether a lease guarantees that no other client has changed the cached inode."""
@@ -220,13 +221,21 @@ class AttributesCache:
         entry = self._entries.get(inode)
         return entry is not None and entry.exclusive and entry.lease == self.connection
 
+    def predictable(self, inode: int) -> Attributes | None:
+        """The attributes, if the inode is ``owned``, has no change in flight, and the effect of a
+        change can be predicted."""
+        entry = self._entries.get(inode)
+        if entry is None or not entry.exclusive or entry.lease != self.connection:
+            return None
+        return None if entry.changing or entry.limited else entry.attributes
+
     def grant_write_lease(
         self, inode: int, scope: Scope | None = None, *, limited: bool = False
     ) -> None:
         """Record a granted write lease. ``limited``: see ``Node``."""
         entry = self._entries.get(inode)
         if entry is not None:
-            if not self.owned(inode):
+            if not entry.exclusive or entry.lease != self.connection:
                 self._write_leases += 1
                 entry.write_lease = self._write_leases
             entry.exclusive = entry.lease == self.connection

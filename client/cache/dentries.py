@@ -95,7 +95,8 @@ class DentryCache:
             return
         self._count += name not in directory.names
         directory.names[name] = found
-        self._make_space(inode)
+        if self._count > self._capacity:
+            self._make_space(inode)
 
     def may_exist(self, inode: int, name: bytes) -> None:
         """Drop the negative entry of a name that a reply mentions, at whatever version."""

@@ -17,7 +17,7 @@ from .file import File
 class Absorb(Protocol):
     """Updates all caches with attributes from a reply: see `client/vfs/metadata.py`."""
 
-    def __call__(self, attributes: Attributes, *, own: int = 0) -> None: ...
+    def __call__(self, attributes: Attributes, *, own: int = 0) -> object: ...
 
 
 class Backend(NamedTuple):

@@ -1,7 +1,7 @@
 """The table of a mount's files: open, changed, or idle with clean data in the cache."""
 
 from collections import OrderedDict
-from collections.abc import Container
+from collections.abc import Callable, Container
 
 from ...fs.attributes import Attributes
 from ...fs.limits import CACHE_BYTES, FILES_IDLE_MAX
@@ -29,12 +29,10 @@ class FileTable:
         self.account = Account()
         self.blocks = BlockCache(self._evicted, cache_bytes)
         self._files: dict[int, File] = {}
+        self.peek: Callable[[int], File | None] = self._files.get
+        """The file, if it is known."""
         self._idle: OrderedDict[int, None] = OrderedDict()
         self._idle_max = idle_max
-
-    def peek(self, inode: int) -> File | None:
-        """The file, if it is known."""
-        return self._files.get(inode)
 
     def is_inline(self, inode: int) -> bool:
         """Whether a file's data is certainly in its inode, provided that a write lease is held."""
@@ -50,11 +48,21 @@ class FileTable:
             )
             self._idle[attributes.inode] = None
         else:
-            if not file.has_deferred:
+            if attributes.inode not in self.deferred:
                 file.see(attributes)
             if attributes.inode in self._idle:
                 self._idle.move_to_end(attributes.inode)
         return file
+
+    def see(self, attributes: Attributes) -> None:
+        """Apply attributes from a server to their file, if it is known."""
+        file = self._files.get(attributes.inode)
+        if file is None:
+            return
+        if attributes.links:
+            file.is_removed_locally = False
+        if attributes.inode not in self.deferred:
+            file.see(attributes)
 
     def opened(self, file: File) -> None:
         file.openings += 1

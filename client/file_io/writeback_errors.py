@@ -36,9 +36,8 @@ class WritebackErrors:
         inodes."""
         self._open_on = open_on
         self._last: dict[int, _Loss] = {}
-
-    def __bool__(self) -> bool:
-        return bool(self._last)
+        self.inodes: Collection[int] = self._last.keys()
+        """The inodes that have an error."""
 
     def add(self, inodes: Collection[int], error: TideError) -> None:
         """Record that a change to these inodes was lost."""

@@ -13,7 +13,12 @@ import msgspec
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
-from ...fs.limits import REINTEGRATED_AT_ONCE_MAX, REINTEGRATED_BYTES_MAX
+from ...fs.limits import (
+    REINTEGRATED_AT_ONCE_MAX,
+    REINTEGRATED_BYTES_MAX,
+    WRITE_BACK_LOG_MAX_BYTES,
+    WRITE_BACK_LOG_MAX_CHANGES,
+)
 from ...fs.messages.base import Message, to_wire
 from ...fs.messages.meta import (
     Change,
@@ -26,6 +31,7 @@ from ...fs.messages.meta import (
     RemoveDirectory,
     Rename,
     RenameDone,
+    SetAttributes,
     Unlink,
 )
 from ...fs.messages.modlog import CREATING_CHANGES, BatchedChange
@@ -50,7 +56,7 @@ class BufferedFile(Protocol):
         ...
 
 
-class Record:
+class Record(msgspec.Struct, eq=False):
     """One change. The emulator takes over the same records when the connection is lost.
 
     ``before``: the previous attributes of its inode, or None if it creates the inode; for a
@@ -61,24 +67,13 @@ class Record:
     large to be stored inline. Its Commit is built when the chunkservers have the data.
     """
 
-    __slots__ = ("after", "before", "buffered_bytes", "file", "payload", "request", "time_ns")
-
-    def __init__(
-        self,
-        request: Change[Any] | None,
-        payload: bytes,
-        time_ns: int,
-        before: Attributes | None,
-        after: tuple[Attributes, ...],
-        file: Any = None,
-    ) -> None:
-        self.request = request
-        self.file = file
-        self.payload = payload
-        self.time_ns = time_ns
-        self.before = before
-        self.after = after
-        self.buffered_bytes = 0
+    request: Change[Any] | None
+    payload: bytes
+    time_ns: int
+    before: Attributes | None
+    after: tuple[Attributes, ...]
+    file: Any = None
+    buffered_bytes: int = 0
 
     @property
     def created_inode(self) -> int:
@@ -92,13 +87,6 @@ class Record:
             return self.request
         after = self.after[0]
         return Publish(after.inode, 0, after.size, after.mtime_ns, 0)
-
-    @property
-    def deletes(self) -> bool:
-        """Whether the change removes a name, or gives it to another inode."""
-        if isinstance(self.request, Rename):
-            return len(self.after) > 3
-        return isinstance(self.request, Unlink | RemoveDirectory)
 
     @property
     def changes_owner(self) -> bool:
@@ -121,8 +109,10 @@ class Record:
     def made(self, request: Change[Any], *, is_exclusive: bool) -> BatchedChange:
         """The change in wire form. ``is_exclusive``: no other client can have changed its
         inodes."""
-        inode, base = self.created_inode, 0
-        if not is_exclusive and self.before is not None:
+        inode = base = 0
+        if self.before is None:
+            inode = self.after[0].inode
+        elif not is_exclusive:
             inode, base = self.before.inode, self.before.change
         fields = list(to_wire(request))
         return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
@@ -203,13 +193,19 @@ class WriteBackLog:
     def __init__(self) -> None:
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
+        self.touches: Callable[[int], bool] = self._touched.__contains__
+        """Whether the log has a change of the inode."""
         self._made: set[int] = set()
+        self.is_new: Callable[[int], bool] = self._made.__contains__
+        """Whether the log creates the inode, so that it does not exist on the servers yet."""
         self.kept: dict[int, int] = {}
         """The files with buffered data that needs chunks, each with its number of records."""
         self._transferred: set[int] = set()
         """The files whose user or group has changed after a buffered write."""
         self._written: dict[int, Record] = {}
         """By inode, the record of its buffered data, if nothing has changed the inode since."""
+        self._mergeable: Record | None = None
+        """The last record, if it sets attributes and is not being sent."""
         self.count = 0
         self.bytes = 0
         self.taken = 0
@@ -222,13 +218,23 @@ class WriteBackLog:
         """The number of changes that were ever added."""
         return self.taken + self.count
 
+    @property
+    def is_large(self) -> bool:
+        """Whether the log is worth sending before it is due."""
+        return (
+            self.count >= WRITE_BACK_LOG_MAX_CHANGES // 8
+            or self.bytes >= WRITE_BACK_LOG_MAX_BYTES // 8
+        )
+
     def add(self, record: Record) -> None:
         """Append a change."""
         self._records.append(record)
+        self._mergeable = record if type(record.request) is SetAttributes else None
         self.count += 1
         self.bytes += len(record.payload)
-        if record.deletes:
-            self._deletions_end = self.end
+        # The fourth inode of a rename is the one that loses its name.
+        if type(record.request) in (Unlink, RemoveDirectory) or len(record.after) > 3:
+            self._deletions_end = self.taken + self.count
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
@@ -236,10 +242,43 @@ class WriteBackLog:
         if record.request is None:
             self._written[inode] = record
             self.kept[inode] = self.kept.get(inode, 0) + 1
-        elif record.created_inode:
+        elif record.before is None:
             self._made.add(inode)
         elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
+
+    def merge(self, request: SetAttributes, after: Attributes) -> Attributes | None:
+        """Merge a change of the mode, owner or mtime into the last record, if that sets attributes
+        of the same inode. ``after``: the predicted result of the change alone. Returns the result
+        of the merged record, which counts as one change; None if the change needs its own record.
+
+        No change lies between the two, so the servers still receive a prefix of all changes.
+        """
+        last = self._mergeable
+        if last is None or last.after[0].inode != request.inode:
+            return None
+        earlier = last.request
+        assert isinstance(earlier, SetAttributes)
+        if earlier.size is not None or request.size is not None:
+            return None
+        # A new ``change`` is what protects an explicit atime from an earlier atime update.
+        if request.atime_now or request.atime_ns is not None:
+            return None
+        sets_mtime = earlier.mtime_now or request.mtime_now or request.mtime_ns is not None
+        last.request = SetAttributes(
+            request.inode,
+            mode=None if earlier.mode is None and request.mode is None else after.mode,
+            uid=earlier.uid if request.uid is None else request.uid,
+            gid=earlier.gid if request.gid is None else request.gid,
+            atime_ns=last.time_ns if earlier.atime_now else earlier.atime_ns,
+            mtime_ns=after.mtime_ns if sets_mtime else earlier.mtime_ns,
+            kill_privileges=earlier.kill_privileges or request.kill_privileges,
+        )
+        last.after = (replace(after, change=last.after[0].change),)
+        last.time_ns = after.ctime_ns
+        if request.inode in self.kept and last.changes_owner:
+            self._transferred.add(request.inode)
+        return last.after[0]
 
     def written(self, inode: int) -> Record | None:
         """The record of a file's buffered data, if nothing has changed the inode since and the
@@ -258,17 +297,9 @@ class WriteBackLog:
         record.buffered_bytes += more_bytes
         self.bytes += more_bytes
 
-    def touches(self, inode: int) -> bool:
-        """Whether the log has a change of the inode."""
-        return inode in self._touched
-
     def has_deletions(self) -> bool:
         """Whether the log removes or replaces a name."""
         return self.taken < self._deletions_end
-
-    def is_new(self, inode: int) -> bool:
-        """Whether the log creates the inode, so that it does not exist on the servers yet."""
-        return inode in self._made
 
     def is_transferred(self, inode: int) -> bool:
         """Whether the log may have buffered data of a file for a previous user or group."""
@@ -286,7 +317,9 @@ class WriteBackLog:
         """Translate the numbers of inodes that the log creates."""
         for record in self._records:
             record.renumber(numbers)
-        self._made = {numbers.get(inode, inode) for inode in self._made}
+        made = [numbers.get(inode, inode) for inode in self._made]
+        self._made.clear()
+        self._made.update(made)
         self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
         _move(self._touched, numbers)
         _move(self.kept, numbers)
@@ -296,6 +329,7 @@ class WriteBackLog:
         """The first changes, as many as fit in a batch. Their records are frozen."""
         batch: list[Record] = []
         size_bytes = 0
+        self._mergeable = None
         for record in islice(self._records, REINTEGRATED_AT_ONCE_MAX):
             size_bytes += len(record.payload)
             if batch and size_bytes > REINTEGRATED_BYTES_MAX:
@@ -315,8 +349,8 @@ class WriteBackLog:
             self.bytes -= len(record.payload) + record.buffered_bytes
             if record.request is None:
                 _count_down(self.kept, record.after[0].inode)
-            else:
-                self._made.discard(record.created_inode)
+            elif record.before is None:
+                self._made.discard(record.after[0].inode)
             for attributes in record.after:
                 _count_down(self._touched, attributes.inode)
         self._transferred.intersection_update(self._touched)
@@ -326,6 +360,7 @@ class WriteBackLog:
         records = list(self._records)
         self.done(records)
         self._written.clear()
+        self._mergeable = None
         return records
 
 
@@ -339,9 +374,3 @@ def _count_down(counts: dict[int, int], inode: int) -> None:
 def _move(table: dict[int, T], numbers: Mapping[int, int]) -> None:
     for inode in table.keys() & numbers.keys():
         table[numbers[inode]] = table.pop(inode)
-
-
-def attributes_in(reply: Message) -> tuple[Attributes, ...]:
-    """All attributes in a reply, those of the request's inode first."""
-    values = (getattr(reply, name) for name in reply.__struct_fields__)
-    return tuple(value for value in values if isinstance(value, Attributes))

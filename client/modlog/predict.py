@@ -7,8 +7,9 @@ it; a test compares the two.
 """
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
+import msgspec
 from msgspec.structs import replace
 
 from ...fs import acl
@@ -41,21 +42,18 @@ SYMLINK_MODE = 0o777
 
 
 class ExclusiveView:
-    """A view of the caches that shows only what write leases guarantee."""
+    """A view of the caches that shows only what write leases guarantee. The session lease is
+    checked once for a change: the answers count only while ``is_valid``."""
 
     def __init__(
         self, attributes: AttributesCache, names: DentryCache, is_inline: Callable[[int], bool]
     ) -> None:
         """``is_inline``: whether the data of a file is certainly stored in its inode."""
         self.is_inline = is_inline
+        self.is_valid = attributes.has_session_lease
+        self.attributes = attributes.predictable
         self._attributes = attributes
         self._names = names
-
-    def attributes(self, inode: int) -> Attributes | None:
-        """The attributes, if the inode is under a write lease, has no change in flight, and the
-        effect of a change can be predicted."""
-        known = self._attributes.held(inode)
-        return None if known is None or known.changing or known.limited else known.attributes
 
     def lookup(self, parent: int, name: bytes) -> int | Absence | None:
         """The inode of a name in a directory under a write lease. None if it is not cached, or may
@@ -70,33 +68,32 @@ class ExclusiveView:
 
     def in_one_volume(self, inode: int, other: int) -> bool:
         """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""
-        return self.scope(inode).volume == self.scope(other).volume
+        first, second = self._attributes.peek(inode), self._attributes.peek(other)
+        scope = ROOT_SCOPE if first is None else first.scope
+        return scope.volume == (ROOT_SCOPE if second is None else second.scope).volume
 
 
-class Prediction(NamedTuple):
-    """A predicted reply. ``before``: see ``log.Record``."""
+class Prediction(msgspec.Struct):
+    """A predicted reply. ``before`` and ``after``: see ``log.Record``."""
 
     reply: Message
     before: Attributes | None
+    after: tuple[Attributes, ...]
 
 
 Predictor = Callable[[ExclusiveView, Any, int, int], Prediction | None]
-"""The arguments are the view, the request, the time of the change and a new inode's number."""
+"""The arguments are the view, the request, the time of the change and a new inode's number. The
+result is None if the request must be sent to the metaservers."""
 
 
-def predict(
-    view: ExclusiveView, request: Change[Any], now_ns: int, number: int
-) -> Prediction | None:
-    """The reply to ``request``; None if it must be sent to the metaservers."""
-    predictor = _PREDICTORS.get(type(request))
-    return None if predictor is None else predictor(view, request, now_ns, number)
-
-
-def _with_entries(directory: Attributes, more: int, now_ns: int, changes: int = 1) -> Attributes:
-    """A directory after ``changes`` entry changes, which added ``more`` entries."""
+def _with_entries(
+    directory: Attributes, more: int, now_ns: int, changes: int = 1, links: int = 0
+) -> Attributes:
+    """A directory after ``changes`` entry changes, which added ``more`` entries and ``links``."""
     return replace(
         directory,
         size=directory.size + more,
+        links=directory.links + links,
         mtime_ns=now_ns,
         ctime_ns=now_ns,
         change=directory.change + changes,
@@ -139,21 +136,19 @@ def _new_inode(
     made = Attributes(
         number, kind, mode, links, request.uid, gid, device, size, size, *times, 1, 1, False
     )
-    after = _with_entries(directory, 1, now_ns)
-    if is_directory:
-        after = replace(after, links=after.links + 1)
-    return Prediction(Entry(made, after, leased=True), None)
+    after = _with_entries(directory, 1, now_ns, links=is_directory)
+    return Prediction(Entry(made, after, leased=True), None, (made, after))
 
 
 def _create(view: ExclusiveView, request: Create, now_ns: int, number: int) -> Prediction | None:
-    mode = acl.initial_permissions(request.mode, request.umask, None, is_directory=False).mode
+    mode = acl.with_umask(request.mode, request.umask)
     return _new_inode(view, request, request.kind, mode, now_ns, number)
 
 
 def _mkdir(
     view: ExclusiveView, request: MakeDirectory, now_ns: int, number: int
 ) -> Prediction | None:
-    mode = acl.initial_permissions(request.mode, request.umask, None, is_directory=True).mode
+    mode = acl.with_umask(request.mode, request.umask)
     return _new_inode(view, request, Kind.DIRECTORY, mode, now_ns, number)
 
 
@@ -173,8 +168,8 @@ def _link(view: ExclusiveView, request: Link, now_ns: int, number: int) -> Predi
         return None
     if inode.kind is Kind.DIRECTORY or not view.in_one_volume(inode.inode, directory.inode):
         return None
-    after = _changed(inode, now_ns, links=1)
-    return Prediction(Entry(after, _with_entries(directory, 1, now_ns), leased=True), inode)
+    after = _changed(inode, now_ns, links=1), _with_entries(directory, 1, now_ns)
+    return Prediction(Entry(*after, leased=True), inode, after)
 
 
 def _entry(view: ExclusiveView, parent: int, name: bytes) -> tuple[Attributes, Attributes] | None:
@@ -191,8 +186,8 @@ def _unlink(view: ExclusiveView, request: Unlink, now_ns: int, number: int) -> P
     if found is None or found[1].kind is Kind.DIRECTORY:
         return None
     directory, inode = found
-    gone = _changed(inode, now_ns, links=-1)
-    return Prediction(Removed(gone, _with_entries(directory, -1, now_ns)), inode)
+    after = _changed(inode, now_ns, links=-1), _with_entries(directory, -1, now_ns)
+    return Prediction(Removed(*after), inode, after)
 
 
 def _rmdir(
@@ -203,8 +198,8 @@ def _rmdir(
         return None
     directory, inode = found
     gone = _changed(inode, now_ns, links=-inode.links)
-    after = _with_entries(directory, -1, now_ns)
-    return Prediction(Removed(gone, replace(after, links=after.links - 1)), inode)
+    after = gone, _with_entries(directory, -1, now_ns, links=-1)
+    return Prediction(Removed(*after), inode, after)
 
 
 def _rename(view: ExclusiveView, request: Rename, now_ns: int, number: int) -> Prediction | None:
@@ -235,7 +230,9 @@ def _rename(view: ExclusiveView, request: Rename, now_ns: int, number: int) -> P
         before = _with_entries(directory, -1, now_ns)
         after = _with_entries(new_directory, int(is_added), now_ns)
     gone = None if displaced is None else _changed(displaced, now_ns, links=-1)
-    return Prediction(RenameDone(_changed(moved, now_ns), before, after, gone), moved)
+    changed = _changed(moved, now_ns), before, after
+    reply = RenameDone(*changed, gone)
+    return Prediction(reply, moved, changed if gone is None else (*changed, gone))
 
 
 # --- requests that change an inode ---------------------------------------------------------------
@@ -262,38 +259,42 @@ def _set_attributes(
     changes_owner = request.uid is not None or request.gid is not None
     if (request.kill_privileges or changes_owner) and inode.kind is not Kind.DIRECTORY:
         mode = acl.without_privileges(mode)
-    atime_ns = now_ns if request.atime_now else _or(request.atime_ns, inode.atime_ns)
-    mtime_ns = now_ns if request.mtime_now else _or(request.mtime_ns, after.mtime_ns)
+    atime_ns = inode.atime_ns if request.atime_ns is None else request.atime_ns
+    mtime_ns = after.mtime_ns if request.mtime_ns is None else request.mtime_ns
     after = replace(
         after,
-        mode=_or(request.mode, mode),
-        uid=_or(request.uid, inode.uid),
-        gid=_or(request.gid, inode.gid),
-        atime_ns=atime_ns,
-        mtime_ns=mtime_ns,
+        mode=mode if request.mode is None else request.mode,
+        uid=inode.uid if request.uid is None else request.uid,
+        gid=inode.gid if request.gid is None else request.gid,
+        atime_ns=now_ns if request.atime_now else atime_ns,
+        mtime_ns=now_ns if request.mtime_now else mtime_ns,
     )
-    return Prediction(Node(_changed(after, now_ns)), inode)
+    return _of_inode(inode, after, now_ns)
 
 
-def _or(new: int | None, old: int) -> int:
-    return old if new is None else new
+def _of_inode(before: Attributes, after: Attributes, now_ns: int) -> Prediction:
+    """The prediction for a change of one inode. ``after`` lacks the new ctime and ``change``."""
+    after = replace(after, ctime_ns=now_ns, change=before.change + 1)
+    return Prediction(Node(after), before, (after,))
 
 
 def _commit(view: ExclusiveView, request: Commit, now_ns: int, number: int) -> Prediction | None:
     inode = view.attributes(request.inode)
     if inode is None or not request.patches or not view.is_inline(inode.inode):
         return None
-    end = max(patch.offset + patch.length for patch in request.patches)
+    end = 0
+    for patch in request.patches:
+        end = max(end, patch.offset + patch.length)
     if end > INLINE_MAX_BYTES:
         return None
     after = replace(
         inode,
         size=max(inode.size, request.size, end),
         stored_bytes=max(inode.stored_bytes, end),
-        mtime_ns=_or(request.mtime_ns, now_ns),
+        mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
     )
-    return Prediction(Node(_changed(after, now_ns)), inode)
+    return _of_inode(inode, after, now_ns)
 
 
 def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) -> Prediction | None:
@@ -305,13 +306,13 @@ def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) ->
         inode,
         size=request.size,
         stored_bytes=request.size,
-        mtime_ns=_or(request.mtime_ns, now_ns),
+        mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
     )
-    return Prediction(Node(_changed(after, now_ns)), inode)
+    return _of_inode(inode, after, now_ns)
 
 
-_PREDICTORS: dict[type[Change[Any]], Predictor] = {
+PREDICTORS: dict[type[Change[Any]], Predictor] = {
     Create: _create,
     MakeDirectory: _mkdir,
     MakeSymlink: _symlink,

@@ -35,7 +35,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -55,7 +55,7 @@ from ...fs.limits import (
     WRITE_BACK_SPACE_TTL_MS,
 )
 from ...fs.messages.base import Message, Request
-from ...fs.messages.leases import Claim
+from ...fs.messages.leases import Claim, Scope
 from ...fs.messages.meta import (
     Change,
     Commit,
@@ -63,6 +63,7 @@ from ...fs.messages.meta import (
     GetLayout,
     GetSpace,
     Lookup,
+    Node,
     RemoveDirectory,
     Rename,
     ReportFailure,
@@ -77,8 +78,8 @@ from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .in_place_sync import InPlaceSyncs
-from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog, attributes_in
-from .predict import ExclusiveView, predict
+from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
+from .predict import PREDICTORS, ExclusiveView
 from .sender import BatchSender
 from .single_flight import SingleFlight
 from .stage import Staging
@@ -175,35 +176,39 @@ class Reintegrator:
     def do(self, request: Change[R], payload: Sequence[Buffer] = ()) -> R | None:
         """Apply a change locally and return the predicted reply; None if it must be sent
         instead."""
-        if not self._accepts() or (self._only_whole_files and _is_partial(request)):
+        predictor = PREDICTORS.get(type(request))
+        if predictor is None or not self._accepts():
+            return None
+        if self._only_whole_files and _is_partial(request):
             return None
         now_ns = self._clock.wall_ns()
-        predicted = predict(self._view, request, now_ns, self._sender.next_inode)
+        predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
         if predicted is None:
             return None
         logged: Change[Any] = request
-        if isinstance(logged, Create):  # the open is reported when the lease ends
+        if type(logged) is Create:  # the open is reported when the lease ends
             logged = replace(logged, open=False, exclusive=True)
-        record = Record(
-            logged, b"".join(payload), now_ns, predicted.before, attributes_in(predicted.reply)
-        )
-        charges = self._charges(record)
-        if not self._is_covered(charges):
-            return None
-        self._spend(charges)
-        if record.created_inode:
+        record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
+        creates = record.before is None
+        scope = self._view.scope(record.after[1 if creates else 0].inode)
+        if scope.quotas:
+            charges = self._charges(scope, record)
+            if not self._is_covered(charges):
+                return None
+            self._spend(charges)
+        elif type(logged) is SetAttributes and (merged := self._log.merge(logged, record.after[0])):
+            return Node(merged)  # type: ignore[return-value]
+        if creates:
             self._sender.take_inodes(1)
             if not self._sender.next_inode:
                 self._more.set()
-        self._add(record)
-        return cast(R, predicted.reply)
+        self._log.add(record)
+        self._wake_if_due()
+        return predicted.reply  # type: ignore[return-value]  # to cast is a call
 
-    def _charges(self, record: Record) -> Charges:
+    def _charges(self, scope: Scope, record: Record) -> Charges:
         """The quota charges of a change."""
         first = record.after[0]
-        scope = self._view.scope(record.after[1].inode if record.created_inode else first.inode)
-        if not scope.quotas:
-            return {}
         is_removal = isinstance(record.request, Unlink | RemoveDirectory | Rename)
         if not is_removal:
             return charges_of(scope, record.before, first)
@@ -229,9 +234,9 @@ class Reintegrator:
             if self._budgets.is_wanted:
                 self._more.set()
 
-    def _add(self, record: Record) -> None:
-        self._log.add(record)
-        if not self._is_timed or self._is_large:
+    def _wake_if_due(self) -> None:
+        """Wake ``run`` after the log has grown, unless ``run`` is waiting for that anyway."""
+        if not self._is_timed or self._log.is_large:
             self._more.set()
 
     def can_write(self, inode: int, end: int) -> bool:
@@ -291,12 +296,13 @@ class Reintegrator:
         )
         if record is None:
             record = Record(None, b"", now_ns, known, (after,), file)
-            self._add(record)
+            self._log.add(record)
+            self._wake_if_due()
         else:
             record.after, record.time_ns = (after,), now_ns
         if length:
             self._log.grow(record, length)
-            if self._is_large:
+            if self._log.is_large:
                 self._more.set()
         return after
 
@@ -313,6 +319,7 @@ class Reintegrator:
         """Whether an fsync of the file needs to sync only its data: see `in_place_sync.py`."""
         return (
             self._view.attributes(inode) is not None
+            and self._view.is_valid()
             and self._in_place.synced(inode)
             and self._log.is_overwritten(inode)
             and self._accepts()
@@ -320,8 +327,8 @@ class Reintegrator:
 
     def _accepts(self) -> bool:
         """Whether the log accepts changes. It does not without a connection, because a recall would
-        not arrive, nor if the servers would not wait for this session to send the log. If they may
-        have forgotten the log, a new one is begun."""
+        not arrive, nor after the session lease, nor if the servers would not wait for this session
+        to send the log. If they may have forgotten the log, a new one is begun."""
         accepts = (
             self.enabled
             and self._begun_in == self._meta.session
@@ -335,7 +342,7 @@ class Reintegrator:
             self._begun_in = 0
             self._more.set()
             return False
-        return accepts
+        return accepts and self._view.is_valid()
 
     # --- the content of the log ----------------------------------------------------------------
 
@@ -348,13 +355,6 @@ class Reintegrator:
         """The inodes whose write leases must be retained until the log is sent, even if
         recalled."""
         return self._log.touched() if self._is_exclusive else []
-
-    @property
-    def _is_large(self) -> bool:
-        return (
-            self._log.count >= WRITE_BACK_LOG_MAX_CHANGES // 8
-            or self._log.bytes >= WRITE_BACK_LOG_MAX_BYTES // 8
-        )
 
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
@@ -390,7 +390,7 @@ class Reintegrator:
                     await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
                 with trio.move_on_after(WRITE_BACK_MS / 1000):
-                    while not (self._is_large or self._is_urgent or self._needs_servers):
+                    while not (self._log.is_large or self._is_urgent or self._needs_servers):
                         await self._more.wait()
                         self._more = trio.Event()
                 self._is_timed = self._is_urgent = False

@@ -131,7 +131,8 @@ class LinkKeeper:
         """The current session, unless it is known to have expired."""
         self.history: int | None = None
         """``SessionOpened.history`` of the latest session; None before the first session."""
-        self._lease_until_ns = 0
+        self.lease_end_ns = 0
+        """The time until which the session cannot expire, by ``elapsed_ns``."""
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
         self._members = Members(addresses, owner.host)
@@ -154,11 +155,6 @@ class LinkKeeper:
         self._answering: dict[Received, trio.Event] = {}
         """Unanswered requests from servers, each with an event that is set when it can be answered.
         A repeated request waits for the same event."""
-
-    @property
-    def lease_until_ns(self) -> int:
-        """The monotonic time until which the session cannot expire."""
-        return self._lease_until_ns - self._ports.clock.asleep_ns()
 
     def _now_ns(self) -> int:
         return self._ports.clock.monotonic_ns() + self._ports.clock.asleep_ns()
@@ -305,7 +301,7 @@ class LinkKeeper:
                 opened = await peer.call(request)
                 self._nonce, self.history = b"", opened.history
                 self.session = Session(opened.session, opened.slots)
-                self._lease_until_ns = sent_ns + opened.lease_ms * NS_PER_MS
+                self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
                 self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
                 self._opens.forget_closed()
                 if not self._opens.all():
@@ -334,7 +330,7 @@ class LinkKeeper:
         if self.session is session:
             log.warning("session %d has expired", session.id)
             self.session = None
-            self._lease_until_ns = 0
+            self.lease_end_ns = 0
             self._answering.clear()
             self._events.expired(session.id)
         if self._link is not None and self._link.session is session:
@@ -351,7 +347,7 @@ class LinkKeeper:
         sent_ns = self._now_ns()
         lease_ms = (await answer).lease_ms
         if self.session is session:
-            self._lease_until_ns = max(self._lease_until_ns, sent_ns + lease_ms * NS_PER_MS)
+            self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
 
     async def _keep_alive(self, link: Link) -> None:
         """Renew the session lease periodically until the link ends."""

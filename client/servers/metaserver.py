@@ -152,7 +152,7 @@ class MetaClient:
     @property
     def lease_until_ns(self) -> int:
         """The monotonic time until which the session cannot expire."""
-        return self._links.lease_until_ns
+        return self._links.lease_end_ns - self._ports.clock.asleep_ns()
 
     def listen(self, events: SessionEvents) -> SessionEvents | None:
         """Report session events to ``events``. Returns the previous listener."""

@@ -51,9 +51,9 @@ class InodeAttributes:
 
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]:
         """The cached attributes if they are valid, else attributes fetched from the servers."""
-        cached = self._attributes.get_valid(inode)
-        if cached is not None:
-            return self._metadata.known_of(cached)
+        cached = self._attributes.get(inode)
+        if cached is not None and (valid_ns := self._attributes.valid_ns(cached)) > 0:
+            return self._metadata.known_of(cached, None, valid_ns)
         pending = self._metadata.fetch(inode)
         before = self._directory_before(inode)
         return pending if before is None else then(pending, _same, partial(_gone, before))
@@ -69,32 +69,53 @@ class InodeAttributes:
         return cached.attributes if cached is not None and is_directory else None
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
-        if new.size is not None and new.size > FILE_MAX_BYTES:
-            raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
-        if new.size is not None and self._has_size(inode, new.size):
-            new = new._replace(size=None, mtime_now=new.mtime_ns is None)
-        if new.atime_ns is not None or new.atime_now:
+        request = self._request_for(inode, new)
+        if request.atime_ns is not None or request.atime_now:
             self._metadata.atime_updates.drop(inode)
-        new = new._replace(atime_ns=_in_range(new.atime_ns), mtime_ns=_in_range(new.mtime_ns))
-        # chown(2) without a new owner arrives as an empty change, and also clears privileges.
-        kills = new.kill_privileges or new == NOTHING
-        request = SetAttributes(inode, *new._replace(kill_privileges=kills))
-
-        def learn(reply: Node) -> Known:
-            self._metadata.absorb(reply.attributes, own=True)
-            self._metadata.permissions_changed(reply.attributes)
-            if new.mode is not None:
-                self._metadata.forget_xattr(inode, acl.ACCESS)
-            if kills or new.uid is not None or new.gid is not None:
-                self._metadata.forget_xattr(inode, CAPABILITY)
-            return self._metadata.known(reply.attributes)
-
-        file = self._file_to_set(inode, new)
+        learn = partial(self._learn, request)
+        file = self._file_to_set(request)
         if file is None:
             return self._local_changes.change(inode, request, learn)
         done = self._appender.set_attributes(file, request)
         ended = self._metadata.begin_change([inode])
         return finally_(then(done, learn, lambda error: self._metadata.failed(inode, error)), ended)
+
+    def _request_for(self, inode: int, new: NewAttributes) -> SetAttributes:
+        size, atime_ns, mtime_ns, mtime_now = new.size, new.atime_ns, new.mtime_ns, new.mtime_now
+        if size is not None and size > FILE_MAX_BYTES:
+            raise TideError(Code.FILE_TOO_LARGE, f"a size of {size} bytes")
+        if size is not None and self._has_size(inode, size):
+            size, mtime_now = None, mtime_ns is None
+        return SetAttributes(
+            inode,
+            new.mode,
+            new.uid,
+            new.gid,
+            size,
+            atime_ns and min(max(atime_ns, TIME_MIN_NS), TIME_MAX_NS),
+            mtime_ns and min(max(mtime_ns, TIME_MIN_NS), TIME_MAX_NS),
+            new.atime_now,
+            mtime_now,
+            # chown(2) without a new owner arrives as an empty change, and also clears privileges.
+            new.kill_privileges or new == NOTHING,
+        )
+
+    def _learn(self, request: SetAttributes, reply: Node) -> Known:
+        attributes = reply.attributes
+        before = self._attributes.get(request.inode)
+        if before is not None and before.attributes.change == attributes.change:
+            self._metadata.kernel_is_behind(attributes)  # the write-back log has merged the change
+        cached = self._metadata.absorb(attributes, own=True) or before
+        if attributes.kind is Kind.DIRECTORY:
+            self._metadata.permissions_changed(attributes)
+        if cached is None:
+            return self._metadata.known(attributes)
+        if cached.attributes.has_xattrs:
+            if request.mode is not None:
+                self._metadata.forget_xattr(request.inode, acl.ACCESS)
+            if request.kill_privileges or request.uid is not None or request.gid is not None:
+                self._metadata.forget_xattr(request.inode, CAPABILITY)
+        return self._metadata.known_of(cached)
 
     def _has_size(self, inode: int, size: int) -> bool:
         """Whether a file certainly has this size already. If so, ftruncate(2), which some programs
@@ -106,23 +127,18 @@ class InodeAttributes:
             return file.size == size and not file.half_written
         return known is not None and known.attributes.size == size
 
-    def _file_to_set(self, inode: int, new: NewAttributes) -> File | None:
+    def _file_to_set(self, request: SetAttributes) -> File | None:
         """The file, if the change must be made in order with its writes."""
-        file = self._files.peek(inode)
-        if new.size is None:
-            times = new.mtime_ns is not None or new.mtime_now
-            if file is None or file.has_deferred:
-                return None
-            return file if times and file.modified else None
+        file = self._files.peek(request.inode)
+        if request.size is None:
+            times = request.mtime_ns is not None or request.mtime_now
+            is_written = times and file is not None and file.modified and not file.has_deferred
+            return file if is_written else None
         if file is None:  # it may be opened and written while it is truncated
-            cached = self._attributes.get(inode)
+            cached = self._attributes.get(request.inode)
             if cached is not None and cached.attributes.kind is Kind.FILE:
                 file = self._files.get(cached.attributes)
         return file
-
-
-def _in_range(time_ns: int | None) -> int | None:
-    return None if time_ns is None else min(max(time_ns, TIME_MIN_NS), TIME_MAX_NS)
 
 
 def _same(known: Known) -> Known:

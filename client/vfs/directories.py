@@ -165,7 +165,7 @@ class Directories:
         now_ns = self._clock.monotonic_ns()
         if not self._metadata.name_ttl_ms(directory, now_ns, listed=True):
             return 0
-        return now_ns + self._metadata.kernel_timeout_ms(now_ns)(cached) * NS_PER_MS
+        return now_ns + self._metadata.known_of(cached).attributes_ttl_ms * NS_PER_MS
 
     def _advance(self, directory: OpenDirectory, cookie: int, page: Page) -> Page:
         """Advance to another page. Returns the part of it that is shown."""
@@ -255,7 +255,7 @@ class Directories:
         directory = self._open.pop(handle)
         if directory.read:
             self._kernel_listings.end(directory.inode)
-        if self._errors:
+        if self._errors.inodes:
             self._errors.closed(directory.inode, directory)
 
     def fsyncdir(self, handle: int) -> MaybeAwaitable[None]:

@@ -118,6 +118,8 @@ class FileOperations:
             self._names.created(parent, name, reply)
             file = self._open_files.open_created(attributes, is_local=is_local)
             opening = self._contents.open(file, _flags_for_created(attributes, flags))
+            if isinstance(opening, Opened):
+                return self._metadata.known(attributes, parent), opening
             return then(opening, lambda opened: (self._metadata.known(attributes, parent), opened))
 
         return self._local_changes.change(parent, request, learn)
@@ -170,7 +172,7 @@ class FileOperations:
         opened = self._open_files.usable(handle)
         opened.written_by(owner)
         file = opened.file
-        if self._errors:
+        if self._errors.inodes:
             self._errors.raise_unreported(file.inode, opened)
         if append is None:  # pages of a mapping may come through any handle
             append = opened.append and not file.mappable
@@ -249,7 +251,7 @@ class FileOperations:
         opened = self._open_files.handles.pop(handle)
         opened.close()
         file = opened.file
-        if self._errors:
+        if self._errors.inodes:
             self._errors.closed(file.inode, opened)
         self._kernel_pages.closed(file)
         holders = self._file_locks.at_release(handle, file)

@@ -1,5 +1,7 @@
 """Counts operations in progress, and lets callers wait for them to finish."""
 
+from collections.abc import Collection
+
 import trio
 
 
@@ -8,10 +10,9 @@ class InProgress:
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
+        self.inodes: Collection[int] = self._counts.keys()
+        """The inodes with an operation in progress."""
         self._ended = trio.lowlevel.ParkingLot()
-
-    def __bool__(self) -> bool:
-        return bool(self._counts)
 
     def begins(self, inode: int) -> None:
         self._counts[inode] = self._counts.get(inode, 0) + 1

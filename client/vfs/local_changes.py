@@ -9,8 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from ...fs.messages.base import Message
-from ...fs.messages.meta import Change, Entry
-from ...fs.messages.modlog import CREATING_CHANGES
+from ...fs.messages.meta import Change
 from ..cache.dentries import Absence
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
@@ -28,9 +27,9 @@ class LocalChanges:
         self, metadata: Metadata, write_leases: WriteLeases, reintegrator: Reintegrator
     ) -> None:
         self._metadata = metadata
-        self._attributes = metadata.attributes
         self._write_leases = write_leases
         self._reintegrator = reintegrator
+        self.is_new = reintegrator.is_new
 
     def change(
         self,
@@ -42,26 +41,35 @@ class LocalChanges:
     ) -> T | Awaitable[Any]:
         """Change ``inode``, and perhaps the inodes in ``also``: locally first if possible,
         otherwise on the servers."""
+        acquiring = self._write_leases.before_change(request)
+        if acquiring is not None:
+            return self._change_after(acquiring, inode, request, learn, also, payload)
+        reply = self.change_locally(request, payload)
+        if reply is None:
+            return self._metadata.send(inode, request, learn, also, payload)
+        return learn(reply)
 
-        def ask(_: object = None) -> Awaitable[Any]:
+    def _change_after(
+        self,
+        acquiring: Awaitable[object],
+        inode: int,
+        request: Change[R],
+        learn: Callable[[R], T],
+        also: Sequence[int | Absence | None],
+        payload: Sequence[bytes],
+    ) -> Awaitable[Any]:
+        def send(_: object) -> Awaitable[Any]:
             return self._metadata.send(inode, request, learn, also, payload)
 
-        def change(_: object = None) -> T | Awaitable[Any]:
+        def change(_: object) -> T | Awaitable[Any]:
             reply = self.change_locally(request, payload)
-            return ask() if reply is None else learn(reply)
+            return send(None) if reply is None else learn(reply)
 
-        acquiring = self._write_leases.before_change(request)
-        return change() if acquiring is None else then(acquiring, change, ask)
+        return then(acquiring, change, send)
 
     def change_locally(self, request: Change[R], payload: Sequence[bytes] = ()) -> R | None:
         """Apply a change locally first and return its reply; None if that is not possible."""
         reply = self._reintegrator.do(request, payload)
         if reply is None:
             self._write_leases.was_sent(getattr(request, "parent", 0))
-        elif isinstance(request, CREATING_CHANGES):
-            assert isinstance(reply, Entry)
-            directory = self._attributes.get(reply.parent.inode)
-            assert directory is not None, "it is under a write lease"
-            self._metadata.absorb(reply.attributes, leased=True)
-            self._attributes.grant_write_lease(reply.attributes.inode, directory.scope)
         return reply

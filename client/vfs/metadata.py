@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Protocol, TypeVar
 
 import msgspec
@@ -15,7 +16,12 @@ import msgspec
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import ATIME_UPDATES_MAX, INLINE_MAX_BYTES, KERNEL_ENTRY_TTL_MS
+from ...fs.limits import (
+    ATIME_UPDATES_MAX,
+    INLINE_MAX_BYTES,
+    KERNEL_ENTRY_TTL_MS,
+    KERNEL_LEASE_MARGIN_MS,
+)
 from ...fs.messages.base import Message, Request
 from ...fs.messages.leases import Contents
 from ...fs.messages.meta import (
@@ -35,7 +41,7 @@ from ...fs.messages.meta import (
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import DIRECTORY, inode_in, is_in_snapshot, is_in_trash
 from ..cache.atimes import AtimeUpdates
-from ..cache.attributes import AttributesCache, Cached
+from ..cache.attributes import NS_PER_MS, AttributesCache, Cached
 from ..cache.dentries import Absence, DentryCache
 from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
@@ -117,7 +123,9 @@ class Metadata:
         kernel: Kernel,
         file_cache: FileCache | None,
     ) -> None:
-        self.attributes = AttributesCache(clock, mode.attributes, lambda: meta.lease_until_ns)
+        self.attributes = AttributesCache(
+            clock, mode.attributes, partial(getattr, meta, "lease_until_ns")
+        )
         self.names = DentryCache()
         """The dentry cache has the latest known version of each directory. The pages in
         ``listings`` and the kernel's listing are valid only at that version. (There are three
@@ -138,44 +146,46 @@ class Metadata:
 
     # --- replies
 
-    def absorb(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> None:
-        """Update all caches with attributes from a server.
+    def absorb(
+        self, attributes: Attributes, *, own: int = 0, leased: bool = False
+    ) -> Cached | None:
+        """Update all caches with attributes from a server. Returns their entry in the attribute
+        cache; None if they are stale.
 
         ``own`` is the number of this mount's changes that led to them. It concerns names and
         extended attributes; `client/file_io/commit.py` handles file data after a Commit. ``leased``
         means that they came with a lease. Set it only where the reply is received, before a recall
         can arrive.
         """
-        inode, is_directory = attributes.inode, attributes.kind is Kind.DIRECTORY
-        # If the kernel's attributes have expired, this may be the reply to its own request, which
-        # it would ignore if a notification came first.
-        is_cached = is_directory and self.attributes.trust_ms(inode) > 0
+        inode = attributes.inode
         if own:
             self._free_space.changed()
         before = self.attributes.peek(inode)
-        change = 0 if before is None else before.attributes.change
-        if before is not None and change < attributes.change:
-            self._kernel_is_behind(inode, is_directory)
+        change = trusted_until_ns = 0
+        if before is not None:
+            change, trusted_until_ns = before.attributes.change, before.valid_until_ns
+            if change < attributes.change:
+                self.kernel_is_behind(attributes)
         cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
-            return
-        if is_directory:
+            return None
+        if attributes.kind is Kind.DIRECTORY:
             if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
                 self.attributes.invalidate(inode)
             if self.names.see(inode, attributes.data_version, own=own):
                 self.changed_elsewhere_ns = cached.seen_ns
-                if is_cached:  # the kernel compares the mtime with that of its listing
+                # The kernel compares the mtime with that of its listing. If its attributes have
+                # expired, this may be the reply to its own request, which it would ignore if a
+                # notification came first.
+                if trusted_until_ns - cached.seen_ns >= NS_PER_MS:
                     self._kernel.invalidate_attributes(inode)
             elif attributes.change > change + own:
                 # Another client may have moved it, which does not change its data version.
                 self.names.forget_parent(inode)
                 self.kernel_listings.forget(inode)
         elif attributes.kind is Kind.FILE:
-            file = self._files.peek(inode)
-            if file is not None and attributes.links:
-                file.is_removed_locally = False
-            if file is not None and not file.has_deferred:
-                file.see(attributes)
+            self._files.see(attributes)
+        return cached
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
         """Record that an inode was found in a directory, which is its ``..`` if it is a
@@ -186,16 +196,16 @@ class Metadata:
         if attributes.kind is Kind.DIRECTORY:
             self.names.put(attributes.inode, b"..", parent, attributes.data_version)
 
-    def _kernel_is_behind(self, inode: int, is_directory: bool) -> None:
+    def kernel_is_behind(self, attributes: Attributes) -> None:
         """Invalidate the kernel's attributes after this mount changed them under a lease. The
         kernel may have older values, such as a time that the servers have since replaced."""
         leased = self._kernel.leased
         if leased is None:
             return
-        if is_directory:
-            leased.names_changed(inode)
+        if attributes.kind is Kind.DIRECTORY:
+            leased.names_changed(attributes.inode)
         else:
-            leased.changing((inode,))
+            leased.changing((attributes.inode,))
 
     def version_held(self, inode: int) -> int:
         """The data version at which the whole file is cached; 0 if it is not."""
@@ -246,32 +256,50 @@ class Metadata:
         now_ns = self._clock.monotonic_ns()
         return Known(self._shown(attributes), 0, self.name_ttl_ms(parent, now_ns))
 
-    def known_of(self, cached: Cached, parent: int | None = None) -> Known:
-        """The reply for the kernel, from an entry of the attribute cache."""
-        now_ns = self._clock.monotonic_ns()
-        name_ttl_ms = 0 if parent is None else self.name_ttl_ms(parent, now_ns)
-        return Known(
-            self._shown(cached.attributes), self.kernel_timeout_ms(now_ns)(cached), name_ttl_ms
-        )
+    def known_of(
+        self,
+        cached: Cached,
+        parent: int | None = None,
+        valid_ns: int | None = None,
+        name_ttl_ms: int = 0,
+    ) -> Known:
+        """The reply for the kernel, from an entry of the attribute cache. ``valid_ns``: the entry's
+        validity, if the caller has just checked it. ``name_ttl_ms`` applies without a ``parent``.
+
+        The kernel has one set of attributes for an open file and its name, so it may not cache them
+        if these differ. It counts from the arrival of the reply, which may take
+        KERNEL_LEASE_MARGIN_MS.
+        """
+        attributes = cached.attributes
+        if parent is not None:
+            name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns())
+        ttl_ms = (self.attributes.valid_ns(cached) if valid_ns is None else valid_ns) // NS_PER_MS
+        if self._mode.leases:
+            ttl_ms -= KERNEL_LEASE_MARGIN_MS
+            inode, version = attributes.inode, attributes.data_version
+            kernel, file_cache = self._kernel.leased, self._file_cache
+            if (
+                kernel is None
+                or (file_cache is not None and file_cache.is_old_open(inode, version))
+                or not kernel.may_cache_attributes(inode, version)
+            ):
+                ttl_ms = 0
+        return Known(self._shown(attributes), max(ttl_ms, 0), name_ttl_ms)
 
     def known_all(
         self, parent: int | None, entries: Sequence[DirectoryEntry]
     ) -> list[tuple[DirectoryEntry, Known]]:
         """``known`` for each entry of a directory."""
-        now_ns = self._clock.monotonic_ns()
-        name_ttl_ms = self.name_ttl_ms(parent, now_ns, listed=True)
-        find, shown, kernel_timeout_ms = (
-            self.attributes.peek,
-            self._shown,
-            self.kernel_timeout_ms(now_ns),
-        )
+        name_ttl_ms = self.name_ttl_ms(parent, self._clock.monotonic_ns(), listed=True)
+        lease_until_ns = self._meta.lease_until_ns
+        find, valid_ns = self.attributes.peek, self.attributes.valid_ns
         found = []
         for entry in entries:
             cached = find(entry.attributes.inode)
             if cached is None:
-                known = Known(shown(entry.attributes), 0, name_ttl_ms)
+                known = Known(self._shown(entry.attributes), 0, name_ttl_ms)
             else:
-                known = Known(shown(cached.attributes), kernel_timeout_ms(cached), name_ttl_ms)
+                known = self.known_of(cached, None, valid_ns(cached, lease_until_ns), name_ttl_ms)
             found.append((entry, known))
         return found
 
@@ -280,27 +308,6 @@ class Metadata:
         """The number of bytes written on this mount that no server has."""
         copied = 0 if self._file_cache is None else self._file_cache.unwritten_bytes
         return self._files.account.bytes + copied
-
-    def kernel_timeout_ms(self, now_ns: int) -> Callable[[Cached], int]:
-        """A function for how long the kernel may cache attributes that it receives now. The kernel
-        has one set of attributes for an open file and its name, so it may not cache them if these
-        differ."""
-        kernel_timeout_ms = self.attributes.kernel_timeout_ms(now_ns)
-        if not self._mode.leases:
-            return kernel_timeout_ms
-        leased, file_cache = self._kernel.leased, self._file_cache
-        if leased is None:
-            return lambda cached: 0
-        may_cache = leased.may_cache_attributes
-
-        def ttl_ms(cached: Cached) -> int:
-            attributes = cached.attributes
-            inode, version = attributes.inode, attributes.data_version
-            if file_cache is not None and file_cache.is_old_open(inode, version):
-                return 0
-            return kernel_timeout_ms(cached) if may_cache(inode, version) else 0
-
-        return ttl_ms
 
     def _shown(self, attributes: Attributes) -> Attributes:
         """The attributes, including this mount's changes and atime updates that no server knows
@@ -394,9 +401,10 @@ class Metadata:
         """Invalidate ``.snapshots`` after this mount may have changed its directory's owner, mode
         or ACL. It shares these, and the servers recall nothing from the mount that makes a
         change."""
-        hidden = inode_in(DIRECTORY, attributes.inode)
-        if attributes.kind is Kind.DIRECTORY and self.attributes.peek(hidden) is not None:
-            self.forget([hidden])
+        if attributes.kind is Kind.DIRECTORY:
+            hidden = inode_in(DIRECTORY, attributes.inode)
+            if self.attributes.peek(hidden) is not None:
+                self.forget([hidden])
 
     def failed_in(self, directory: int, error: TideError) -> None:
         """Handle the failure of a request about a name in a directory. A removed directory counts
@@ -410,7 +418,10 @@ class Metadata:
         """Update the caches from the error of a request about ``inode``."""
         if error.code is Code.STALE_HANDLE:
             self.attributes.lose(inode)
-            self._gone(inode, keeps_basis=True)
+            self.forget_names(inode)
+            self._files.forget(inode)
+            if self._file_cache is not None:
+                self._file_cache.forget(inode, keeps_basis=True)
         elif self.attributes.is_leased(inode):
             return  # the cache was valid, so the error adds nothing
         elif error.code in (Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY):
@@ -432,16 +443,16 @@ class Metadata:
     def lost_name(self, attributes: Attributes) -> None:
         """Record that an inode has lost a name. Its attributes remain cached for its open files."""
         self.absorb(attributes, own=True)
-        if attributes.links == 0:
-            if (file := self._files.peek(attributes.inode)) is not None:
-                file.is_removed_locally = True
-            self._gone(attributes.inode)
-
-    def _gone(self, inode: int, *, keeps_basis: bool = False) -> None:
-        self.forget_names(inode)
-        self._files.forget(inode)
+        if attributes.links:
+            return
+        inode = attributes.inode
+        if attributes.kind is Kind.DIRECTORY:
+            self.forget_names(inode)
+        elif (file := self._files.peek(inode)) is not None:
+            file.is_removed_locally = True
+            self._files.forget(inode)
         if self._file_cache is not None:
-            self._file_cache.forget(inode, keeps_basis=keeps_basis)
+            self._file_cache.forget(inode)
 
     def closed(self, file: File) -> None:
         """Drop a closed file from the caches if it cannot be opened again."""
@@ -473,9 +484,7 @@ class Metadata:
         cached = self.attributes.get(inode)
         if cached is None or is_in_snapshot(inode):
             return
-        if not self.atime_updates.note(
-            self.known(cached.attributes).attributes, self._clock.wall_ns()
-        ):
+        if not self.atime_updates.note(self._shown(cached.attributes), self._clock.wall_ns()):
             return
         leased = self._kernel.leased
         if leased is not None:

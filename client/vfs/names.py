@@ -7,10 +7,11 @@ cached if only this mount has changed it.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from functools import partial
 
 import msgspec
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES, SYMLINK_MAX_BYTES
 from ...fs.messages.meta import (
@@ -23,6 +24,7 @@ from ...fs.messages.meta import (
     MakeSymlink,
     Node,
     ReadLink,
+    Removed,
     RemoveDirectory,
     Rename,
     RenameDone,
@@ -104,12 +106,10 @@ class Names:
                 ):
                     return self._lookup_absent(parent, name)
                 raise _absent(parent, name)
-            if isinstance(found, int):
-                cached = self._attributes.get_valid(found)
-                if cached is not None and (
-                    not cached.attributes.caching or self._is_coherent(cached)
-                ):
-                    return self._metadata.known_of(cached, parent)
+            if isinstance(found, int) and (cached := self._attributes.get(found)) is not None:
+                valid_ns = self._attributes.valid_ns(cached)
+                if valid_ns > 0 and (not cached.attributes.caching or self._is_coherent(cached)):
+                    return self._metadata.known_of(cached, parent, valid_ns)
         return None
 
     def _is_coherent(self, directory: Cached) -> bool:
@@ -136,7 +136,7 @@ class Names:
         def learn(reply: Entry) -> Known:
             self._metadata.absorb(reply.parent, leased=reply.leased)
             self._prefetch.looked_up(parent)
-            return self._learned(parent, name, reply)
+            return self._metadata.known(reply.attributes, self._enter(parent, name, reply))
 
         def failed(error: TideError) -> None:
             if error.code is Code.NO_ENTRY and name not in HIDDEN:
@@ -147,21 +147,33 @@ class Names:
 
         return then(self._meta.start(Lookup(parent, name)), learn, failed)
 
-    def _learned(self, parent: int, name: bytes, reply: Entry) -> Known:
+    def _enter(self, parent: int, name: bytes, reply: Entry) -> int | None:
+        """Cache a name and its inode. Returns ``parent`` if the name is still current, so that the
+        kernel may cache it."""
         self._metadata.absorb(reply.attributes, leased=reply.leased)
         inode = reply.attributes.inode
         self._names.put(parent, name, inode, reply.parent.data_version)
         if name not in DOTS:
             self._metadata.is_in(parent, reply.attributes)
-        is_right = self._names.get(parent, name) == inode
-        if not is_right:  # the directory has another version by now
-            self._names.may_exist(parent, name)
-        return self._metadata.known(reply.attributes, parent if is_right else None)
+        if self._names.get(parent, name) == inode:
+            return parent
+        self._names.may_exist(parent, name)  # the directory has another version by now
+        return None
 
-    def created(self, parent: int, name: bytes, reply: Entry) -> Known:
-        """Update the caches from the reply to an operation that created this name."""
+    def created(self, parent: int, name: bytes, reply: Entry) -> int | None:
+        """Update the caches from the reply to an operation that created an inode with this name.
+        Returns what ``_enter`` returns. An inode that was created locally is under a write lease,
+        with the scope of its directory."""
         self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
-        return self._learned(parent, name, reply)
+        directory = self._attributes.get(parent)
+        current_in = self._enter(parent, name, reply)
+        if reply.leased and self._local_changes.is_new(reply.attributes.inode):
+            assert directory is not None, "it is under a write lease"
+            self._attributes.grant_write_lease(reply.attributes.inode, directory.scope)
+        return current_in
+
+    def _known_created(self, parent: int, name: bytes, reply: Entry) -> Known:
+        return self._metadata.known(reply.attributes, self.created(parent, name, reply))
 
     def forget(self, inodes: object) -> None:
         """Do nothing. Lookups are not counted, since the caches have their own limits."""
@@ -185,14 +197,14 @@ class Names:
             umask=caller.umask,
         )
         return self._local_changes.change(
-            parent, request, lambda reply: self.created(parent, name, reply)
+            parent, request, partial(self._known_created, parent, name)
         )
 
     def mkdir(self, parent: int, name: bytes, mode: int, caller: Caller) -> MaybeAwaitable[Known]:
         _check_name(name)
 
         def learn(reply: Entry) -> Known:
-            known = self.created(parent, name, reply)
+            known = self._known_created(parent, name, reply)
             directory = reply.attributes
             self._names.is_complete(directory.inode, directory.data_version)
             return known
@@ -208,7 +220,7 @@ class Names:
             raise TideError(Code.NAME_TOO_LONG, f"the target has {len(target)} bytes")
 
         def learn(reply: Entry) -> Known:
-            known = self.created(parent, name, reply)
+            known = self._known_created(parent, name, reply)
             self._keep_target(reply.attributes.inode, target)
             return known
 
@@ -241,58 +253,58 @@ class Names:
 
         def learn(reply: Entry) -> Known:
             self._metadata.absorb(reply.attributes, own=True, leased=reply.leased)
-            return self.created(parent, name, reply)
+            self._metadata.absorb(reply.parent, own=True, leased=reply.leased)
+            return self._metadata.known(reply.attributes, self._enter(parent, name, reply))
 
         return self._local_changes.change(parent, Link(inode, parent, name), learn, also=(inode,))
 
     # --- remove
 
     def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
-        return self._open_files.announced_before(
-            [(parent, name)], lambda: self._unlink(parent, name, process)
-        )
-
-    def _unlink(self, parent: int, name: bytes, process: int) -> MaybeAwaitable[None]:
-        return self._local_changes.change(
-            parent,
-            Unlink(parent, name),
-            lambda reply: self._removed(parent, name, reply.parent, reply.attributes),
-            also=(self._names.get(parent, name),),
-            payload=process_payload(process),
-        )
+        announcing = self._open_files.before_removal(parent, name)
+        if announcing is None:
+            return self._remove(Unlink(parent, name), process)
+        return then(announcing, lambda _: self._remove(Unlink(parent, name), process))
 
     def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
         if self._has_entries(parent, name):
             raise TideError(Code.NOT_EMPTY, f"{name!r} in directory {parent}")
-        return self._local_changes.change(
-            parent,
-            RemoveDirectory(parent, name),
-            lambda reply: self._removed(parent, name, reply.parent, reply.attributes),
-            also=(self._names.get(parent, name),),
-            payload=process_payload(process),
-        )
+        return self._remove(RemoveDirectory(parent, name), process)
 
     def _has_entries(self, parent: int, name: bytes) -> bool:
         """Whether a directory is certainly not empty, which is known if it and its parent are under
         write leases. (Programs that remove a tree try to remove each directory first.)"""
-        view = self._exclusive
-        found = None if view.attributes(parent) is None else view.lookup(parent, name)
+        view, found = self._exclusive, self._names.get(parent, name)
         attributes = view.attributes(found) if isinstance(found, int) else None
-        return attributes is not None and attributes.kind is Kind.DIRECTORY and attributes.size > 0
+        return (
+            attributes is not None
+            and attributes.kind is Kind.DIRECTORY
+            and attributes.size > 0
+            and view.attributes(parent) is not None
+            and view.in_one_volume(parent, attributes.inode)
+            and view.is_valid()
+        )
 
-    def _removed(self, parent: int, name: bytes, directory: Attributes, gone: Attributes) -> None:
-        self._metadata.absorb(directory, own=True)
-        self._names.put(parent, name, ABSENT, directory.data_version)
-        self._metadata.lost_name(gone)
+    def _remove(self, request: Unlink | RemoveDirectory, process: int) -> MaybeAwaitable[None]:
+        parent, name = request.parent, request.name
+
+        def learn(reply: Removed) -> None:
+            self._metadata.absorb(reply.parent, own=True)
+            self._names.put(parent, name, ABSENT, reply.parent.data_version)
+            self._metadata.lost_name(reply.attributes)
+
+        also = (self._names.get(parent, name),)
+        return self._local_changes.change(parent, request, learn, also, process_payload(process))
 
     def rename(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
     ) -> MaybeAwaitable[None]:
         _check_name(new_name)
         request = Rename(parent, name, new_parent, new_name, flags)
-        return self._open_files.announced_before(
-            [(new_parent, new_name)], lambda: self._rename(request)
-        )
+        announcing = self._open_files.before_removal(new_parent, new_name)
+        if announcing is None:
+            return self._rename(request)
+        return then(announcing, lambda _: self._rename(request))
 
     def _rename(self, request: Rename) -> MaybeAwaitable[None]:
         def failed(error: TideError) -> None:

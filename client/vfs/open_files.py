@@ -8,7 +8,7 @@ removes the name.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Iterable, Mapping
 from typing import Generic, TypeVar
 
 from ...fs.attributes import Attributes
@@ -25,8 +25,6 @@ from .in_progress import InProgress
 from .metadata import Metadata
 
 log = logging.getLogger(__name__)
-
-T = TypeVar("T")
 
 
 class OpenFile:
@@ -126,9 +124,7 @@ class Handles(Generic[H]):
         return opened
 
     def pop(self, handle: int) -> H:
-        opened = self.get(handle)
-        del self._open[handle]
-        return opened
+        return self._open.pop(handle) if handle in self._open else self.get(handle)
 
 
 class HandleTables:
@@ -264,7 +260,7 @@ class OpenFiles:
         """Wait for ``flushing``, then raise any earlier write-back error of ``what`` that
         ``opened`` has not reported yet."""
         errors = self._files.errors
-        if flushing is None and not errors:
+        if flushing is None and not errors.inodes:
             return None
         return then(
             flushing,
@@ -295,28 +291,23 @@ class OpenFiles:
         finally:
             self._meta.released(inode)
 
-    def announced_before(
-        self, names: Sequence[tuple[int, bytes]], do: Callable[[], MaybeAwaitable[T]]
-    ) -> MaybeAwaitable[T]:
-        """Call ``do``, which may remove these names, once the metaservers know which of the named
-        files are open. Otherwise removing a last name would delete an open file."""
-        if self._announcing:
-            return self._when_announced(names, do)
+    def before_removal(self, parent: int, name: bytes) -> Awaitable[None] | None:
+        """Wait until the metaservers know whether the file with this name is open; None if they do.
+        Otherwise removing a last name would delete an open file."""
+        if self._announcing.inodes:
+            return self._after_announcements(parent, name)
         if not self.unannounced:
-            return do()
-        found = [self._metadata.names.get(parent, name) for parent, name in names]
-        inodes = [inode for inode in found if isinstance(inode, int)]
-        if None in found:
-            inodes = list(self.unannounced)
-        elif self.unannounced.isdisjoint(inodes):
-            return do()
-        return then(self.announce(inodes), lambda _: do())
+            return None
+        found = self._metadata.names.get(parent, name)
+        if found is None:
+            return self.announce(list(self.unannounced))
+        return (
+            self.announce([found]) if isinstance(found, int) and found in self.unannounced else None
+        )
 
-    async def _when_announced(
-        self, names: Sequence[tuple[int, bytes]], do: Callable[[], MaybeAwaitable[T]]
-    ) -> T:
+    async def _after_announcements(self, parent: int, name: bytes) -> None:
         await self._announcing.wait_idle()
-        return await settled(self.announced_before(names, do))
+        await settled(self.before_removal(parent, name))
 
     def announced(self, inodes: Collection[int]) -> Awaitable[None] | None:
         """Wait for announcements of these inodes in progress. Returns None if there are none."""

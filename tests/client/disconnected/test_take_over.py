@@ -1,8 +1,9 @@
 """The emulator takes over changes made online, with a cache that is older than those changes."""
 
 import pytest
-from tidefs.client.modlog.log import Record, SentBatch, attributes_in
-from tidefs.fs.attributes import Kind
+from msgspec.structs import astuple
+from tidefs.client.modlog.log import Record, SentBatch
+from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import TideError
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
@@ -18,7 +19,8 @@ def create(name, parent=ROOT):
 def made(cluster, request, before=None):
     """Apply the request and return a record with the servers' result."""
     reply = cluster.apply(request)
-    return Record(request, b"", START_NS, before, attributes_in(reply))
+    after = tuple(field for field in astuple(reply) if isinstance(field, Attributes))
+    return Record(request, b"", START_NS, before, after)
 
 
 def test_the_cached_names_follow_the_changes_taken_over(cluster):

@@ -76,9 +76,9 @@ class TestErrors:
         errors.add([FILE], FULL)
         assert self.is_told(errors, "one")
         errors.closed(FILE, "one")
-        assert errors
+        assert errors.inodes
         errors.closed(FILE, "two")
-        assert not errors
+        assert not errors.inodes
 
 
 @pytest.mark.parametrize("locked", [False, True])
