@@ -5,10 +5,10 @@ import os
 
 import trio
 
-from ....client.coda.disconnected.connectivity import Order
+from ....client.coda.disconnected.connectivity import Order, State
 from ....fs.messages.mount import OrderConnection
 from ...admin.mount_client import MountClient, with_mount
-from ...admin.reintegration import send_all
+from ...admin.reintegration import POLL_S, send_all
 from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
@@ -43,11 +43,14 @@ class Client(Process):
 
     async def reintegrate(self) -> None:
         """Connect a ``coda`` mount, and wait until its offline log is empty. Failure, TideError."""
-
-        async def reconnect(mount: MountClient) -> None:
-            await mount.call(OrderConnection(Order.NONE.value))
-            await send_all(mount, report=lambda text: None)
-
         await trio.to_thread.run_sync(
-            with_mount, self.mount.point, reconnect, abandon_on_cancel=True
+            with_mount, self.mount.point, reconnect_fully, abandon_on_cancel=True
         )
+
+
+async def reconnect_fully(mount: MountClient) -> None:
+    """Wait until the mount has sent its offline log and is connected. After lost replies it stays
+    weakly connected for a while, and its listings can then be stale (docs/reference/offline.md)."""
+    await mount.call(OrderConnection(Order.NONE.value))
+    while (await send_all(mount, report=lambda text: None)).state != State.CONNECTED.value:  # noqa: ASYNC110
+        await trio.sleep(POLL_S)

@@ -179,7 +179,8 @@ class ClusterBed:
             except (Failure, TideError) as error:
                 return str(error)
             return ""
-        return f"{waiting[0].name} has not reintegrated its changes in {REINTEGRATION_MAX_S} s"
+        name = waiting[0].name
+        return f"{name} has not reintegrated and fully connected in {REINTEGRATION_MAX_S} s"
 
     async def check(self) -> list[Check]:
         """See ``Testbed``. An existing cluster can be large and busy, so it gets one check, of its

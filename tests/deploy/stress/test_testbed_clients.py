@@ -1,0 +1,18 @@
+"""The checks of a round begin only when every ``coda`` mount is fully connected."""
+
+from types import SimpleNamespace
+
+import trio
+from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.deploy.stress.testbed.clients import reconnect_fully
+from trio.testing import MockClock
+
+
+def test_a_weak_connection_is_not_enough():
+    states = [State.DISCONNECTED, State.WEAK, State.WEAK, State.CONNECTED]
+
+    async def call(request):
+        return SimpleNamespace(state=states.pop(0).value, changes=0)
+
+    trio.run(reconnect_fully, SimpleNamespace(call=call), clock=MockClock(autojump_threshold=0))
+    assert not states
