@@ -12,21 +12,24 @@ import errno
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any
 
 import msgspec
 import trio
 
 from ...fs.errors import TideError
 from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS
+from ..servers.counters import Counters
 from ..servers.future import Future
 from .callers import is_dying
 from .device import Device
+from .late_replies import ImpliedInvalidations
 from .nodeids import INODE_MASK, mode_of, with_inode
-from .operations import Operation, Operations
+from .operations import Operation, Table
 from .protocol import replies
 from .protocol.opcodes import ROOT_NODE, Opcode
 from .protocol.requests import (
+    DECODERS,
     NODEID,
     OPCODE,
     PID,
@@ -43,10 +46,6 @@ REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
 
 NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
-
-ImpliedInvalidations: TypeAlias = dict[int, tuple[int, Callable[[tuple[int]], None]]]
-"""Directories whose attributes the kernel invalidates when a thread processes the reply to a
-namespace change. Each maps to that thread and to a function that invalidates them immediately."""
 
 
 class _Waiting(msgspec.Struct, eq=False):
@@ -73,16 +72,15 @@ class Dispatcher:
     def __init__(
         self,
         device: Device,
-        operations: Operations,
+        counters: Counters,
         release_buffer: Callable[[memoryview], None],
     ) -> None:
         """``release_buffer`` is called to release each buffer that ``handle`` has retained."""
         self._device = device
-        self._by_opcode = operations.by_opcode
-        self.tables = {0: operations.by_opcode}
+        self.tables: dict[int, Table] = {}
         """The tables of operations, by mode number (`nodeids.py`)."""
-        self._counted, self._waited = operations.counters.operations, operations.counters.waited
-        self._counters = operations.counters
+        self._counted, self._waited = counters.operations, counters.waited
+        self._counters = counters
         self._release_buffer = release_buffer
         self.waiting: dict[int, _Waiting] = {}
         """The unanswered requests, by unique id."""
@@ -109,22 +107,22 @@ class Dispatcher:
         except MalformedRequestError as error:
             log.error("from the kernel: %s", error)  # without a header there is no reply
             return False
-        by_opcode = self._by_opcode
+        table = self.tables[0]
         if header[NODEID] == ROOT_NODE != self.root:
             header = (*header[:NODEID], self.root, *header[NODEID + 1 :])  # type: ignore[assignment]
         elif header[NODEID] > INODE_MASK:
-            by_opcode = self.tables[mode_of(header[NODEID])]
+            table = self.tables[mode_of(header[NODEID])]
             header = with_inode(header)
         if self.implied:
             self._invalidate_implied(header[PID])
-        operation = by_opcode.get(header[OPCODE])
+        operation = table.get(header[OPCODE])
         if operation is None or self.refuses:
             self._refuse(header, operation)
             return False
         name = NAMES[header[OPCODE]]
         self._counted[name] += 1
         try:
-            arguments = operation.decode(buffer, length)
+            arguments = DECODERS[header[OPCODE]](buffer, length)
             answer = operation.call(header, arguments)
         except Exception as error:  # the caller needs a reply in every case
             self._fail(header, operation, error)

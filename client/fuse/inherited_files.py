@@ -5,19 +5,12 @@ publishes the writes of the closing process, those pages are attributed to the p
 the file. An exiting child therefore publishes no unfinished data.
 """
 
-from collections.abc import Callable
 from pathlib import Path
 
 
-def inherits(opener: Callable[[int], int]) -> Callable[[int, int], bool]:
-    """Build a predicate for whether a thread has only inherited a handle. ``opener`` returns the
-    thread that opened a handle through which mappings can be written, and 0 for other handles."""
-    return lambda handle, thread: _is_other_process(thread, opener(handle))
-
-
-def _is_other_process(thread: int, opener: int) -> bool:
-    """Whether ``opener`` is still running and ``thread`` belongs to another process. Id 0 is a
-    thread that has no id on this machine and cannot be inspected."""
+def has_inherited(thread: int, opener: int) -> bool:
+    """Whether the thread that opened a file, ``opener``, is still running, and ``thread`` belongs
+    to another process. Id 0 is a thread that is unknown or has no id on this machine."""
     if thread == opener or not (thread and opener):
         return False
     return Path(f"/proc/{opener}").exists() and not Path(f"/proc/{thread}/task/{opener}").exists()

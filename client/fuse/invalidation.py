@@ -30,8 +30,11 @@ except the remover.
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from functools import partial
+from typing import Any, TypeVar
 
+import msgspec
 import trio
+from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
@@ -51,9 +54,8 @@ from .callers import (
     restarts_after_estale,
     wait_processed,
 )
-from .dispatch import ImpliedInvalidations
-from .kernel_cache import KernelCache
-from .late_replies import CreatedFiles, RepeatedLookups
+from .kernel_cache import NOTHING, KernelCache, KernelInode
+from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups
 from .notifications import KernelNotifier
 from .protocol import notify
 from .protocol.listing import Listing
@@ -62,19 +64,24 @@ log = logging.getLogger(__name__)
 
 MS_PER_S = 1_000
 
+T = TypeVar("T")
 
-class _Barrier:
+
+class Removal(msgspec.Struct, eq=False):
+    """A request that removes names. If it has to wait, ``answered`` is set at its reply."""
+
+    answered: trio.Event | None = None
+
+
+class _Barrier(msgspec.Struct, eq=False):
     """A closed directory barrier. ``names`` are still to be expired. ``expired`` is set when the
     names being sent have been expired, and ``sent`` counts them. ``removing`` maps each thread that
-    removes names to an event that is set when it is answered."""
+    removes names to its request."""
 
-    __slots__ = ("expired", "names", "removing", "sent")
-
-    def __init__(self) -> None:
-        self.names: set[bytes] = set()
-        self.removing: dict[int, trio.Event] = {}
-        self.expired: trio.Event | None = None
-        self.sent = 0
+    names: set[bytes] = msgspec.field(default_factory=set)
+    removing: dict[int, Removal] = msgspec.field(default_factory=dict)
+    expired: trio.Event | None = None
+    sent: int = 0
 
     def expiry_notifications(self, directory: int) -> Iterator[bytes]:
         """Take all names, as expiry notifications to be sent from a thread."""
@@ -100,6 +107,8 @@ class KernelCoherence:
     def __init__(self, kernel: KernelNotifier) -> None:
         self._kernel = kernel
         self.cached = KernelCache(kernel.nodes)
+        self._inodes = self.cached.inodes
+        self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
         """Whether the kernel may hold a directory because a request is unanswered."""
         self.nursery: trio.Nursery
@@ -110,7 +119,7 @@ class KernelCoherence:
         send before it may cache names again."""
         self._dropping: dict[int, trio.Event] = {}
         """The files whose pages are being invalidated, each with an event for completion."""
-        self.changing_thread = 0
+        self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
         self.created_files = CreatedFiles()
@@ -138,22 +147,28 @@ class KernelCoherence:
         """The reply to a thread that looks up a name. The name is not cacheable if the kernel must
         first invalidate pages: the thread may block on that, which hides whether it has processed
         the reply."""
-        attributes = known.attributes
-        if self.cached.may_have(attributes.inode):
-            if self.has_other_pages(attributes.inode, attributes.data_version):
-                known = known._replace(entry_ttl_ms=0)
+        inode = known.attributes.inode
+        is_repeated = self._inodes.get(inode, NOTHING).lookups > 0
+        if is_repeated and self.has_other_pages(inode, known.attributes.data_version):
+            known = replace(known, entry_ttl_ms=0)
+        if is_repeated or self._kernel.notifies_unordered:
             known = self._cacheable_if_tracked(thread, directory, known)
-        else:
-            known = self._track_if_necessary(thread, directory, known)
         return self.cached.looked_up(directory, name, known)
 
     def created(
-        self, thread: int, directory: int, name: bytes, known: Known, ttl_ms: int = 0
+        self, thread: int, directory: int, name: bytes, known: Known, *, is_open: bool = False
     ) -> Known:
-        """The reply to a thread that created a name. The attributes may be cached for
-        ``ttl_ms``."""
-        known = self._track_if_necessary(thread, directory, known)
-        return self.cached.created(directory, name, known, ttl_ms)
+        """The reply to a thread that created a name. The attributes may be cached only briefly, and
+        only for a new file that ``is_open`` (`late_replies.py`)."""
+        inode, ttl_ms = known.attributes.inode, 0
+        # If the kernel has the inode, the file existed, and other threads may have it.
+        if is_open and not self._inodes.get(inode, NOTHING).lookups:
+            ttl_ms = min(self.created_files.note(inode, thread), known.attributes_ttl_ms)
+        known = replace(known, attributes_ttl_ms=ttl_ms)
+        if self._kernel.notifies_unordered:
+            known = self._cacheable_if_tracked(thread, directory, known)
+        self._inodes[directory].pages = None  # the kernel invalidates its listing itself
+        return self.cached.looked_up(directory, name, known)
 
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
         """Record the names that a thread receives in a listing."""
@@ -161,21 +176,11 @@ class KernelCoherence:
         if self._kernel.notifies_unordered and listing.names:
             self._lookups.note(directory, thread)
 
-    def _track_if_necessary(self, thread: int, directory: int, known: Known) -> Known:
-        """Track a reply with a name that is new to the kernel, if necessary. The receiving thread
-        holds the directory, and all but some kernels make a notification about the name wait for
-        it."""
-        return (
-            self._cacheable_if_tracked(thread, directory, known)
-            if self._kernel.notifies_unordered
-            else known
-        )
-
     def _cacheable_if_tracked(self, thread: int, directory: int, known: Known) -> Known:
         """Let the kernel cache a name only if the thread's processing of the reply can be
-        tracked."""
+        tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
         if known.entry_ttl_ms and not self._lookups.note(directory, thread):
-            return known._replace(entry_ttl_ms=0)
+            return replace(known, entry_ttl_ms=0)
         return known
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
@@ -184,29 +189,35 @@ class KernelCoherence:
         return (
             inode not in self._barriers
             and inode not in self._dropping
-            and self.cached.pages_version(inode) in (None, version)
+            and self._inodes.get(inode, NOTHING).pages in (None, version)
         )
+
+    def admit_attributes(self, inode: int, known: Known) -> bool:
+        """Record the reply to a GETATTR. Returns False if pages must be invalidated first."""
+        if self.has_other_pages(inode, known.attributes.data_version):
+            return False
+        if known.attributes_ttl_ms:
+            self._inodes[inode].attributes = True
+        return True
 
     # --- pages
 
     def pages_version(self, inode: int) -> int | None:
         """The data version of the pages that the kernel may have of a file: MIXED, or None if
         none."""
-        return MIXED if inode in self._dropping else self.cached.pages_version(inode)
+        return MIXED if inode in self._dropping else self._inodes.get(inode, NOTHING).pages
 
     def has_other_pages(self, inode: int, version: int) -> bool:
         """Whether the kernel may have pages of a file from another data version."""
-        return self.pages_version(inode) not in (None, version)
-
-    def note_pages(self, inode: int, version: int) -> None:
-        """Record that the kernel receives data of a file and may cache it."""
-        self.cached.add_pages(inode, version)
+        pages = self._inodes.get(inode, NOTHING).pages
+        return pages not in (None, version) or inode in self._dropping
 
     def invalidate_pages(self, inode: int) -> None:
         """Start to invalidate all pages of a file."""
         if inode not in self._dropping:
             forgotten = self._dropping[inode] = trio.Event()
-            self.cached.drop_pages(inode)  # pages sent from now on are tracked anew
+            if inode in self._inodes:
+                self._inodes[inode].pages = None  # pages sent from now on are tracked anew
             self.nursery.start_soon(self._invalidate_pages, inode, forgotten)
 
     async def wait_pages_invalidated(self, inode: int) -> None:
@@ -227,28 +238,31 @@ class KernelCoherence:
         returned, the invalidation is complete only after it has been awaited."""
         late, emptied = [], []
         for inode in inodes:
-            if self.cached.pages_version(inode) is not None:
+            record = self._inodes.get(inode) or KernelInode()
+            if record.pages is not None:
                 self.invalidate_pages(inode)
                 emptied.append(inode)
-            names = self.cached.drop_names(inode)
-            if names:
-                self._close(inode).names |= names
+            if record.names:
+                self._close(inode).names |= record.names
+                record.names = None
                 self._lookups_left[inode] = KERNEL_UNCACHED_LOOKUPS_MIN
-            if self.created_files.creator_of(inode):
+            if inode in self.created_files.creators:
                 # notify only once: later the kernel may be requesting them itself
-                self.cached.drop_attributes(inode)
+                record.attributes = False
                 late.append(inode)
-            elif not self._invalidate_attributes(inode):
+            elif record.attributes and not self._invalidate_attributes(inode):
                 late.append(inode)
         return self._invalidate_late(late, emptied) if late or emptied else None
 
     def forget_all(self) -> None:
         """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later."""
-        for directory in self.cached.with_names():
-            self._close(directory).names |= self.cached.drop_names(directory)
-        late = [
-            one for one in self.cached.with_attributes() if not self._invalidate_attributes(one)
-        ]
+        late = []
+        for inode, record in self._inodes.items():
+            if record.names:
+                self._close(inode).names |= record.names
+                record.names = None
+            if record.attributes and not self._invalidate_attributes(inode):
+                late.append(inode)
         if late:
             self.nursery.start_soon(self._invalidate_late, late, [])
 
@@ -256,22 +270,33 @@ class KernelCoherence:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
         see the change before the kernel gets the reply."""
         for inode in inodes:
-            self._invalidate_attributes(inode)
+            if self._inodes.get(inode, NOTHING).attributes:
+                self._invalidate_attributes(inode)
+
+    def change(self, thread: int, call: Callable[..., T], *arguments: Any) -> T:
+        """Execute the namespace change of a thread. The change completes the thread's system call,
+        so its next request belongs to another call, which can be restarted too."""
+        self._restarted.pop(thread, None)
+        self._changing_thread = thread
+        try:
+            return call(*arguments)
+        finally:
+            self._changing_thread = 0
 
     def names_changed(self, directory: int) -> None:
         """Invalidate a directory's attributes after a namespace change. The kernel does so itself
         when the changing thread processes the reply, so a notification is needed only if another
         thread sends a request first."""
-        if self.changing_thread:
-            self.implied[directory] = self.changing_thread, self.changing
+        if self._changing_thread:
+            self.implied[directory] = self._changing_thread, self.changing
         else:
             self.changing((directory,))
 
     def _invalidate_attributes(self, inode: int) -> bool:
         """Invalidate attributes. Returns False if the kernel has yet to process a reply with the
         inode."""
-        if not self.cached.drop_attributes(inode):
-            return True
+        if inode in self._inodes:
+            self._inodes[inode].attributes = False
         return self._send_invalidation(inode)
 
     def _send_invalidation(self, inode: int) -> bool:
@@ -297,10 +322,8 @@ class KernelCoherence:
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
         """Handle FORGET, which gives the number of lookups that the kernel has dropped for each
         inode."""
-        inodes = tuple(inodes)
-        self.cached.forgotten(inodes)
-        for inode, _ in inodes:
-            if not self.cached.may_have(inode):
+        for inode, count in inodes:
+            if self.cached.forgotten(inode, count):
                 self._lookups_left.pop(inode, None)
                 self._lookups.forget(inode)
                 barrier = self._barriers.get(inode)
@@ -310,27 +333,25 @@ class KernelCoherence:
     # --- directory barriers
 
     def _close(self, directory: int) -> _Barrier:
-        # the kernel may have got them with a time to live of 0
-        self.cached.add_attributes(directory)
-        self._invalidate_attributes(directory)
+        self._invalidate_attributes(directory)  # the kernel may have them with a time to live of 0
         barrier = self._barriers.get(directory)
         if barrier is None:
             barrier = self._barriers[directory] = _Barrier()
         return barrier
 
-    def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Callable[[], None]:
-        """Record that a thread removes these names, or renames the first to the second. Call the
-        returned function when the request is answered."""
-        answered = trio.Event()
+    def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Removal:
+        """Record that a thread removes these names, or renames the first to the second."""
+        removal, is_cached = Removal(), False
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
-        for directory, _ in names:
-            self.cached.drop_pages(directory)  # the kernel invalidates its listing itself
-        if any(name[0] in self._barriers or self.cached.has_name(*name) for name in names):
-            for directory, name in names:
-                self._close(directory).removing[thread] = answered
-                self.cached.add_name(directory, name)  # the kernel renames what it has cached
-        return answered.set
+        for directory, name in names:
+            record = self._inodes[directory]
+            record.pages = None  # the kernel invalidates its listing itself
+            is_cached = is_cached or directory in self._barriers or name in (record.names or ())
+        for directory, name in names if is_cached else ():
+            self._close(directory).removing[thread] = removal
+            self.cached.add_names(directory, (name,))  # the kernel renames what it has cached
+        return removal
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these names, so that the kernel looks them up before it uses them again."""
@@ -361,10 +382,11 @@ class KernelCoherence:
                 self._start_expiry(directory, barrier)
                 return False
             if barrier.removing:
-                other, answered = next(iter(barrier.removing.items()))
-                await answered.wait()
+                other, removal = next(iter(barrier.removing.items()))
+                if removal.answered is not None:
+                    await removal.answered.wait()
                 await wait_processed(other)
-                if barrier.removing.get(other) is answered:
+                if barrier.removing.get(other) is removal:
                     del barrier.removing[other]
             elif may_hold is False:
                 await self._start_expiry(directory, barrier).wait()
@@ -395,11 +417,6 @@ class KernelCoherence:
             return False
         self._restarted[thread] = trio.current_time() + KERNEL_RESTART_TTL_MS / MS_PER_S
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
-
-    def lookups_done(self, thread: int) -> None:
-        """Record that a thread has sent the change that completes its system call. Its next request
-        belongs to another call, which can be restarted too."""
-        self._restarted.pop(thread, None)
 
     def _was_restarted(self, thread: int) -> bool:
         """Whether the thread's call was restarted. Linux restarts a call only once, however many

@@ -11,10 +11,29 @@ with a time to live of 0, or with a very short one for a file that was created a
 Names may be cached if a notification about them is certain to follow the reply (`late_replies.py`).
 """
 
+from collections import defaultdict
 from collections.abc import Iterable
+
+import msgspec
+from msgspec.structs import replace
 
 from ..vfs.interface import MIXED, Known
 from .nodeids import Nodes
+
+
+class KernelInode(msgspec.Struct):
+    """What the kernel may have cached of one inode."""
+
+    lookups: int = 0
+    attributes: bool = False
+    names: set[bytes] | None = None
+    """The names in a directory."""
+    pages: int | None = None
+    """For a file or a listing, the data version of all cached pages, or MIXED."""
+
+
+NOTHING = KernelInode()
+"""Stands for an inode without a record. It is never changed."""
 
 
 class KernelCache:
@@ -22,113 +41,61 @@ class KernelCache:
 
     def __init__(self, nodes: Nodes | None = None) -> None:
         self._nodes = nodes or Nodes()
-        self._lookups: dict[int, int] = {}
-        self._attributes: set[int] = set()
-        self._names: dict[int, set[bytes]] = {}
-        self._pages: dict[int, int] = {}
-        """For files and listings, the data version of all cached pages, or MIXED."""
+        self.inodes: dict[int, KernelInode] = defaultdict(KernelInode)
+        """The records. Indexing creates one; a query uses ``get`` with NOTHING."""
 
     # --- what the kernel is sent
 
-    def add_lookup(self, inode: int) -> None:
-        """Count one lookup of an inode."""
-        self._lookups[inode] = self._lookups.get(inode, 0) + 1
-
-    def created(self, directory: int, name: bytes, known: Known, ttl_ms: int = 0) -> Known:
-        """The reply for a name that was created. Its attributes may be cached for ``ttl_ms``."""
-        self.drop_pages(directory)  # the kernel invalidates its listing itself
-        ttl_ms = min(ttl_ms, known.attributes_ttl_ms)
-        return self.looked_up(directory, name, known._replace(attributes_ttl_ms=ttl_ms))
-
     def looked_up(self, directory: int, name: bytes, known: Known) -> Known:
-        """The reply for a name that was looked up."""
+        """The reply for a name that was looked up or created."""
         inode = known.attributes.inode
-        self.add_lookup(inode)
+        record = self.inodes[inode]
+        record.lookups += 1
         if inode in self._nodes.variants:
-            known = known._replace(node=self._nodes.of(inode))
+            known = replace(known, node=self._nodes.of(inode))
         if known.attributes_ttl_ms:
-            self._attributes.add(inode)
+            record.attributes = True
         if known.entry_ttl_ms:
-            self.add_name(directory, name)
+            self.add_names(directory, (name,))
         return known
 
     def listed(self, directory: int, inodes: Iterable[int], names: Iterable[bytes]) -> None:
         """Record the inodes of a listing, and the names in it that the kernel may cache."""
-        lookups = self._lookups
         for inode in inodes:
-            lookups[inode] = lookups.get(inode, 0) + 1
-        self._attributes.update(inodes)
-        cached = self._names.setdefault(directory, set())
-        cached.update(names)
-        if not cached:
-            del self._names[directory]
+            record = self.inodes[inode]
+            record.lookups += 1
+            record.attributes = True
+        self.add_names(directory, names)
 
-    def add_attributes(self, inode: int) -> None:
-        """Record that the kernel may cache the attributes of an inode that it has."""
-        self._attributes.add(inode)
-
-    def add_name(self, directory: int, name: bytes) -> None:
-        """Record that the kernel may cache a name."""
-        self._names.setdefault(directory, set()).add(name)
+    def add_names(self, directory: int, names: Iterable[bytes]) -> None:
+        """Record that the kernel may cache these names."""
+        record = self.inodes[directory]
+        if record.names is None:
+            record.names = set()
+        record.names.update(names)
 
     def add_pages(self, inode: int, version: int) -> None:
-        """Record that the kernel may cache pages of a file at this data version."""
-        if self._pages.setdefault(inode, version) != version:
-            self._pages[inode] = MIXED
+        """Record that the kernel receives, and may cache, pages of this data version."""
+        record = self.inodes[inode]
+        record.pages = version if record.pages in (None, version) else MIXED
 
-    def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
-        """Subtract the lookups that the kernel has dropped for each inode."""
-        for inode, count in inodes:
-            left = self._lookups.get(inode, 0) - count
-            if left > 0:
-                self._lookups[inode] = left
-                continue
-            self._lookups.pop(inode, None)
+    def forgotten(self, inode: int, count: int) -> bool:
+        """Subtract lookups that the kernel has dropped. Returns whether none is left."""
+        record = self.inodes[inode]
+        record.lookups -= count
+        if record.lookups > 0:
+            return False
+        del self.inodes[inode]
+        if inode in self._nodes.variants:
             self._nodes.forget(inode)
-            self._attributes.discard(inode)
-            self._names.pop(inode, None)
-            self._pages.pop(inode, None)
+        return True
 
     # --- what the kernel may have
 
     def may_have(self, inode: int) -> bool:
         """Whether the kernel has an inode, or will have it once it has processed its replies."""
-        return inode in self._lookups
-
-    def has_attributes(self, inode: int) -> bool:
-        """Whether the kernel may have cached the attributes."""
-        return inode in self._attributes
+        return self.inodes.get(inode, NOTHING).lookups > 0
 
     def has_name(self, directory: int, name: bytes) -> bool:
         """Whether the kernel may have cached a name."""
-        return name in self._names.get(directory, ())
-
-    def pages_version(self, inode: int) -> int | None:
-        """The data version of the pages that the kernel may have of a file: MIXED, or None if
-        none."""
-        return self._pages.get(inode)
-
-    def with_attributes(self) -> list[int]:
-        """The inodes whose attributes the kernel may have cached."""
-        return list(self._attributes)
-
-    def with_names(self) -> list[int]:
-        """The directories in which the kernel may have cached a name."""
-        return list(self._names)
-
-    # --- what is about to be invalidated
-
-    def drop_pages(self, inode: int) -> None:
-        """Stop tracking the pages of a file, or the listing of a directory."""
-        self._pages.pop(inode, None)
-
-    def drop_attributes(self, inode: int) -> bool:
-        """Stop tracking an inode's attributes. Returns whether the kernel may have cached them."""
-        if inode not in self._attributes:
-            return False
-        self._attributes.remove(inode)
-        return True
-
-    def drop_names(self, directory: int) -> set[bytes]:
-        """Stop tracking the names in a directory. Returns those that the kernel may have cached."""
-        return self._names.pop(directory, set())
+        return name in (self.inodes.get(directory, NOTHING).names or ())

@@ -1,27 +1,26 @@
 """The built-in driver, which speaks the kernel's FUSE protocol on /dev/fuse.
 
-    kernel_driver.py        life cycle: negotiate, serve, shut down
-    loop.py                 reads requests
-    dispatch.py             answers requests, immediately or by a task; interrupts
-    operations.py           the table: decode a request, call the vfs, encode the reply
-    notifications.py        sends invalidations to the kernel
-    invalidation.py         keeps the kernel's caches coherent under leases
-    coherent_operations.py  adds the coherence steps to the table
-    kernel_cache.py         what the kernel may have cached
-    late_replies.py         the threads that an invalidation must wait for
-    callers.py              inspects the thread that sent a request
-    mappings.py             shared mappings alongside direct I/O
-    passthrough.py          files that the kernel reads directly
-    inherited_files.py      close(2) by a child that inherited the file
-    nodeids.py              several node ids for one inode
-    st_ino.py               the inode numbers that programs see
-    directory_modes.py      per-directory consistency modes
-    device.py               reads and writes on /dev/fuse, and their errors
-    logged_device.py        the device of a mount with an access log
-    access_format.py        the lines of that log
-    protocol/               the messages
-
-The table of operations is built first, and each layer above it adds a step to some entries.
+kernel_driver.py        life cycle: negotiate, serve, shut down
+loop.py                 reads requests
+dispatch.py             answers requests, immediately or by a task; interrupts
+operations.py           the table: decode a request, call its handler, encode the reply
+handlers/               one handler for each opcode, which calls the vfs and the steps below
+served_mode.py          what the handlers of one consistency mode share
+notifications.py        sends invalidations to the kernel
+invalidation.py         keeps the kernel's caches coherent under leases
+kernel_cache.py         what the kernel may have cached
+late_replies.py         the threads that an invalidation must wait for
+callers.py              inspects the thread that sent a request
+mappings.py             shared mappings alongside direct I/O
+passthrough.py          files that the kernel reads directly
+inherited_files.py      close(2) by a child that inherited the file
+nodeids.py              several node ids for one inode
+st_ino.py               the inode numbers that programs see
+directory_modes.py      per-directory consistency modes
+device.py               reads and writes on /dev/fuse, and their errors
+logged_device.py        the device of a mount with an access log
+access_format.py        the lines of that log
+protocol/               the messages
 """
 
 import logging
@@ -37,15 +36,15 @@ from ..vfs.interface import FileSystem
 from .attach import detach
 from .device import Device, UnmountedError
 from .directory_modes import DirectoryModes, OpenMode, serve
-from .dispatch import Dispatcher
 from .loop import Loop
 from .notifications import KernelNotifier
-from .operations import Operations
-from .passthrough import Passthrough, enable_passthrough
+from .operations import Operation
+from .passthrough import Passthrough
 from .protocol import replies
 from .protocol.negotiation import Negotiated, NegotiationError, init_reply, negotiate
-from .protocol.opcodes import ROOT_NODE, InitFlag, Opcode
-from .protocol.requests import Arguments, Decoder, Header
+from .protocol.opcodes import InitFlag, Opcode
+from .protocol.requests import Arguments, Header
+from .served_mode import ServedMode
 from .st_ino import Numbering, st_ino_of
 
 log = logging.getLogger(__name__)
@@ -79,25 +78,32 @@ class KernelDriver:
         self._detached = False
         self._serving = trio.CancelScope()
         self._refusal: TideError | None = None
-        operations = Operations(file_system, numbering=numbering)
-        self._loop = Loop(self._device, operations)
-        if root != ROOT:
-            _mount_at(root, operations, self._loop.dispatcher)
+        self._loop = Loop(self._device, file_system.counters)
+        dispatcher = self._loop.dispatcher
+        dispatcher.root = root
         self._passthrough: Passthrough | None = None
         if mode.sessions:
             self._passthrough = Passthrough(self._device, self.caches.nodes)
             self._passthrough.on_new_node = partial(
                 self.caches.invalidate_inode, attributes_only=True
             )
-            enable_passthrough(operations, file_system, self._passthrough)
-        own = serve(mode, 0, operations, self.caches, self._loop.dispatcher)
-        self._coherence, self._mappings = own.coherence, own.mappings
-        self._modes: DirectoryModes | None = None
+        own = self._own = ServedMode(
+            file_system,
+            self.caches,
+            leases=mode.leases,
+            sessions=mode.sessions,
+            root=root,
+            numbering=numbering,
+            passthrough=self._passthrough,
+        )
         if open_mode is not None:
-            self._modes = DirectoryModes(own, self._loop.dispatcher, device, open_mode)
-        operations.add(Opcode.INIT, self._init, init_reply)
-        operations.add(Opcode.DESTROY, lambda h, a: None, lambda unique, _: replies.done(unique))
-        operations.add(Opcode.INTERRUPT, self._interrupt, None)
+            own.modes = DirectoryModes(mode.name, own, dispatcher, device, open_mode)
+        serve(own, dispatcher)
+        dispatcher.tables[0] |= {
+            Opcode.INIT: Operation(self._init, init_reply),
+            Opcode.DESTROY: Operation(lambda header, arguments: None, replies.done),
+            Opcode.INTERRUPT: Operation(self._interrupt, None),
+        }
 
     def _init(self, header: Header, arguments: Arguments) -> Negotiated:
         try:
@@ -108,10 +114,12 @@ class KernelDriver:
             self._serving.cancel()
             raise self._refusal from None
         self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
-        self._mappings.through_pages = InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
+        self._own.mappings.through_pages = (
+            InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
+        )
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:
             self._passthrough.enabled = self.caches.reads_files = True
-        if self._mappings.through_pages:
+        if self._own.mappings.through_pages:
             log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)
         return self.negotiated
@@ -139,8 +147,8 @@ class KernelDriver:
     async def _serve(self) -> None:
         async with trio.open_nursery() as nursery:
             self._loop.dispatcher.nursery = nursery
-            if self._coherence is not None:
-                self._coherence.nursery = nursery
+            if self._own.coherence is not None:
+                self._own.coherence.nursery = nursery
             nursery.start_soon(self.caches.send_forever)
             try:
                 with self._serving:
@@ -161,9 +169,9 @@ class KernelDriver:
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._refuse)
-                await self.caches.close()
-                for other in () if self._modes is None else self._modes.others():
-                    await other.caches.close()
+                modes = self._own.modes
+                for served in [self._own] if modes is None else list(modes.by_number.values()):
+                    await served.caches.close()
                 nursery.cancel_scope.cancel()
 
     async def _refuse(self) -> None:
@@ -185,24 +193,3 @@ class KernelDriver:
         """
         self._detached = detached
         self._serving.cancel()
-
-
-def _mount_at(root: int, operations: Operations, dispatcher: Dispatcher) -> None:
-    """Show the inode ``root`` at the mount point, for example to mount a single volume.
-
-    The kernel calls it 1 (FUSE_ROOT_ID). The id is translated where requests are read and where
-    notifications are sent (`notifications.py`).
-    """
-    dispatcher.root = root
-    for opcode in (Opcode.RENAME, Opcode.RENAME2):  # the first argument is the new directory
-        operation = operations.by_opcode[opcode]
-        decode = _with_root(root, operation.decode)
-        operations.by_opcode[int(opcode)] = operation._replace(decode=decode)
-
-
-def _with_root(root: int, decode: Decoder) -> Decoder:
-    def decode_and_translate(buffer: memoryview, length: int) -> Arguments:
-        arguments = decode(buffer, length)
-        return (root, *arguments[1:]) if arguments[0] == ROOT_NODE else arguments
-
-    return decode_and_translate

@@ -5,7 +5,8 @@ something is invalidated, the threads that received it must have processed their
 (`callers.py`).
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from typing import TypeAlias
 
 from .callers import has_processed, wait_processed
 
@@ -14,6 +15,10 @@ CREATE_TTL_MS = 1
 CREATORS_MAX = 1_024
 LOOKUPS_MAX = 64
 """The maximum number of threads tracked per directory."""
+
+ImpliedInvalidations: TypeAlias = dict[int, tuple[int, Callable[[tuple[int]], None]]]
+"""Directories whose attributes the kernel invalidates when a thread processes the reply to a
+namespace change. Each maps to that thread and to a function that invalidates them immediately."""
 
 
 class CreatedFiles:
@@ -27,34 +32,31 @@ class CreatedFiles:
     """
 
     def __init__(self) -> None:
-        self._creators: dict[int, int] = {}
+        self.creators: dict[int, int] = {}
+        """For each inode, the thread that created it and may not have processed the reply."""
         self._created: dict[int, int] = {}
 
     def note(self, inode: int, thread: int) -> int:
         """Record that a thread has created a file. Returns how long the attributes may be
         cached."""
-        if not thread or len(self._creators) >= CREATORS_MAX:  # cannot wait for this thread
+        if not thread or len(self.creators) >= CREATORS_MAX:  # cannot wait for this thread
             return 0
-        self._creators.pop(self._created.get(thread, 0), None)
+        self.creators.pop(self._created.get(thread, 0), None)
         self._created[thread] = inode
-        self._creators[inode] = thread
+        self.creators[inode] = thread
         return CREATE_TTL_MS
-
-    def creator_of(self, inode: int) -> int:
-        """The thread that created an inode and may not have processed the reply; 0 if none."""
-        return self._creators.get(inode, 0)
 
     def has_any(self, inodes: Iterable[int]) -> bool:
         """Whether the creator of any of these inodes may not have processed the reply."""
-        return not self._creators.keys().isdisjoint(inodes)
+        return not self.creators.keys().isdisjoint(inodes)
 
     async def wait_processed(self, inode: int) -> None:
         """Wait until the creator of an inode has processed the reply."""
-        thread = self._creators.get(inode)
+        thread = self.creators.get(inode)
         if thread is not None:
             await wait_processed(thread)
-            if self._creators.get(inode) == thread:
-                del self._creators[inode], self._created[thread]
+            if self.creators.get(inode) == thread:
+                del self.creators[inode], self._created[thread]
 
 
 class RepeatedLookups:

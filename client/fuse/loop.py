@@ -9,9 +9,9 @@ from collections.abc import Callable
 import trio
 
 from ...fs.ports import reactor
+from ..servers.counters import Counters
 from .device import Device
 from .dispatch import Dispatcher
-from .operations import Operations
 from .protocol.negotiation import MESSAGE_MAX_BYTES
 
 BATCH_REQUESTS = 128
@@ -27,11 +27,11 @@ POLLS_SKIPPED_MAX = 64
 class Loop:
     """Reads requests from a device and passes them to the dispatcher."""
 
-    def __init__(self, device: Device, operations: Operations) -> None:
+    def __init__(self, device: Device, counters: Counters) -> None:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
-        self.dispatcher = Dispatcher(device, operations, self._release_buffer)
+        self.dispatcher = Dispatcher(device, counters, self._release_buffer)
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""

@@ -23,12 +23,12 @@ go through the page cache, and their pages are reported to `invalidation.py`.
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from mmap import PAGESIZE
-from typing import Any
 
 import trio
+from msgspec.structs import replace
 
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
@@ -37,10 +37,11 @@ from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import MIXED, Opened
 from .notifications import KernelNotifier
-from .operations import Call, Operations
 from .protocol import notify
-from .protocol.opcodes import READ_LOCKOWNER, WRITE_CACHE, WRITE_LOCKOWNER, Opcode
-from .protocol.requests import NODEID, PID, Arguments, Header
+from .protocol.opcodes import WRITE_CACHE, WRITE_LOCKOWNER
+from .protocol.requests import Arguments
+
+Store = Callable[[Arguments], MaybeAwaitable[int]]
 
 RANGES_MAX = 1_024
 """The most page ranges tracked per file. Beyond this, the kernel is assumed to have all pages."""
@@ -155,22 +156,12 @@ class Mappings:
     through_pages = False
     """Whether these files must not use direct I/O (Linux before 6.6)."""
 
-    def __init__(self, operations: Operations, caches: KernelNotifier) -> None:
-        """Wrap ``operations`` to keep the pages of mappable files coherent."""
+    def __init__(self, caches: KernelNotifier) -> None:
         self._caches = caches
-        self._files: dict[int, _File] = {}
+        self.files: dict[int, _File] = {}
+        """The files that are open with O_RDWR. Only their reads and writes need this class."""
         self._handles: dict[int, tuple[int, int]] = {}
         """For each handle that is open with O_RDWR, its inode and the thread that opened it."""
-        table = operations.by_opcode
-        for opcode, wrapper in (
-            (Opcode.OPEN, self._opening),
-            (Opcode.CREATE, self._opening),
-            (Opcode.TMPFILE, self._opening),
-            (Opcode.RELEASE, self._releasing),
-            (Opcode.READ, self._reading),
-            (Opcode.WRITE, self._writing),
-        ):
-            table[opcode] = table[opcode]._replace(call=wrapper(table[opcode].call))
 
     def opener(self, handle: int) -> int:
         """The thread that opened a handle; 0 if it is unknown or has no id on this machine."""
@@ -178,115 +169,94 @@ class Mappings:
 
     # --- tracking open files
 
-    def _opening(self, call: Call) -> Call:
-        def called(header: Header, arguments: Arguments) -> Any:
-            flags = arguments[0]
-
-            def note(answer: Any) -> Any:
-                if type(answer) is Opened:
-                    return self._opened(header[NODEID], answer, flags, header)
-                known, opened = answer
-                return known, self._opened(known.attributes.inode, opened, flags, header)
-
-            answer = call(header, arguments)
-            return then(answer, note) if flags & os.O_ACCMODE == os.O_RDWR else answer
-
-        return called
-
-    def _opened(self, inode: int, opened: Opened, flags: int, header: Header) -> Opened:
-        self._handles[opened.handle] = inode, header[PID]
-        file = self._files.setdefault(inode, _File())
+    def opened(self, inode: int, opened: Opened, flags: int, thread: int) -> Opened:
+        """The reply to an open with O_RDWR."""
+        self._handles[opened.handle] = inode, thread
+        file = self.files.setdefault(inode, _File())
         file.openings += 1
         if opened.keep_cache:  # else the kernel drops all pages at the open(2)
             file.pages.add(0, END_OF_FILE_MAX)
         # only the servers know the end of the file
         if self.through_pages and not flags & os.O_APPEND:
-            return opened._replace(direct_io=False)
+            return replace(opened, direct_io=False)
         return opened
 
-    def _releasing(self, call: Call) -> Call:
-        def called(header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-            inode, _ = self._handles.pop(arguments[0], (0, 0))
-            if inode:
-                self._files[inode].openings -= 1
-                if not self._files[inode].openings:
-                    del self._files[inode]
-            return call(header, arguments)
-
-        return called
+    def released(self, handle: int) -> None:
+        """Record that an open file was closed."""
+        inode, _ = self._handles.pop(handle, (0, 0))
+        if inode:
+            self.files[inode].openings -= 1
+            if not self.files[inode].openings:
+                del self.files[inode]
 
     # --- tracking pages
 
-    def _reading(self, call: Call) -> Call:
-        def called(header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer]:
-            file = self._files.get(header[NODEID])
-            if file is None or arguments[3] & READ_LOCKOWNER:
-                return call(header, arguments)
-            start, end = arguments[1], arguments[1] + arguments[2]
-            file.keep(start, end)
-            forwarded = file.forwarded(start, end)
-            found: MaybeAwaitable[Buffer] = call(header, arguments)
-            if self.through_pages:
-                found = then(found, partial(kept, header[NODEID]))
-            return then(found, partial(_with, forwarded)) if forwarded else found
+    def read_pages(
+        self,
+        inode: int,
+        read: Callable[[int, int, int], MaybeAwaitable[Buffer]],
+        handle: int,
+        start: int,
+        length: int,
+    ) -> MaybeAwaitable[Buffer]:
+        """Execute a READ into the page cache, which ``read`` passes to the vfs."""
+        file = self.files[inode]
+        file.keep(start, start + length)
+        forwarded = file.forwarded(start, start + length)
+        found = read(handle, start, length)
+        if self.through_pages:
+            found = then(found, partial(self._kept, inode))
+        return then(found, partial(_with, forwarded)) if forwarded else found
 
-        def kept(inode: int, found: Buffer) -> Buffer:
-            self._note_pages(inode)
-            return found
-
-        return called
+    def _kept(self, inode: int, found: Buffer) -> Buffer:
+        self._note_pages(inode)
+        return found
 
     def _note_pages(self, inode: int) -> None:
         """Record that the kernel caches pages of a file, although the vfs assumes direct I/O."""
         if self._caches.leases is not None:
             self._caches.leases.note_pages(inode, MIXED)
 
-    def _writing(self, call: Call) -> Call:
-        def called(header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
-            file = self._files.get(header[NODEID])
-            if file is None:
-                return call(header, arguments)
-            start, flags, data = arguments[1], arguments[3], arguments[-1]
-            if flags & WRITE_CACHE:
-                file.written_back(start, data)
-                writing_back: MaybeAwaitable[int] = call(header, arguments)
-                if hasattr(writing_back, "__await__"):
-                    return file.track_write_back(start, start + len(data), writing_back)
-                return writing_back
-            if not flags & WRITE_LOCKOWNER:
-                # A write(2) through the page cache locks its pages: a wait for them would deadlock.
-                file.keep(start, start + len(data))
-                self._note_pages(header[NODEID])
-            elif file.has_older_pages(start, start + len(data)):
-                write = file.begin(start, data, waits=True)
-                behind = after_invalidation(file, write, header, arguments)
-                return self._await_write(header, file, write, behind)
-            written: MaybeAwaitable[int] = call(header, arguments)
-            if hasattr(written, "__await__"):
-                write = file.begin(start, data, waits=False)
-                return self._await_write(header, file, write, written)
-            return written
+    def write(self, inode: int, store: Store, arguments: Arguments) -> MaybeAwaitable[int]:
+        """Execute a WRITE, which ``store`` passes to the vfs."""
+        file = self.files[inode]
+        start, flags, data = arguments[1], arguments[3], arguments[-1]
+        if flags & WRITE_CACHE:
+            file.written_back(start, data)
+            writing_back = store(arguments)
+            if hasattr(writing_back, "__await__"):
+                return file.track_write_back(start, start + len(data), writing_back)
+            return writing_back
+        if not flags & WRITE_LOCKOWNER:
+            # A write(2) through the page cache locks its pages: a wait for them would deadlock.
+            file.keep(start, start + len(data))
+            self._note_pages(inode)
+        elif file.has_older_pages(start, start + len(data)):
+            write = file.begin(start, data, waits=True)
+            behind = self._store_after_invalidation(inode, file, write, partial(store, arguments))
+            return self._await_write(inode, file, write, behind)
+        written = store(arguments)
+        if hasattr(written, "__await__"):
+            return self._await_write(inode, file, file.begin(start, data, waits=False), written)
+        return written
 
-        async def after_invalidation(
-            file: _File, write: _Write, header: Header, arguments: Arguments
-        ) -> int:
-            first, last = _pages(write.start, write.end)
-            notification = notify.invalidate_pages(header[NODEID], first, last - first)
-            await self._caches.send_from_thread([notification])
-            await file.wait_written_back(write.start, write.end)
-            write.waits = False
-            return await settled(call(header, arguments))
-
-        return called
+    async def _store_after_invalidation(
+        self, inode: int, file: _File, write: _Write, store: Callable[[], MaybeAwaitable[int]]
+    ) -> int:
+        first, last = _pages(write.start, write.end)
+        await self._caches.send_from_thread([notify.invalidate_pages(inode, first, last - first)])
+        await file.wait_written_back(write.start, write.end)
+        write.waits = False
+        return await settled(store())
 
     async def _await_write(
-        self, header: Header, file: _File, write: _Write, written: Awaitable[int]
+        self, inode: int, file: _File, write: _Write, written: Awaitable[int]
     ) -> int:
         try:
             return await written
         except TideError:
             if write.forwarded_ranges:  # a page has data that was never written
-                self._caches.invalidate_inode(header[NODEID], attributes_only=False)
+                self._caches.invalidate_inode(inode, attributes_only=False)
             raise
         finally:
             file.writes.remove(write)

@@ -6,14 +6,12 @@ A node is usually the inode number. An inode has further nodes if its open files
 stripped when requests are read, and a notification about an inode goes to all its nodes.
 """
 
-from collections.abc import Callable, Container, Iterable
-from typing import Any, TypeVar
+from collections.abc import Container, Iterable
+from typing import Any
 
 from ...fs.errors import Code, TideError
 from .protocol.notify import about, inode_of
 from .protocol.requests import NODEID, Header
-
-T = TypeVar("T")
 
 _UPPER_BITS_AT = 56
 _VARIANTS = 1 << 7
@@ -85,21 +83,11 @@ def mode_of(node: int) -> int:
     return upper_bits if upper_bits >= OTHER_MODES else 0
 
 
-def without_variant(node: int) -> int:
-    """The first node of the same inode in the same mode."""
-    return node if mode_of(node) else node & INODE_MASK
-
-
 def node_in(mode: int, inode: int) -> int:
     """The node of an inode that is served in a mode."""
     return inode | mode << _UPPER_BITS_AT
 
 
 def in_mode(message: bytes, mode: int) -> bytes:
-    """Rewrite a notification or an entry reply to use the inode's node in a mode."""
+    """Rewrite a notification to use the inode's node in a mode."""
     return about(message, node_in(mode, inode_of(message))) if mode else message
-
-
-def encoding_in(mode: int, encode: Callable[[int, T], bytes]) -> Callable[[int, T], bytes]:
-    """Wrap an encoder of entry replies for inodes that are served in a mode."""
-    return (lambda unique, answer: in_mode(encode(unique, answer), mode)) if mode else encode

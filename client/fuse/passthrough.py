@@ -20,19 +20,16 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+
+from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKING_FILES_IDLE_MAX
-from ..servers.future import then
-from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import BackingFile, FileSystem, Known, LocalFile, Opened
+from ..vfs.interface import BackingFile, Known, LocalFile, Opened
 from .callers import uses_descriptor
 from .device import Device
-from .nodeids import INODE_MASK, Nodes, node_of, without_variant
-from .operations import Operations
-from .protocol.opcodes import GETATTR_FH, Opcode
-from .protocol.requests import PID, Arguments, Decoder, Header
+from .nodeids import INODE_MASK, Nodes, node_of
+from .protocol.requests import PID, Header
 from .protocol.structures import BACKING_MAP, BACKING_NUMBER
 
 log = logging.getLogger(__name__)
@@ -93,7 +90,7 @@ class Passthrough:
             self._use_other_node(header, local)
         else:
             self._reopening.remove(header[PID])
-            return self._add_handle(node, use, opened._replace(backing_id=use.number))
+            return self._add_handle(node, use, replace(opened, backing_id=use.number))
         if use.backing is None:
             return self._add_handle(node, use, opened)
         assert local is not None
@@ -129,13 +126,13 @@ class Passthrough:
         self._end_if_unused(current)
         self.on_new_node(inode)
 
-    def for_node(self, header: Header, answer: MaybeAwaitable[Known]) -> MaybeAwaitable[Known]:
+    def for_node(self, header: Header, known: Known) -> Known:
         """Keep the kernel from caching the attributes of an earlier node: a write through another
         node of the inode would not invalidate them."""
         node = node_of(header)
         if not self._nodes.variants or node == self._nodes.of(node & INODE_MASK):
-            return answer
-        return then(answer, lambda known: known._replace(attributes_ttl_ms=0))
+            return known
+        return replace(known, attributes_ttl_ms=0)
 
     def _end_if_unused(self, node: int) -> None:
         use = self._uses[node]
@@ -199,73 +196,3 @@ class Passthrough:
             self.enabled = False
             reason = os.strerror(error.errno or 0)
             log.info("FUSE passthrough is disabled: %s", reason)
-
-
-def enable_passthrough(
-    operations: Operations, file_system: FileSystem, passthrough: Passthrough
-) -> None:
-    """Wrap ``operations`` so that the kernel reads files directly where it can."""
-    _translate_arguments(operations)
-    table = operations.by_opcode
-    open_, create, tmpfile, getattr_ = (
-        table[opcode].call
-        for opcode in (Opcode.OPEN, Opcode.CREATE, Opcode.TMPFILE, Opcode.GETATTR)
-    )
-    release, setattr_ = table[Opcode.RELEASE].call, table[Opcode.SETATTR].call
-
-    def opened(header: Header, arguments: Arguments) -> MaybeAwaitable[Opened]:
-        if arguments[0] & (os.O_ACCMODE | os.O_TRUNC):
-            passthrough.refuse_other(header)
-        answer = open_(header, arguments)
-        if type(answer) is Opened:  # the usual case of a frequent request
-            return replied(header, answer)
-        return then(answer, lambda opened: replied(header, opened))
-
-    def replied(header: Header, opened: Opened) -> MaybeAwaitable[Opened]:
-        try:
-            return passthrough.opened(header, opened)
-        except TideError as error:
-            refusal = error
-
-        def refuse(_: None) -> Opened:
-            raise refusal
-
-        return then(file_system.release(opened.handle), refuse)
-
-    def released(header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
-        passthrough.released(arguments[0])
-        return release(header, arguments)
-
-    def stat(header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
-        handle = passthrough.handle_of(header)
-        answer = getattr_(header, arguments if handle is None else (GETATTR_FH, handle))
-        return passthrough.for_node(header, answer)
-
-    table[Opcode.GETATTR] = table[Opcode.GETATTR]._replace(call=stat)
-    table[Opcode.SETATTR] = table[Opcode.SETATTR]._replace(
-        call=lambda h, a: passthrough.for_node(h, setattr_(h, a))
-    )
-    table[Opcode.OPEN] = table[Opcode.OPEN]._replace(call=opened)
-    table[Opcode.RELEASE] = table[Opcode.RELEASE]._replace(call=released)
-    table[Opcode.CREATE] = table[Opcode.CREATE]._replace(
-        call=lambda h, a: then(create(h, a), passthrough.created)
-    )
-    table[Opcode.TMPFILE] = table[Opcode.TMPFILE]._replace(
-        call=lambda h, a: then(tmpfile(h, a), passthrough.created)
-    )
-
-
-def _translate_arguments(operations: Operations) -> None:
-    """Strip the variant from nodes that are arguments of requests."""
-
-    def translate(opcode: Opcode, change: Any) -> None:
-        operation = operations.by_opcode[opcode]
-        decode: Decoder = operation.decode
-
-        def translated(buffer: memoryview, length: int) -> Arguments:
-            return change(decode(buffer, length))  # type: ignore[no-any-return]
-
-        operations.by_opcode[int(opcode)] = operation._replace(decode=translated)
-
-    translate(Opcode.LINK, lambda a: (without_variant(a[0]), *a[1:]))
-    translate(Opcode.BATCH_FORGET, lambda a: ([(without_variant(node), n) for node, n in a[0]],))

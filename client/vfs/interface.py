@@ -16,6 +16,8 @@ request has taken INTERRUPT_TIMEOUT_MS, because applications do not expect EINTR
 from collections.abc import Awaitable, Callable, Iterable
 from typing import NamedTuple, Protocol
 
+import msgspec
+
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.messages.meta import DirectoryEntry, Space
@@ -33,7 +35,7 @@ class Caller(NamedTuple):
     umask: int
 
 
-class Known(NamedTuple):
+class Known(msgspec.Struct, frozen=True):
     """Attributes, with the kernel's time to live for them and for the name that led to them."""
 
     attributes: Attributes
@@ -67,7 +69,7 @@ class LocalFile(Protocol):
         ...
 
 
-class Opened(NamedTuple):
+class Opened(msgspec.Struct, frozen=True):
     """An open file. ``keep_cache``: its pages in the kernel's page cache are valid. ``backing_id``
     is set by a driver: the id under which ``local`` is registered as a passthrough backing file, or
     0."""

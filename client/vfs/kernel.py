@@ -16,12 +16,14 @@ class Kernel:
     def __init__(self, *, leases: bool) -> None:
         """``leases``: the mode has leases, so the kernel may cache under them."""
         self.caches: KernelCaches | None = None
+        self.leased: LeasedCaches | None = None
+        """The kernel's caches, if they are used under leases."""
         self._leases = leases
 
-    @property
-    def leased(self) -> LeasedCaches | None:
-        """The kernel's caches, if they are used under leases."""
-        return self.caches.leases if self._leases and self.caches is not None else None
+    def attach(self, caches: KernelCaches | None) -> None:
+        """Use the caches of a driver; None after the driver has stopped."""
+        self.caches = caches
+        self.leased = caches.leases if self._leases and caches is not None else None
 
     @property
     def reads_files(self) -> bool:

@@ -85,7 +85,7 @@ class Vfs:
 
     @kernel.setter
     def kernel(self, caches: KernelCaches | None) -> None:
-        self.core.kernel.caches = caches
+        self.core.kernel.attach(caches)
 
     @property
     def unwritten_bytes(self) -> int:

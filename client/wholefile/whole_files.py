@@ -97,7 +97,7 @@ class WholeFiles:
         def own(known: Known) -> Known:
             if not self._containers.is_old_open(inode, known.attributes.data_version):
                 return known
-            return known._replace(attributes=container.as_opened(known.attributes))
+            return replace(known, attributes=container.as_opened(known.attributes))
 
         return then(known, own)
 

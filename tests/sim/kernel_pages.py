@@ -28,8 +28,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 import trio
-from tidefs.client.fuse.mappings import Mappings
-from tidefs.client.fuse.operations import Operations
+from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol import structures
 from tidefs.client.fuse.protocol.opcodes import (
     READ_LOCKOWNER,
@@ -37,6 +36,7 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
+from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.vfs.interface import FileSystem, LeasedCaches, Opened
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import TideError
@@ -100,13 +100,11 @@ class Kernel:
 
     def __init__(self, vfs: FileSystem, seed: str, *, copies: bool = False) -> None:
         """``copies``: model a kernel before 6.16, which writes back copies of pages."""
-        operations = Operations(vfs)
-        Mappings(operations, self)  # type: ignore[arg-type]
         self.vfs = vfs
         self.when_lost: Callable[[], None] = lambda: None
         """Called when a dirty page could not be written back."""
         self._copies = copies
-        self._table = operations.by_opcode
+        self._table = table_of(ServedMode(vfs, self))  # type: ignore[arg-type]
         self._inodes: dict[int, _Inode] = {}
         self._random = random.Random(seed)
         self._notices, self._noticed = trio.open_memory_channel[int](1_000)

@@ -199,7 +199,10 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
     "trusts-for-an-hour": Mutation(
         patched=patching(Validity, "ttl_ms_for", _trusts_for_an_hour), options=NFS
     ),
-    "shows-old-pages": Mutation(patched=patching(Mappings, "__init__", nothing), options=MAPPINGS),
+    "shows-old-pages": Mutation(
+        patched=patching(Mappings, "opened", lambda _: lambda self, inode, opened, *how: opened),
+        options=MAPPINGS,
+    ),
     "ignores-recalls": Mutation(patched=patching(Recalls, "recalled", nothing), options=STRICT),
     "lets-go-while-it-reads": Mutation(
         patched=patching(Recalls, "_return_leases", nothing_soon), options=STRICT_BYTES

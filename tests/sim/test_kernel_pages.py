@@ -13,7 +13,7 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.mount.memory_file_system import MemoryFileSystem
 from tidefs.tests.sim.kernel_pages import Kernel
-from tidefs.tests.sim.mutation import nothing, patching
+from tidefs.tests.sim.mutation import patching
 
 WRITE_S = 0.1
 """The duration of a write; its data becomes visible at the end."""
@@ -82,7 +82,8 @@ async def test_pages_are_written_back_on_request_and_in_the_background(files, nu
 async def test_a_store_concurrent_with_a_write(files, driver):
     """Without the driver's help, the page is read in and written back with stale data."""
     right = driver == "right" or not files.direct_io
-    with nullcontext() if driver == "right" else patching(Mappings, "__init__", nothing)():
+    untracked = patching(Mappings, "opened", lambda _: lambda self, inode, opened, *how: opened)
+    with nullcontext() if driver == "right" else untracked():
         _, file, other = await opened(files)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(file.write, 100, b"written")

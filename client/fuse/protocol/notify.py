@@ -3,12 +3,16 @@
 They look like replies to request 0, with the notification code in place of the errno.
 """
 
+from functools import partial
 from struct import Struct
 
 from . import structures as s
 from .opcodes import EXPIRE_ONLY, ROOT_NODE, Notification
 
 _NO_REQUEST = 0
+_inval_inode = partial(
+    s.INVAL_INODE.pack, s.INVAL_INODE.size, Notification.INVAL_INODE, _NO_REQUEST
+)
 _INODE = Struct("=Q")
 _INODE_AT = s.OUT_HEADER.size
 """The offset of the inode or directory in a notification."""
@@ -24,11 +28,6 @@ def invalidate_pages(inode: int, offset: int = 0, length: int = 0) -> bytes:
     """Invalidate the attributes of an inode and its pages from ``offset`` on; with ``length``, only
     the pages of that range."""
     return _inval_inode(inode, offset, length)
-
-
-def _inval_inode(inode: int, offset: int, length: int) -> bytes:
-    size = s.INVAL_INODE.size
-    return s.INVAL_INODE.pack(size, Notification.INVAL_INODE, _NO_REQUEST, inode, offset, length)
 
 
 def invalidate_name(parent: int, name: bytes) -> bytes:
@@ -56,7 +55,7 @@ def for_root(notification: bytes, root: int) -> bytes:
 
 
 def inode_of(notification: bytes) -> int:
-    """The inode or directory of a notification or an entry reply."""
+    """The inode or directory of a notification."""
     return int(_INODE.unpack_from(notification, _INODE_AT)[0])
 
 

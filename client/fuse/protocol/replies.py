@@ -76,7 +76,8 @@ def attr_fields(attributes: Attributes, numbering: Numbering = st_ino_of) -> tup
 
 def entry_fields(known: Known, numbering: Numbering = st_ino_of) -> tuple[int, ...]:
     """struct fuse_entry_out. Inode numbers are never used twice: the generation is 0."""
-    attributes, attributes_ms, entry_ms, node = known
+    attributes, node = known.attributes, known.node
+    attributes_ms, entry_ms = known.attributes_ttl_ms, known.entry_ttl_ms
     inode, size, stored = attributes.inode, attributes.size, attributes.stored_bytes
     atime, mtime, ctime = attributes.atime_ns, attributes.mtime_ns, attributes.ctime_ns
     return (
@@ -113,7 +114,7 @@ def entry(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
 
 def attr(unique: int, known: Known, numbering: Numbering = st_ino_of) -> bytes:
     """GETATTR, SETATTR: struct fuse_attr_out."""
-    attributes, ttl_ms, _, _ = known
+    attributes, ttl_ms = known.attributes, known.attributes_ttl_ms
     return _attr(
         ATTR_BYTES,
         0,

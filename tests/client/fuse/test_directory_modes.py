@@ -14,9 +14,9 @@ from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.loop import Loop
 from tidefs.client.fuse.nodeids import OTHER_MODES, node_in
 from tidefs.client.fuse.notifications import KernelNotifier
-from tidefs.client.fuse.operations import Operations
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import Opcode
+from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.modes import mode_named
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.attributes import Kind
@@ -89,12 +89,13 @@ async def kernel(own_mode: str) -> AsyncIterator[Kernel]:
     ours, end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     end.setblocking(False)
     kernel = Kernel(end)
-    operations = Operations(kernel.own)
-    loop = Loop(Device(ours.fileno()), operations)
-    notices = KernelNotifier(ours.fileno())
-    own = serve(mode_named(own_mode), 0, operations, notices, loop.dispatcher)
+    loop = Loop(Device(ours.fileno()), kernel.own.counters)
+    own = ServedMode(kernel.own, KernelNotifier(ours.fileno()), leases=mode_named(own_mode).leases)
+    serve(own, loop.dispatcher)
     kernel.coherence = own.coherence
-    kernel.modes = DirectoryModes(own, loop.dispatcher, ours.fileno(), kernel.open_mode)
+    kernel.modes = own.modes = DirectoryModes(
+        own_mode, own, loop.dispatcher, ours.fileno(), kernel.open_mode
+    )
     with ours, end:
         async with trio.open_nursery() as nursery:
             loop.dispatcher.nursery = loop.dispatcher.outliving = nursery
@@ -148,7 +149,7 @@ async def test_a_forget_is_routed_to_the_mode_that_answered_the_lookup(kernel):
 async def test_a_mode_with_leases_tracks_what_the_kernel_caches(kernel):
     kernel.own.nodes[INNER].caching = "strict"
     await kernel.lookup(ROOT, b"inner")
-    (strict,) = kernel.modes.others()
+    strict = kernel.modes.by_number[OTHER_MODES]
     assert strict.coherence is not None
     assert strict.coherence.cached.may_have(INNER)
     kernel.tell(Opcode.FORGET, OTHER | INNER, s.FORGET_IN.pack(1))
@@ -167,7 +168,7 @@ async def test_a_dentry_is_covered_by_the_lease_of_the_parent_directory(kernel):
     for _ in range(2):
         assert [await name_trust_s() for _ in range(3)] == [5, 0, 0]
         assert kernel.coherence.cached.has_name(ROOT, b"inner")
-        assert not kernel.coherence.cached.has_attributes(INNER)
+        assert not kernel.coherence.cached.inodes[INNER].attributes
         kernel.tell(Opcode.FORGET, OTHER | INNER, s.FORGET_IN.pack(1))
         assert await name_trust_s() == 0
         kernel.tell(Opcode.FORGET, OTHER | INNER, s.FORGET_IN.pack(3))

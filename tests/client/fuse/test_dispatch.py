@@ -13,9 +13,11 @@ import trio.testing
 from tidefs.client.fuse import dispatch
 from tidefs.client.fuse.device import Device
 from tidefs.client.fuse.loop import Loop
-from tidefs.client.fuse.operations import Operations
+from tidefs.client.fuse.notifications import KernelNotifier
+from tidefs.client.fuse.operations import Operation, table_of
 from tidefs.client.fuse.protocol import structures as s
 from tidefs.client.fuse.protocol.opcodes import F_UNLCK, F_WRLCK, OFFSET_MAX, Opcode
+from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.servers.future import Future, then
 from tidefs.client.vfs.interface import Known
 from tidefs.fs.attributes import Attributes, Kind
@@ -101,10 +103,11 @@ async def served() -> AsyncIterator[Kernel]:
     ours, end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     end.setblocking(False)
     file_system = Asked()
-    operations = Operations(file_system)
-    loop = Loop(Device(ours.fileno()), operations)
+    loop = Loop(Device(ours.fileno()), file_system.counters)
+    table = table_of(ServedMode(file_system, KernelNotifier(ours.fileno())))
+    table[Opcode.INTERRUPT] = Operation(lambda h, a: loop.dispatcher.interrupt(a[0]), None)
+    loop.dispatcher.tables[0] = table
     kernel = Kernel(end, file_system, loop)
-    operations.add(Opcode.INTERRUPT, lambda h, a: loop.dispatcher.interrupt(a[0]), None)
     with ours, end:
         async with trio.open_nursery() as outliving, trio.open_nursery() as nursery:
             loop.dispatcher.nursery, loop.dispatcher.outliving = nursery, outliving

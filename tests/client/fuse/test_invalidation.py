@@ -94,7 +94,7 @@ async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
     )
     assert leases.looked_up(0, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
     assert leases.looked_up(OTHER, DIRECTORY, b"file", known(FILE)) == known(FILE)
-    leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])()
+    leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
     leases.forget([ROOT])
     leases.nursery.start_soon(leases.enter, ROOT, ONE)
     await trio.testing.wait_all_tasks_blocked()
@@ -139,6 +139,16 @@ def test_the_version_of_a_kernel():
     assert {release: linux_version(release) for release in versions} == versions
 
 
+async def test_attributes_of_a_new_inode_are_not_cached(kernel, leases):
+    assert leases.created(ONE, ROOT, b"new", known(20)).attributes_ttl_ms == 0
+    assert leases.cached.has_name(ROOT, b"new")
+    leases.changing([20])
+    assert kernel.told == []
+    assert leases.admit_attributes(20, known(20))
+    leases.changing([20, 20])
+    assert kernel.told == [notify.invalidate_attributes(20)]
+
+
 async def test_a_thread_that_may_wait_for_pages_gets_no_dentry_timeout(leases):
     leases.note_pages(FILE, 2)
     assert leases.looked_up(ONE, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
@@ -167,7 +177,7 @@ async def test_a_thread_can_get_estale_again_in_its_next_call(kernel, leases, au
         with pytest.raises(TideError):
             await leases.enter(DIRECTORY, ONE)
         assert trio.current_time() - began_s < 2 * KERNEL_BARRIER_TIMEOUT_MS / 1000
-        leases.lookups_done(ONE)
+        leases.change(ONE, lambda: None)
 
 
 async def test_a_call_that_would_not_be_restarted_passes_the_barrier(
@@ -216,7 +226,7 @@ async def test_the_barrier_blocks_while_notifications_make_progress(
 
     monkeypatch.setattr(kernel, "send_from_thread", slowly)
     for number in range(100):
-        leases.cached.add_name(DIRECTORY, b"%d" % number)
+        leases.cached.add_names(DIRECTORY, [b"%d" % number])
     leases.forget([DIRECTORY])
     assert await leases.enter(DIRECTORY, ONE)
     assert len(kernel.told) == 102
@@ -224,11 +234,11 @@ async def test_the_barrier_blocks_while_notifications_make_progress(
 
 async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel, leases):
     thread = threading.get_native_id()
-    answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
+    leases.begin_removal(thread, [(DIRECTORY, b"file")])
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
     assert leases.is_closed(DIRECTORY, OTHER)
     assert not leases.is_closed(DIRECTORY, thread), "who comes again has heard"
-    answered = leases.begin_removal(thread, [(DIRECTORY, b"file")])
+    answered = leases.begin_removal(thread, [(DIRECTORY, b"file")]).answered = trio.Event()
     entered = trio.Event()
 
     async def enter():
@@ -238,23 +248,21 @@ async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel,
     leases.nursery.start_soon(enter)
     await trio.testing.wait_all_tasks_blocked()
     assert not entered.is_set()
-    answered()
+    answered.set()
     await entered.wait()
     leases.begin_removal(thread, [(DIRECTORY, b"unknown")])
     assert not leases.is_closed(DIRECTORY, OTHER)
 
 
 async def test_the_thread_that_changes_an_entry_invalidates_the_directory_itself(kernel, leases):
-    leases.cached.add_attributes(DIRECTORY)
-    leases.changing_thread = ONE
-    leases.names_changed(DIRECTORY)
+    leases.cached.inodes[DIRECTORY].attributes = True
+    leases.change(ONE, leases.names_changed, DIRECTORY)
     assert kernel.told == []
     thread, forget = leases.implied[DIRECTORY]
     assert thread == ONE
     forget((DIRECTORY,))
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
-    leases.cached.add_attributes(DIRECTORY)
-    leases.changing_thread = 0
+    leases.cached.inodes[DIRECTORY].attributes = True
     leases.names_changed(DIRECTORY)
     assert len(kernel.told) == 2, "an answer came from elsewhere: nobody is known who does it"
 
@@ -282,7 +290,7 @@ async def test_invalidation_waits_for_a_reply_in_flight(kernel, leases, autojump
     await forgetting
     assert trio.current_time() >= 0.1
     kernel.has_inode = False
-    leases.cached.add_attributes(FILE)
+    leases.cached.inodes[FILE].attributes = True
     forgetting = leases.forget([FILE])
     leases.forgotten([(FILE, 1)])
     await forgetting  # the reply arrived, and the kernel has forgotten the inode

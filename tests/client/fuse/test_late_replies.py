@@ -29,11 +29,11 @@ async def test_a_thread_that_has_processed_its_reply_is_not_waited_for(autojump_
     try:
         told.wait()
         assert made.note(FILE, numbers[0]) == CREATE_TTL_MS
-        assert made.creator_of(FILE) == numbers[0]
+        assert made.creators.get(FILE, 0) == numbers[0]
         assert made.has_any([OTHER, FILE])
         await made.wait_processed(OTHER)
         await made.wait_processed(FILE)  # the thread waits for something else
-        assert not made.creator_of(FILE)
+        assert not made.creators.get(FILE, 0)
     finally:
         done.set()
         thread.join()
@@ -57,14 +57,14 @@ def test_one_file_for_each_thread():
     made = CreatedFiles()
     made.note(FILE, 5)
     assert made.note(OTHER, 5) == CREATE_TTL_MS
-    assert (made.creator_of(FILE), made.creator_of(OTHER)) == (0, 5)
+    assert (made.creators.get(FILE, 0), made.creators.get(OTHER, 0)) == (0, 5)
 
 
 def test_nothing_is_cached_for_a_thread_that_cannot_be_inspected():
     made = CreatedFiles()
     made.note(FILE, 5)
     assert made.note(OTHER, 0) == 0
-    assert (made.creator_of(FILE), made.creator_of(OTHER)) == (5, 0)
+    assert (made.creators.get(FILE, 0), made.creators.get(OTHER, 0)) == (5, 0)
 
 
 def test_a_thread_that_has_processed_its_reply_frees_its_slot(monkeypatch):

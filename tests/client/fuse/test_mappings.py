@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.client.fuse.mappings import PAGESIZE, RANGES_MAX, Mappings
-from tidefs.client.fuse.operations import Operations
+from tidefs.client.fuse.mappings import PAGESIZE, RANGES_MAX
+from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol.opcodes import (
     READ_LOCKOWNER,
@@ -14,6 +14,7 @@ from tidefs.client.fuse.protocol.opcodes import (
     WRITE_LOCKOWNER,
     Opcode,
 )
+from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import MIXED, Caller
 from tidefs.fs.attributes import Kind
@@ -35,19 +36,19 @@ class Kernel(MemoryFileSystem):
         self.while_forgetting = []
         self.file = self.new(Kind.FILE, 0o644, ROOT)
         self.file.data = bytearray(b"." * 4 * PAGESIZE)
-        self.table = Operations(self)
         caches = SimpleNamespace(
             send_from_thread=self.invalidate_pages,
             invalidate_inode=lambda inode, *, attributes_only: self.told.append("all"),
             leases=SimpleNamespace(note_pages=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
-        self.mappings = Mappings(self.table, caches)
+        served = ServedMode(self, caches)
+        self.table, self.mappings = table_of(served), served.mappings
         self.handle = self.ask(Opcode.OPEN, flags, 0).handle
 
     def ask(self, opcode, *arguments):
         header = (0, opcode, 0, self.file.inode, 0, 0, 0, 0, 0)
-        return self.table.by_opcode[opcode].call(header, arguments)
+        return self.table[opcode].call(header, arguments)
 
     async def invalidate_pages(self, wanted):
         self.told += wanted

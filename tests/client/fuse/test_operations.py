@@ -3,8 +3,10 @@
 import os
 
 import pytest
-from tidefs.client.fuse.operations import Operations
+from tidefs.client.fuse.notifications import KernelNotifier
+from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol.opcodes import OPEN_KILL_SUIDGID, Opcode
+from tidefs.client.fuse.served_mode import ServedMode
 from tidefs.client.servers.future import settled
 from tidefs.client.vfs.interface import Caller
 from tidefs.fs.attributes import Kind
@@ -15,11 +17,14 @@ ROOT = 1
 OWNER, OTHER = Caller(1000, 0, 0, 0), 2000
 
 
+def table(file_system):
+    return table_of(ServedMode(file_system, KernelNotifier(-1)))
+
+
 def test_a_directory_opened_for_an_abandoned_request_is_closed() -> None:
     file_system = MemoryFileSystem()
-    operations = Operations(file_system)
     opened = file_system.opendir(1)
-    lost = operations.by_opcode[Opcode.OPENDIR].undo
+    lost = table(file_system)[Opcode.OPENDIR].undo
     assert lost is not None
     lost(opened)
     assert not file_system.handles
@@ -29,7 +34,7 @@ def create(file_system, name, uid, mode):
     """Send CREATE with O_TRUNC, as a caller that may not preserve set-user-ID."""
     header = (0, Opcode.CREATE, 0, ROOT, uid, 0, 0, 0, 0)
     arguments = (os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode, 0, OPEN_KILL_SUIDGID, name)
-    return Operations(file_system).by_opcode[Opcode.CREATE].call(header, arguments)
+    return table(file_system)[Opcode.CREATE].call(header, arguments)
 
 
 async def test_create_clears_setuid_when_it_truncates_an_existing_file() -> None:

@@ -57,6 +57,7 @@ class Leased:
 async def mount(autojump_clock, cluster, on):
     async with on("strict") as mount:
         mount.kernel.leases = Leased(cluster.calls)
+        mount.vfs.kernel = mount.kernel
         yield mount
 
 

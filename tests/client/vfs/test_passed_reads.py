@@ -20,6 +20,7 @@ CONTENT = b"".join(bytes([number]) * PIECE for number in range(1, 9))
 async def mount(autojump_clock, cluster, on):
     async with on("strict") as mount:
         mount.kernel.leases = Leased(cluster.calls)
+        mount.vfs.kernel = mount.kernel
         yield mount
 
 

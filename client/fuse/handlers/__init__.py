@@ -1,0 +1,25 @@
+"""The handlers of the kernel's requests, one for each opcode. `operations.py` has their table.
+
+    names.py         lookup, forget, and the requests that create, remove or rename a name
+    attributes.py    getattr, setattr, extended attributes
+    files.py         open, create, read, write, flush, release, ranges, locks
+    directories.py   opendir, readdir
+
+A handler receives the header and the decoded arguments, and returns a result or an awaitable. It
+calls the vfs, and by name each step that the kernel's caches need before or after that call. A step
+after the call is passed to ``after``, so a request that is answered from memory creates no closure.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from ...servers.future import then
+from ...servers.maybe_awaitable import MaybeAwaitable
+
+
+def after(answer: MaybeAwaitable[Any], step: Callable[..., Any], *arguments: Any) -> Any:
+    """Call ``step`` with ``arguments`` and the result of ``answer``, as soon as that is known."""
+    if hasattr(answer, "__await__"):
+        return then(answer, partial(step, *arguments))
+    return step(*arguments, answer)

@@ -1,0 +1,215 @@
+"""Handles the requests that open a file, and those on an open file."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Awaitable
+
+from msgspec.structs import replace
+
+from ....fs.codec import Buffer
+from ....fs.errors import Code, TideError
+from ....fs.limits import LOCK_END
+from ...servers.future import settled
+from ...servers.maybe_awaitable import MaybeAwaitable
+from ...vfs.interface import Caller, Known, LockRange, NewAttributes, Opened
+from ..callers import is_exiting
+from ..inherited_files import has_inherited
+from ..protocol import opcodes as o
+from ..protocol.opcodes import Opcode
+from ..protocol.requests import GID, NODEID, OPCODE, PID, UID, Arguments, Header
+from ..served_mode import ServedMode
+from . import after
+
+_PRIVILEGES = stat.S_ISUID | stat.S_ISGID
+COPY_MAX_BYTES = 0xFFFF_F000
+"""The largest count in a reply to COPY_FILE_RANGE; COPY_FILE_RANGE_64 has no such limit."""
+
+
+class FileHandlers:
+    """The handlers of one mode for files."""
+
+    def __init__(self, served: ServedMode) -> None:
+        self._served = served
+        self._vfs = served.vfs
+        self._coherence = served.coherence
+        self._mappings = served.mappings
+        self._passthrough = served.passthrough
+
+    # --- open
+
+    def open(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Opened]:
+        flags, more_flags = arguments
+        if self._passthrough is not None and flags & (os.O_ACCMODE | os.O_TRUNC):
+            self._passthrough.refuse_other(header)
+        kills = more_flags & o.OPEN_KILL_SUIDGID != 0
+        opening = self._vfs.open(header[NODEID], flags, kill_privileges=kills)
+        return after(opening, self._opened, header, flags)
+
+    def _opened(self, header: Header, flags: int, opened: Opened) -> MaybeAwaitable[Opened]:
+        if self._passthrough is not None:
+            try:
+                opened = self._passthrough.opened(header, opened)
+            except TideError as error:
+                return after(self._vfs.release(opened.handle), _raise, error)
+        if flags & os.O_ACCMODE == os.O_RDWR:
+            return self._mappings.opened(header[NODEID], opened, flags, header[PID])
+        return opened
+
+    def create(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
+        flags, mode, umask, more_flags, name = arguments
+        caller = Caller(header[UID], header[GID], header[PID], umask)
+        what = header[NODEID], name, stat.S_IMODE(mode), flags, caller
+        if self._coherence is None:
+            creating = self._vfs.create(*what)
+        else:
+            creating = self._coherence.change(header[PID], self._vfs.create, *what)
+        if more_flags & o.OPEN_KILL_SUIDGID:
+            creating = after(creating, self._without_privileges, mode, caller)
+        return after(creating, self._created, header, arguments)
+
+    def tmpfile(self, header: Header, arguments: Arguments) -> MaybeAwaitable[tuple[Known, Opened]]:
+        flags, mode, umask, _, _ = arguments
+        caller = Caller(header[UID], header[GID], header[PID], umask)
+        creating = self._vfs.tmpfile(header[NODEID], stat.S_IMODE(mode), flags, caller)
+        return after(creating, self._created, header, arguments)
+
+    def _created(
+        self, header: Header, arguments: Arguments, both: tuple[Known, Opened]
+    ) -> tuple[Known, Opened]:
+        flags, name, thread = arguments[0], arguments[4], header[PID]
+        known, opened = both if self._passthrough is None else self._passthrough.created(both)
+        if self._coherence is not None:
+            known = self._coherence.created(thread, header[NODEID], name, known, is_open=True)
+        if flags & os.O_ACCMODE == os.O_RDWR:
+            opened = self._mappings.opened(known.attributes.inode, opened, flags, thread)
+        return self._served.with_node(known) if self._served.number else known, opened
+
+    def undo_create(self, both: tuple[Known, Opened]) -> None:
+        """Undo the lookup of a create whose reply the kernel did not accept."""
+        self._served.undo_lookup(both[0])
+
+    def _without_privileges(
+        self, mode: int, caller: Caller, both: tuple[Known, Opened]
+    ) -> MaybeAwaitable[tuple[Known, Opened]]:
+        """Clear the set-user-id and set-group-id bits if an unprivileged caller's create has
+        truncated an existing file."""
+        attributes = both[0].attributes
+        is_own = attributes.uid == caller.uid and not attributes.mode & _PRIVILEGES & ~mode
+        return both if is_own or not attributes.mode & _PRIVILEGES else self._kill(*both)
+
+    async def _kill(self, known: Known, opened: Opened) -> tuple[Known, Opened]:
+        new = NewAttributes(kill_privileges=True)
+        try:
+            changed = await settled(self._vfs.setattr(known.attributes.inode, new, opened.handle))
+        except TideError:
+            await settled(self._vfs.release(opened.handle))
+            raise
+        return replace(known, attributes=changed.attributes), opened
+
+    # --- read and write
+
+    def read(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer]:
+        handle, offset, length, flags = arguments[:4]
+        inode = header[NODEID]
+        if inode in self._mappings.files and not flags & o.READ_LOCKOWNER:
+            return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
+        return self._vfs.read(handle, offset, length)
+
+    def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
+        if header[NODEID] in self._mappings.files:
+            return self._mappings.write(header[NODEID], self._write, arguments)
+        return self._write(arguments)
+
+    def _write(self, arguments: Arguments) -> MaybeAwaitable[int]:
+        handle, offset, _, flags, owner, open_flags, data = arguments
+        return self._vfs.write(
+            handle,
+            offset,
+            data,
+            kill_privileges=flags & o.WRITE_KILL_SUIDGID != 0,
+            append=open_flags & os.O_APPEND != 0 and not flags & o.WRITE_CACHE,
+            owner=owner if flags & o.WRITE_LOCKOWNER else None,
+        )
+
+    # --- flush, fsync and release
+
+    def flush(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        handle, owner = arguments
+        thread = header[PID]
+        inherited = self._served.sessions and has_inherited(thread, self._mappings.opener(handle))
+        flushing = self._vfs.flush(handle, owner, inherited=inherited)
+        return None if flushing is None else self._flushed(thread, handle, flushing)
+
+    async def _flushed(self, thread: int, handle: int, flushing: Awaitable[None]) -> None:
+        """Await a flush. If the closing process is exiting, its error counts as unreported."""
+        try:
+            await flushing
+        except TideError:
+            if is_exiting(thread):
+                self._vfs.flush_unreported(handle)
+            raise
+
+    def fsync(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        handle, flags = arguments
+        return self._vfs.fsync(handle, bool(flags & o.FSYNC_FDATASYNC))
+
+    def release(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        handle, _, flags, owner = arguments
+        if self._mappings.files:
+            self._mappings.released(handle)
+        if self._passthrough is not None:
+            self._passthrough.released(handle)
+        return self._vfs.release(handle, owner if flags & o.RELEASE_FLOCK_UNLOCK else None)
+
+    # --- ranges
+
+    def fallocate(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        handle, offset, length, mode = arguments
+        return self._vfs.fallocate(handle, mode, offset, length)
+
+    def lseek(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
+        return self._vfs.lseek(*arguments)
+
+    def copy_file_range(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
+        source, source_offset, node, target, target_offset, length, flags = arguments
+        self._served.second_inode(node)
+        if flags:
+            raise TideError(Code.INVALID, f"copy_file_range with flags {flags:#x}")
+        if header[OPCODE] == Opcode.COPY_FILE_RANGE:
+            length = min(length, COPY_MAX_BYTES)
+        return self._vfs.copy_file_range(source, source_offset, target, target_offset, length)
+
+    # --- locks
+
+    def getlk(self, header: Header, arguments: Arguments) -> MaybeAwaitable[LockRange | None]:
+        handle, owner, start, last, kind, pid, _ = arguments
+        return self._vfs.getlk(handle, owner, _lock_range(start, last, kind, pid))
+
+    def setlk(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        handle, owner, start, last, kind, pid, flags = arguments
+        flock = bool(flags & o.LK_FLOCK)
+        lock = _lock_range(start, last, kind, pid)
+        if kind == o.F_UNLCK:
+            return self._vfs.unlock(handle, owner, lock.start, lock.end, flock=flock)
+        wait = header[OPCODE] == Opcode.SETLKW
+        return self._vfs.setlk(handle, owner, lock, wait=wait, flock=flock)
+
+
+def _raise(error: TideError, _: None) -> Opened:
+    raise error
+
+
+def acquires_lock(arguments: Arguments) -> bool:
+    """Whether a SETLKW acquires a lock. Unlocking uses the same opcode, and is never interrupted on
+    a local disk."""
+    _, _, _, _, kind, _, _ = arguments
+    return bool(kind != o.F_UNLCK)
+
+
+def _lock_range(start: int, last: int, kind: int, pid: int) -> LockRange:
+    if start > last or last > o.OFFSET_MAX or kind not in (o.F_RDLCK, o.F_WRLCK, o.F_UNLCK):
+        raise TideError(Code.INVALID, f"a lock of kind {kind} from {start} to {last}")
+    end = LOCK_END if last == o.OFFSET_MAX else last + 1
+    return LockRange(kind == o.F_WRLCK, start, end, pid)

@@ -1,0 +1,159 @@
+"""Handles lookups, and the requests that create, remove or rename a name."""
+
+from __future__ import annotations
+
+import stat
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+import trio
+
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ...servers.future import finally_, settled, then
+from ...servers.maybe_awaitable import MaybeAwaitable
+from ...vfs.interface import Caller, Known
+from ..callers import process_of
+from ..invalidation import KernelCoherence
+from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
+from ..served_mode import ServedMode
+from ..translation import DEVICES, KINDS
+from . import after
+
+REFUSALS = {
+    *(Code.NO_ENTRY, Code.EXISTS, Code.NOT_EMPTY, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY),
+    *(Code.INVALID, Code.NAME_TOO_LONG, Code.TOO_MANY_LINKS, Code.CROSS_DEVICE, Code.IN_USE),
+    *(Code.NOT_PERMITTED, Code.ACCESS_DENIED, Code.READ_ONLY),
+}
+"""Errors that guarantee that nothing was changed."""
+
+
+class NameHandlers:
+    """The handlers of one mode for names."""
+
+    def __init__(self, served: ServedMode) -> None:
+        self._served = served
+        self._vfs = served.vfs
+        self._coherence = served.coherence
+
+    # --- look up
+
+    def lookup(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
+        found = self._vfs.lookup(header[NODEID], arguments[0])
+        return after(found, self._found, header, arguments)
+
+    def _found(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
+        served, coherence = self._served, self._coherence
+        if coherence is not None:
+            inode, thread = known.attributes.inode, header[PID]
+            if coherence.created_files.creators.get(inode, thread) != thread:
+                return self._lookup_after_creator(coherence, inode, header, arguments)
+            known = coherence.looked_up(thread, header[NODEID], arguments[0], known)
+        if known.attributes.caching and served.modes is not None:
+            return served.modes.cross(served, known)
+        return served.with_node(known) if served.number else known
+
+    async def _lookup_after_creator(
+        self, coherence: KernelCoherence, inode: int, header: Header, arguments: Arguments
+    ) -> Known:
+        await coherence.created_files.wait_processed(inode)
+        return await settled(self.lookup(header, arguments))
+
+    def forget(self, header: Header, arguments: Arguments) -> None:
+        self._served.forget(((header[NODEID], arguments[0]),))
+
+    def batch_forget(self, header: Header, arguments: Arguments) -> None:
+        self._served.forget_nodes(arguments[0])
+
+    def readlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[bytes]:
+        return self._vfs.readlink(header[NODEID])
+
+    # --- create
+
+    def mknod(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
+        mode, device, umask, name = arguments
+        kind = KINDS.get(stat.S_IFMT(mode), Kind.FILE)
+        what = kind, stat.S_IMODE(mode), device if kind in DEVICES else 0
+        caller = Caller(header[UID], header[GID], header[PID], umask)
+        return self._create(header, name, self._vfs.mknod, header[NODEID], name, *what, caller)
+
+    def mkdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
+        mode, umask, name = arguments
+        caller = Caller(header[UID], header[GID], header[PID], umask)
+        mode = stat.S_IMODE(mode)
+        return self._create(header, name, self._vfs.mkdir, header[NODEID], name, mode, caller)
+
+    def symlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
+        name, target = arguments
+        caller = Caller(header[UID], header[GID], header[PID], 0)
+        return self._create(header, name, self._vfs.symlink, header[NODEID], name, target, caller)
+
+    def link(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
+        node, name = arguments
+        inode = self._served.second_inode(node)
+        return self._create(header, name, self._vfs.link, inode, header[NODEID], name)
+
+    def _create(
+        self, header: Header, name: bytes, create: Callable[..., Any], *arguments: Any
+    ) -> MaybeAwaitable[Known]:
+        if self._coherence is None:
+            created = create(*arguments)
+        else:
+            created = self._coherence.change(header[PID], create, *arguments)
+        return after(created, self._created, header, name)
+
+    def _created(self, header: Header, name: bytes, known: Known) -> Known:
+        if self._coherence is not None:
+            known = self._coherence.created(header[PID], header[NODEID], name, known)
+        return self._served.with_node(known) if self._served.number else known
+
+    # --- remove and rename
+
+    def unlink(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        name, thread = (header[NODEID], arguments[0]), header[PID]
+        return self._remove(thread, (name,), self._vfs.unlink, *name, process_of(thread))
+
+    def rmdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        name, thread = (header[NODEID], arguments[0]), header[PID]
+        return self._remove(thread, (name,), self._vfs.rmdir, *name, process_of(thread))
+
+    def rename(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        new_node, name, new_name = arguments
+        return self.rename2(header, (new_node, 0, name, new_name))
+
+    def rename2(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        new_node, flags, name, new_name = arguments
+        old, new = (header[NODEID], name), (self._served.second_inode(new_node), new_name)
+        return self._remove(header[PID], (old, new), self._vfs.rename, *old, *new, flags)
+
+    def _remove(
+        self,
+        thread: int,
+        names: Sequence[tuple[int, bytes]],
+        remove: Callable[..., MaybeAwaitable[None]],
+        *arguments: Any,
+    ) -> MaybeAwaitable[None]:
+        """Call ``remove``, which removes or replaces ``names``, behind their directories'
+        barriers."""
+        coherence = self._coherence
+        if coherence is None:
+            return remove(*arguments)
+        removal = coherence.begin_removal(thread, names)
+        removing = coherence.change(thread, remove, *arguments)
+        if removing is None:
+            return None
+        removal.answered = trio.Event()
+        removing = then(removing, _nothing, partial(_removal_failed, coherence, names))
+        return finally_(removing, removal.answered.set)
+
+
+def _nothing(_: None) -> None:
+    return None
+
+
+def _removal_failed(
+    coherence: KernelCoherence, names: Sequence[tuple[int, bytes]], error: TideError
+) -> None:
+    if error.code not in REFUSALS:  # it may have been applied, unknown to the kernel
+        coherence.expire_names(names)

@@ -1,0 +1,99 @@
+"""One consistency mode of a mount: its vfs, and the driver's state that its handlers share."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.interface import FileSystem, Known
+from .invalidation import KernelCoherence
+from .mappings import Mappings
+from .nodeids import INODE_MASK, mode_of, node_in
+from .notifications import KernelNotifier
+from .passthrough import Passthrough
+from .protocol.opcodes import ROOT_NODE
+from .st_ino import Numbering, st_ino_of
+
+
+class OtherModes(Protocol):
+    """The modes of a mount that has per-directory modes (`directory_modes.py`)."""
+
+    by_number: dict[int, ServedMode]
+
+    def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
+        """The reply to a lookup that has found a directory with a mode of its own."""
+        ...
+
+
+class ServedMode:
+    """The components of one mode. A component that the mode does not need is None."""
+
+    def __init__(
+        self,
+        vfs: FileSystem,
+        caches: KernelNotifier,
+        *,
+        leases: bool = False,
+        sessions: bool = False,
+        number: int = 0,
+        root: int = ROOT,
+        numbering: Numbering = st_ino_of,
+        passthrough: Passthrough | None = None,
+    ) -> None:
+        """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
+        ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point."""
+        self.vfs = vfs
+        self.caches = caches
+        self.sessions = sessions
+        self.number = number
+        self.root = root
+        self.numbering = numbering
+        self.passthrough = passthrough
+        self.mappings = Mappings(caches)
+        self.coherence: KernelCoherence | None = None
+        if leases:
+            self.coherence = caches.leases = KernelCoherence(caches)
+        self.modes: OtherModes | None = None
+        self.named_by: dict[int, KernelCoherence] = {}
+        """The topmost directories of this mode, each with the coherence state of the mode that
+        contains its name."""
+
+    def with_node(self, known: Known) -> Known:
+        """An entry reply with the inode's node in this mode. Mode 0 needs no call."""
+        return replace(known, node=node_in(self.number, known.attributes.inode))
+
+    def second_inode(self, node: int) -> int:
+        """The inode of a node among the arguments of a request. Raises CROSS_DEVICE if the node is
+        served in another mode."""
+        if mode_of(node) != self.number:
+            raise TideError(
+                Code.CROSS_DEVICE, "the two directories have different consistency modes"
+            )
+        return self.root if node == ROOT_NODE else node & INODE_MASK
+
+    def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
+        """Report the number of lookups that the kernel has dropped for each inode."""
+        self.vfs.forget(inodes)
+        if self.coherence is not None:
+            self.coherence.forgotten(inodes)
+        for inode, count in inodes if self.named_by else ():
+            outer = self.named_by.get(inode)
+            if outer is not None:
+                outer.forgotten([(inode, count)])
+                if not outer.cached.may_have(inode):
+                    del self.named_by[inode]
+
+    def forget_nodes(self, nodes: Sequence[tuple[int, int]]) -> None:
+        """Like ``forget``, for nodes of any mode."""
+        modes = {self.number: self} if self.modes is None else self.modes.by_number
+        for number, served in modes.items():
+            served.forget([(node & INODE_MASK, n) for node, n in nodes if mode_of(node) == number])
+
+    def undo_lookup(self, known: Known) -> None:
+        """Undo a lookup that the kernel did not count."""
+        self.forget_nodes([(known.node or known.attributes.inode, 1)])
