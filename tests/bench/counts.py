@@ -192,7 +192,7 @@ def _options() -> argparse.Namespace:
     add("--build", type=_build, default=OUR_TREE, metavar="DIR", help="the source tree to run")
     add("--against", type=_build, metavar="DIR", help="a source tree to compare with")
     add("--latency", type=float, metavar="MS", help="the round-trip time to add")
-    add("--rounds", type=int, default=1, help="with --latency: report the median of these turns")
+    add("--rounds", type=int, default=3, help="with --latency: report the median of these turns")
     options = parser.parse_args()
     if os.geteuid():
         parser.error("run this benchmark as root")

@@ -38,4 +38,4 @@ def test_requests_round_trips_and_calls_are_counted():
 
 
 def test_the_relay_adds_latency():
-    assert counts("--latency", "200")["read-cold"]["seconds"] > 0.2
+    assert counts("--latency", "200", "--rounds", "1")["read-cold"]["seconds"] > 0.2
