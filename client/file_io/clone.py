@@ -150,7 +150,7 @@ class Cloner:
         source: Fill,
         reserved: dict[int, ChunkLocation],
     ) -> None:
-        if index in target.reserved:
+        if index in target.writes.reserved:
             raise _not_cloned("there were attempts to write to the target")
         location = await self._writer.pusher.granted(target, index)
         if location is None or not location.fresh:
@@ -168,7 +168,7 @@ class Cloner:
         base = target.version
         request = Commit(target.inode, end, None, [], chunks, plan.inline_base, False)
         target.check_not_lost()
-        reply = await self._backend.meta.call(request, session=target.locked_in)
+        reply = await self._backend.meta.call(request, session=target.locks.session)
         for index in reserved:
             self._not_reserved(target, index)
             slot = target.layout.writable(index)
@@ -191,7 +191,7 @@ class Cloner:
             await release_reservation(self._backend, location.handle)
 
     def _not_reserved(self, target: File, index: int) -> None:
-        held = target.reserved.pop(index, None)
+        held = target.writes.unreserve(index)
         if held is not None:
             self._backend.meta.committed(target.inode, index, held.handle)
 

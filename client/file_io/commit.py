@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from ...fs.attributes import Attributes
@@ -20,7 +20,7 @@ from .pending import Written
 from .push import Pusher, release_reservation, send_quietly
 
 
-class _Attempt(NamedTuple):
+class _Attempt(msgspec.Struct):
     """The contents of one Commit, retained to restore the file's state after a failure."""
 
     written: dict[int, Written]
@@ -40,7 +40,9 @@ class Committer:
     def fits_inline(self, file: File) -> bool:
         """Whether the whole file fits in its inode, as far as is known."""
         return (
-            file.size <= INLINE_MAX_BYTES and file.inline is not False and file.inline_base is None
+            file.size <= INLINE_MAX_BYTES
+            and file.inline is not False
+            and file.writes.inline_base is None
         )
 
     async def patch(self, file: File) -> None:
@@ -48,60 +50,49 @@ class Committer:
         file.check_not_lost()
         attempt, request, payload = self._patches(file)
         try:
-            reply = self._apply_locally(file, request, payload)
+            is_unlocked = file.locks.session is None
+            reply = self._backend.reintegrator.do(request, payload) if is_unlocked else None
             if reply is None:
                 meta = self._backend.meta
-                reply = await meta.call(request, payload, session=file.locked_in)
+                reply = await meta.call(request, payload, session=file.locks.session)
         except BaseException:
             self._not_patched(file)
             raise
-        self._patched(file, attempt, reply)
-
-    def patch_locally(self, file: File) -> None:
-        """Commit the dirty ranges of a small file to the write-back log, under a write lease. The
-        caller has checked ``Reintegrator.can_write``."""
-        attempt, request, payload = self._patches(file)
-        reply = self._apply_locally(file, request, payload)
-        assert reply is not None
-        self._patched(file, attempt, reply)
-
-    def _apply_locally(self, file: File, request: Commit, payload: list[Buffer]) -> Node | None:
-        return self._backend.reintegrator.do(request, payload) if file.locked_in is None else None
+        self._done(file, attempt, reply)
+        if file.version == reply.attributes.data_version:
+            file.inline = True
 
     def _patches(self, file: File) -> tuple[_Attempt, Commit, list[Buffer]]:
         patches: list[Patch] = []
         payload: list[Buffer] = []
-        for start, end in list(file.changes.dirty):
+        for start, end in list(file.writes.changes.dirty):
             patches.append(Patch(start, end - start))
-            payload.append(bytes(file.get(start, end)))
-            file.changes.take(start, end)
-            file.changes.arrived(start, end)
+            payload.append(bytes(file.data.get(start, end)))
+            file.writes.changes.take(start, end)
+            file.writes.changes.arrived(start, end)
         attempt = _begin(file)
         size = attempt.ranges.end
         return attempt, Commit(file.inode, size, attempt.mtime_ns, patches, [], 0, False), payload
 
     def _not_patched(self, file: File) -> None:
         """Mark the data dirty again after a failed Commit, since no chunkserver has it."""
-        file.changes.commit_failed()
-        file.changes.redo(0, END_OF_FILE_MAX)
-
-    def _patched(self, file: File, attempt: _Attempt, reply: Node) -> None:
-        self._done(file, attempt, reply)
-        if file.version == reply.attributes.data_version:
-            file.inline = True
+        file.writes.changes.commit_failed()
+        file.writes.changes.redo(0, END_OF_FILE_MAX)
 
     async def commit(self, file: File) -> None:
         """Commit the data that was pushed."""
         file.check_not_lost()
         self._pusher.void_reservations(file)
-        if not file.changes.pushed and not file.written:
+        if not file.writes.changes.pushed and not file.writes.written:
             return
-        assert not any(file.changes.dirty.intersects(*promoted) for promoted in file.promoted)
+        assert not any(
+            file.writes.changes.dirty.intersects(*promoted) for promoted in file.writes.promoted
+        )
         attempt, request = self._chunks(file)
         try:
-            reply = await self._backend.meta.call(request, session=file.locked_in)
+            reply = await self._backend.meta.call(request, session=file.locks.session)
         except BaseException as error:
-            self._not_stored(file, attempt)
+            file.writes.commit_failed(attempt.written)
             if getattr(error, "code", None) is Code.OVER_QUOTA and self._backend.buffers:
                 await self._commit_prefix(file, request)
             raise
@@ -115,10 +106,10 @@ class Committer:
 
         def done(attributes: Attributes | None) -> None:
             if attributes is None:
-                self._not_stored(file, attempt)
+                file.writes.commit_failed(attempt.written)
             else:
                 size = max(attributes.size, request.size)
-                file.held_in = self._backend.meta.session
+                file.writes.hold_in(self._backend.meta.session)
                 self._stored(file, attempt, request, Node(replace(attributes, size=size)))
 
         def done_again(attributes: Attributes | None) -> None:
@@ -141,14 +132,9 @@ class Committer:
             attempt.mtime_ns,
             [],
             chunks,
-            file.inline_base or 0,
+            file.writes.inline_base or 0,
             overwritten,
         )
-
-    def _not_stored(self, file: File, attempt: _Attempt) -> None:
-        file.changes.commit_failed()
-        for index, written in attempt.written.items():
-            file.written.setdefault(index, written)
 
     def _stored(self, file: File, attempt: _Attempt, request: Commit, reply: Node) -> None:
         end = file.server_size
@@ -157,12 +143,11 @@ class Committer:
         }:
             file.layout.forget_truncated(end // CHUNK_BYTES)
         for index in attempt.fresh:
-            held = file.reserved.pop(index, None)
+            held = file.writes.unreserve(index)
             if held is not None:
                 self._backend.meta.committed(file.inode, index, held.handle)
         self._done(file, attempt, reply)
-        file.inline_base = None
-        file.promoted.clear()
+        file.writes.end_promotion()
         if file.version == reply.attributes.data_version:
             file.inline = False
 
@@ -179,7 +164,7 @@ class Committer:
                 return
             chunks = [chunk for chunk in request.chunks if chunk.index * CHUNK_BYTES < size]
             front = replace(request, size=size, chunks=chunks)
-            reply = await self._backend.meta.call(front, session=file.locked_in)
+            reply = await self._backend.meta.call(front, session=file.locks.session)
             self._backend.absorb(reply.attributes)
 
     def _unfinished(self, file: File, attempt: _Attempt) -> list[NewChunk]:
@@ -198,7 +183,7 @@ class Committer:
         ):
             return []
         stop = (index + 1) * CHUNK_BYTES
-        changes = file.changes
+        changes = file.writes.changes
         if not (changes.pushing.intersects(end, stop) or changes.dirty.intersects(end, stop)):
             return []
         return [NewChunk(index, slot.location.handle, slot.location.version)]
@@ -221,12 +206,11 @@ class Committer:
         """Discard uncommitted changes from ``start`` on. Returns whether some may have reached the
         chunkservers and overwritten data that other clients have cached."""
         session = self._backend.meta.session
-        handles = [held.handle for held in file.reserved.values() if held.session == session]
-        for index, held in file.reserved.items():
+        reserved = file.writes.give_up_reserved()
+        handles = [held.handle for held in reserved.values() if held.session == session]
+        for index, held in reserved.items():
             self._backend.meta.committed(file.inode, index, held.handle)
-            file.unsynced.forget(index)
-        file.reserved.clear()
-        replaced = file.changes.pinned_ranges().intersects(start, file.server_size)
+        replaced = file.pinned_ranges().intersects(start, file.server_size)
         self._pusher.redo_all(file)
         file.drop_changes(start)
         for handle in handles:
@@ -242,9 +226,7 @@ class Committer:
             self._backend.absorb(reply.attributes)
 
     def _done(self, file: File, attempt: _Attempt, reply: Node) -> None:
-        file.changes.commit_done()
-        if not file.changes:
-            file.mtime_ns = None
+        file.writes.committed()
         file.see_own(reply.attributes, attempt.base)
         self._backend.absorb(reply.attributes, own=True)
         for start, end in attempt.ranges:
@@ -252,8 +234,7 @@ class Committer:
 
 
 def _begin(file: File) -> _Attempt:
-    written, file.written = file.written, {}
-    fresh = [index for index in written if index in file.reserved]
-    file.changes.begin_commit()
-    ranges = IntervalSet(file.changes.committing)
-    return _Attempt(written, fresh, ranges, file.mtime_ns, file.version)
+    written = file.writes.begin_commit()
+    fresh = [index for index in written if index in file.writes.reserved]
+    ranges = IntervalSet(file.writes.changes.committing)
+    return _Attempt(written, fresh, ranges, file.writes.mtime_ns, file.version)

@@ -11,10 +11,13 @@ from collections.abc import Awaitable, Callable
 from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages.leases import Claim
+from ...fs.messages.meta import Commit, Patch
 from ..modlog.log import Staged
 from .backend import Backend
-from .file import File, Quiesced
+from .file import File
+from .write_state import Quiesced
 from .writeback import Writer
 
 log = logging.getLogger(__name__)
@@ -52,22 +55,30 @@ class DeferredWrites:
         """Defer a write if possible, and return whether it was deferred.
 
         ``mtime_ns`` is the time of a write that needs chunks, if not the current time.
-        ``holds_append_lock`` means that the caller holds ``file.appending``. Otherwise that lock
-        must be free, because an append is committed or discarded together with all other changes.
+        ``holds_append_lock`` means that the caller holds ``file.writes.appending``. Otherwise that
+        lock must be free, because an append is committed or discarded together with all other
+        changes.
         """
-        if file.lost or file.failure:
+        end = offset + len(data)
+        if not file.may_defer(end, holds_append_lock=holds_append_lock):
             return False
-        if file.lock.locked() and not (file.is_staging and offset + len(data) <= file.server_size):
-            return False
-        if file.appending.locked() and not holds_append_lock:
-            return False
-        is_idle = not (file.has_deferred or file.modified or file.locked_in)
-        end = max(offset + len(data), file.size)
-        if is_idle and self._reintegrator.can_write(file.inode, end):
-            file.write(offset, data, self._backend.clock.wall_ns())
-            self._writer.committer.patch_locally(file)
+        is_small = max(end, file.size) <= INLINE_MAX_BYTES
+        if is_small and self._write_inline(file, offset, data):
             return True
         return self._write_to_chunks(file, offset, data, mtime_ns)
+
+    def _write_inline(self, file: File, offset: int, data: Buffer) -> bool:
+        """Put a write to a small file into the write-back log, as a Commit with its data."""
+        if file.has_deferred or file.has_changes or file.locks.session is not None:
+            return False
+        now_ns, length = self._backend.clock.wall_ns(), len(data)
+        request = Commit(file.inode, offset + length, now_ns, [Patch(offset, length)], [], 0, False)
+        reply = self._reintegrator.do(request, (data,))
+        if reply is None:
+            return False
+        file.patched(offset, data, reply.attributes)
+        self._backend.absorb(reply.attributes, own=1)
+        return True
 
     def _write_to_chunks(self, file: File, offset: int, data: Buffer, mtime_ns: int | None) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
@@ -75,7 +86,7 @@ class DeferredWrites:
         is_new = reintegrator.is_new(file.inode)
         was_deferred = file.has_deferred
         # Inline data that a new file moves to chunks must be cached.
-        is_whole = was_deferred or file.valid.covers(0, file.server_size)
+        is_whole = was_deferred or file.data.valid.covers(0, file.server_size)
         if not (is_whole if is_new else file.inline is False):
             return False
         if (not was_deferred and file.modified) or not self._writer.has_space(len(data)):
@@ -86,8 +97,8 @@ class DeferredWrites:
         if is_new:
             file.move_to_chunks()
         elif not was_deferred:
-            file.held_in = self._backend.meta.session
-        is_sequential = not is_new and file.changes.dirty.intersects(offset - 1, offset)
+            file.writes.hold_in(self._backend.meta.session)
+        is_sequential = not is_new and file.writes.changes.dirty.intersects(offset - 1, offset)
         file.write(offset, data, now_ns)
         cost_bytes = len(data) if is_new else 0 if is_sequential else SCATTERED_COST_BYTES
         written = reintegrator.wrote(file, known, cost_bytes, now_ns, mtime_ns)
@@ -99,23 +110,21 @@ class DeferredWrites:
     def hand_over(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:
         """Drop a file's deferred data, which is stored elsewhere on this machine since the
         write-back log was taken over. ``stopped`` returns once no part of the log is being sent."""
-        if file.changes and not file.is_stored_elsewhere:
-            file.is_stored_elsewhere = True
+        if file.modified:
+            file.writes.begin_hand_over()
             self._writer.stop_pushes(file)
             self._backend.nursery.start_soon(self._drop, file, stopped)
 
     async def _drop(self, file: File, stopped: Callable[[], Awaitable[None]]) -> None:
         try:
             await stopped()
-            async with file.lock, Quiesced(file):
-                for index, held in file.reserved.items():
+            async with file.writes.lock, Quiesced(file.writes):
+                for index, held in file.writes.give_up_reserved().items():
                     self._backend.meta.committed(file.inode, index, held.handle)
-                    file.unsynced.forget(index)
-                file.reserved.clear()
                 self._writer.pusher.redo_all(file)
                 file.drop_changes()
         finally:
-            file.is_stored_elsewhere = False
+            file.writes.end_hand_over()
 
     async def stage(
         self, file: File, before: Attributes, *, alone: bool, again: bool
@@ -147,19 +156,19 @@ class DeferredWrites:
 
     async def _stage(self, file: File, inline_base: int, again: bool) -> Staged:
         if again:
-            async with file.lock, Quiesced(file):
+            async with file.writes.lock, Quiesced(file.writes):
                 self._writer.pusher.void_reservations(file, all_sessions=True)
                 self._writer.pusher.redo_all(file)
         while True:
-            async with file.lock, Quiesced(file):
-                before = file.changes.redone
+            async with file.writes.lock, Quiesced(file.writes):
+                before = file.writes.changes.redone
                 self._writer.pusher.void_reservations(file)
-                file.is_staging = file.inline_base is None
+                file.writes.begin_staging()
                 try:
                     await self._writer.push_all(file)
                 finally:
-                    file.is_staging = False
-                if file.changes.redone == before:
+                    file.writes.end_staging()
+                if file.writes.changes.redone == before:
                     return self._writer.committer.stage(file, inline_base)
 
     async def _reacquire_write_lease(self, file: File, before: Attributes) -> None:
@@ -175,4 +184,4 @@ class DeferredWrites:
         if not (reply.leased and is_same):
             detail = f"inode {file.inode} was changed by another client meanwhile"
             raise TideError(Code.STALE_VERSION, detail)
-        file.held_in = session
+        file.writes.hold_in(session)

@@ -37,7 +37,7 @@ class FileTable:
     def is_inline(self, inode: int) -> bool:
         """Whether a file's data is certainly in its inode, provided that a write lease is held."""
         file = self._files.get(inode)
-        return file is not None and file.inline is True and file.inline_base is None
+        return file is not None and file.is_inline
 
     def get(self, attributes: Attributes) -> File:
         """Return the file, creating it if necessary. The attributes must be fresh from a server."""
@@ -79,7 +79,7 @@ class FileTable:
             while len(self._idle) > self._idle_max:
                 inode = next(iter(self._idle))
                 file = self._files[inode]
-                if file.modified or file.has_deferred or file.lock.locked():
+                if file.modified or file.has_deferred or file.is_busy:
                     self._idle.move_to_end(inode)
                     break
                 self.forget(inode)
@@ -87,8 +87,8 @@ class FileTable:
     def forget(self, inode: int) -> None:
         """Drop a file that is idle, or was deleted."""
         file = self._files.get(inode)
-        if file is not None and not (file.openings or file.modified or file.has_deferred):
-            file.forget()
+        if file is not None and not (file.openings or file.modified or inode in self.deferred):
+            file.data.forget()
             del self._files[inode]
             self._idle.pop(inode, None)
 
@@ -110,7 +110,7 @@ class FileTable:
     def in_use(self) -> list[int]:
         """The inodes of files that are open, or have changes."""
         files = self._files.values()
-        return [one.inode for one in files if one.openings or one.modified or one.lock.locked()]
+        return [one.inode for one in files if one.openings or one.modified or one.is_busy]
 
     def modified(self) -> list[File]:
         """The files with uncommitted changes."""
@@ -119,4 +119,4 @@ class FileTable:
     def _evicted(self, inode: int, start: int, end: int) -> None:
         file = self._files.get(inode)
         if file is not None:
-            file.valid.remove(start, end)
+            file.data.evicted(start, end)

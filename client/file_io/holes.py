@@ -58,9 +58,9 @@ class Holes:
             file.check_not_lost()
             base = file.version
             request = Punch(file.inode, start, end, size)
-            reply = await self._backend.meta.call(request, session=file.locked_in)
+            reply = await self._backend.meta.call(request, session=file.locks.session)
             attributes = reply.attributes
-            file.layout.forget()
+            file.forget_layout()
             file.punch(start, end)
             file.see_own(attributes, base)
             # A file without chunks is inline again.
@@ -100,7 +100,7 @@ class Holes:
                 break
             whole = reply.until >= reply.attributes.size
             until = file.size if whole else min(reply.until, file.size)
-            data = file.changes.pinned_ranges()
+            data = file.pinned_ranges()
             for start, end in reply.ranges:
                 data.add(start, end)
             found = _first(data, at, until, whence)

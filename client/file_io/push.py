@@ -14,13 +14,13 @@ from ...fs.messages.locations import ChunkLocation
 from ...fs.messages.locks import GetSessionLocks
 from ...fs.messages.meta import GetContent, GetSpace, Layout, ReportFailure
 from ...fs.quick_lock import QuickLock
-from ..cache.intervals import END_OF_FILE_MAX, Range
+from ..cache.intervals import Range
 from ..servers.interface import MetaServers
 from .backend import Backend, chunk_runs, fetch_layout
 from .dirty_ranges import write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
-from .pending import Reservation, Written
+from .pending import Reservation
 
 R = TypeVar("R", bound=Message)
 
@@ -77,11 +77,11 @@ class Pusher:
                 await retry.pause(classified)
             else:
                 if good:
-                    note_written(file, slot.location)
+                    file.writes.note_written(slot.location)
                     for start, end in ranges:
                         if not sync:
-                            file.unsynced.note(slot.location, start, end)
-                        file.changes.arrived(start, end)
+                            file.writes.unsynced.note(slot.location, start, end)
+                        file.writes.changes.arrived(start, end)
                     return
 
     async def _gets_space(self, error: TideError) -> bool:
@@ -102,21 +102,21 @@ class Pusher:
     async def push_head(self, file: File) -> bool:
         """Push the data that replaces a file's inline data, before its first chunks are committed.
         Returns False if part of that data is still being pushed."""
-        if file.inline_base is None:
+        if file.writes.inline_base is None:
             return True
-        while head := file.changes.dirty.within(0, INLINE_MAX_BYTES):
+        while head := file.writes.changes.dirty.within(0, INLINE_MAX_BYTES):
             start, end = head[0]
-            if file.changes.pushing.intersects(start, end):
+            if file.writes.changes.pushing.intersects(start, end):
                 return False
-            file.changes.take(start, end)
+            file.writes.changes.take(start, end)
             try:
                 await self.push(file, [(start, end)])
             except BaseException:
-                file.changes.failed(start, end)
+                file.writes.changes.failed(start, end)
                 raise
             finally:
-                file.pushes.unpark_all()
-        return not file.changes.pushing.intersects(0, INLINE_MAX_BYTES)
+                file.writes.push_ended()
+        return not file.writes.changes.pushing.intersects(0, INLINE_MAX_BYTES)
 
     async def prepare(self, file: File) -> None:
         """Move a file's inline data to chunk 0, before its first chunk is written."""
@@ -126,7 +126,7 @@ class Pusher:
             if _has_chunks(file):
                 return
             inline_size = min(file.server_size, INLINE_MAX_BYTES)
-            if file.inline is None or not file.valid.covers(0, inline_size):
+            if file.inline is None or not file.data.valid.covers(0, inline_size):
                 reply, content = await self._backend.meta.exchange(GetContent(file.inode, 0))
                 self._backend.absorb(reply.attributes)
                 file.inline = reply.inline
@@ -135,21 +135,19 @@ class Pusher:
                 file.store_content(content)
                 # The file may have grown meanwhile, but has no data past ``content``.
                 inline_size = min(file.server_size, len(content))
-            used_before = 0 in file.reserved
+            used_before = 0 in file.writes.reserved
             file.promote_inline(min(file.size, INLINE_MAX_BYTES) if used_before else inline_size)
-            file.inline_base = file.version
 
     def redo_all(self, file: File) -> None:
         """Mark all uncommitted data for another push, as after the session has expired."""
-        file.changes.redo(0, END_OF_FILE_MAX)
-        file.written.clear()
-        file.layout.forget()
+        file.writes.redo_all()
+        file.forget_layout()
 
     def void_reservations(self, file: File, *, all_sessions: bool = False) -> None:
         """Mark for another push the data in chunks that an expired session reserved; with
         ``all_sessions``, the data in all reserved chunks."""
         session = self._backend.meta.session
-        for index, reservation in list(file.reserved.items()):
+        for index, reservation in list(file.writes.reserved.items()):
             if all_sessions or reservation.session != session:
                 slot = file.layout.writable(index)
                 if slot is not None:
@@ -161,7 +159,7 @@ class Pusher:
 
     async def _slot(self, file: File, index: int) -> Slot:
         """The granted slot of a chunk."""
-        reservation = file.reserved.get(index)
+        reservation = file.writes.reserved.get(index)
         if reservation is not None and reservation.session != self._backend.meta.session:
             self.void_reservations(file)
         slot = file.layout.writable(index)
@@ -190,21 +188,22 @@ class Pusher:
             if location is None:
                 return None
             self._reserve(file, location, session)
-            written = file.written.get(index)
+            written = file.writes.written.get(index)
             if written is not None and written.handle != location.handle:
                 self.redo(file, index)
             return location
 
     def _reserve(self, file: File, location: ChunkLocation, session: int) -> None:
-        held = file.reserved.get(location.index)
+        held = file.writes.reserved.get(location.index)
         if held is not None and held.handle != location.handle:
             self._unreserve(file, location.index)
         if location.fresh:
-            file.reserved[location.index] = Reservation(location.handle, session)
+            file.writes.reserve(location.index, Reservation(location.handle, session))
             self._backend.meta.reserved(file.inode, location.index, location.handle)
 
     def _unreserve(self, file: File, index: int) -> None:
-        reservation = file.reserved.pop(index)
+        reservation = file.writes.unreserve(index)
+        assert reservation is not None
         self._backend.meta.committed(file.inode, index, reservation.handle)
 
     # --- data
@@ -241,9 +240,9 @@ class Pusher:
         offset, also = write_offsets(ranges)
         async with self._limit:
             file.check_not_lost()
-            loan = file.lend(ranges)
+            loan = file.data.lend(ranges)
             await self._backend.chunks.write(
-                location, offset, loan.buffers, file.fence, sync=sync, also=also
+                location, offset, loan.buffers, file.locks.fence, sync=sync, also=also
             )
             loan.give_back()
 
@@ -257,7 +256,7 @@ class Pusher:
                     reply = await fetch_layout(
                         *(self._backend, file.inode, first, count),
                         write=True,
-                        session=file.locked_in,
+                        session=file.locks.session,
                     )
                     file.layout.put(first, count, reply.chunks, granted=True)
             except TideError as error:
@@ -275,8 +274,7 @@ class Pusher:
 
     def redo(self, file: File, index: int) -> None:
         """Mark the uncommitted data of a chunk for another push."""
-        file.changes.redo(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
-        file.written.pop(index, None)
+        file.writes.redo(index, index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES)
 
 
 async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> None:
@@ -289,14 +287,14 @@ async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> Non
     equally safe: if the session ends before such a write arrives, the next holder of a lock on the
     same range gets a still higher token.
     """
-    session = file.locked_in
+    session = file.locks.session
     if session is None:
         return  # unlocked meanwhile: further writes need no lock
     held = await meta.call(GetSessionLocks(session), session=session)
     file.check_not_lost()
     if file.inode not in dict(held.tokens):
         raise refusal
-    file.fence = max(file.fence, _highest_token_seen(refusal))
+    file.locks = file.locks.raised(_highest_token_seen(refusal))
 
 
 def _highest_token_seen(refusal: TideError) -> int:
@@ -310,33 +308,22 @@ def _highest_token_seen(refusal: TideError) -> int:
 def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
     """Whether an fsync waits for exactly these ranges, so that their write can also sync them. (The
     ``Syncer`` detects whether a crash has lost data that was sent earlier.)"""
-    changes = file.changes
+    changes = file.writes.changes
     return (
-        file.syncing > 0
-        and not (changes.dirty or file.unsynced or file.sync_all)
+        file.writes.syncing > 0
+        and not (changes.dirty or file.writes.unsynced or file.sync_all)
         and changes.pushing.bytes == sum(end - start for start, end in ranges)
     )
 
 
-def note_written(file: File, location: ChunkLocation) -> None:
-    """Record that the chunk has uncommitted data."""
-    before = file.written.get(location.index)
-    if before is None:
-        file.written[location.index] = Written(location.handle, location.version)
-    elif before != (location.handle, location.version):
-        file.written[location.index] = Written(
-            location.handle, min(before.version, location.version)
-        )
-
-
 def _check_still_inline(file: File, layout: Layout) -> None:
     """Raise LAYOUT_CHANGED if another client changed the file after its inline data was moved."""
-    if file.inline_base is None:
+    if file.writes.inline_base is None:
         return
     fresh = all(location.fresh for location in layout.chunks)
-    if not fresh or layout.attributes.data_version != file.inline_base:
+    if not fresh or layout.attributes.data_version != file.writes.inline_base:
         raise TideError(Code.LAYOUT_CHANGED, f"inode {file.inode} was changed elsewhere")
 
 
 def _has_chunks(file: File) -> bool:
-    return file.inline is False or file.inline_base is not None
+    return file.inline is False or file.writes.inline_base is not None

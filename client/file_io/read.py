@@ -37,8 +37,8 @@ class Reader:
         end = min(offset + length, file.size)
         if offset >= end:
             return b""
-        if file.valid.covers(offset, end):
-            return file.get(offset, end)
+        if file.data.valid.covers(offset, end):
+            return file.data.get(offset, end)
         return self.start_read(file, offset, length, unit_bytes) or self.wait(
             file, offset, length, unit_bytes
         )
@@ -55,7 +55,7 @@ class Reader:
         if file.inline is not False:
             return None
         end = min(offset + length, file.size)
-        gaps = file.valid.gaps(offset, end)
+        gaps = file.data.valid.gaps(offset, end)
         if len(gaps) != 1:
             return None
         begin, stop = gaps[0]
@@ -64,7 +64,7 @@ class Reader:
         index = first // CHUNK_BYTES
         if not first < last <= min(first + FETCH_MAX_BYTES, (index + 1) * CHUNK_BYTES):
             return None
-        if any(_overlaps(other, first, last) for other in file.fetches):
+        if any(_overlaps(other, first, last) for other in file.data.fetches):
             return None
         location = file.layout.readable(index) if file.layout.known(index) else None
         pending = location and self._backend.chunks.start_read(
@@ -72,8 +72,7 @@ class Reader:
         )
         if not pending:
             return None
-        fetch = Fetch(first, last)
-        file.fetches.append(fetch)
+        fetch = file.data.begin_fetch(first, last)
 
         passes = not keep and (first, last) == (begin, stop) == (offset, end)
 
@@ -87,34 +86,33 @@ class Reader:
         def failed(_: TideError) -> Awaitable[Buffer]:
             return self.wait(file, offset, length, unit_bytes)
 
-        return finally_(then(pending, learn, failed), lambda: _end_fetch(file, fetch))
+        return finally_(then(pending, learn, failed), lambda: file.data.end_fetch(fetch))
 
     def read_new(self, file: File, offset: int, length: int) -> Buffer:
         """Read from a file that no server knows yet. Unwritten ranges read as zeros."""
         end = min(offset + length, file.size)
         if offset >= end:
             return b""
-        for begin, stop in file.valid.gaps(offset, end):
-            file.store_zeros(begin, stop)
-        return file.get(offset, end)
+        for begin, stop in file.data.valid.gaps(offset, end):
+            file.data.store_zeros(begin, stop)
+        return file.data.get(offset, end)
 
     async def wait(self, file: File, start: int, length: int, unit_bytes: int) -> Buffer:
         """Read a range, with as many requests as necessary."""
         end = start + length
-        while not file.valid.covers(start, min(end, file.size)):
+        while not file.data.valid.covers(start, min(end, file.size)):
             await self._fill(file, start, min(end, file.size), unit_bytes)
-        return file.get(start, min(end, file.size)) if start < file.size else b""
+        return file.data.get(start, min(end, file.size)) if start < file.size else b""
 
     def ahead(self, file: File, start: int, end: int) -> None:
         """Start to fetch the missing bytes of a range in the background."""
         end = min(end, file.server_size)
-        for begin, stop in file.valid.gaps(start, end):
+        for begin, stop in file.data.valid.gaps(start, end):
             first = begin - begin % CACHE_BLOCK_BYTES
             while first < stop:
                 last = min(first + FETCH_MAX_BYTES, _round_up(stop, CACHE_BLOCK_BYTES))
-                if not any(_overlaps(fetch, first, last) for fetch in file.fetches):
-                    fetch = Fetch(first, min(last, end))
-                    file.fetches.append(fetch)
+                if not any(_overlaps(fetch, first, last) for fetch in file.data.fetches):
+                    fetch = file.data.begin_fetch(first, min(last, end))
                     self._backend.nursery.start_soon(self._run_ahead, file, fetch)
                 first = last
 
@@ -130,23 +128,22 @@ class Reader:
 
     async def _fill(self, file: File, start: int, end: int, unit_bytes: int) -> None:
         """Fetch the first gap in the range, or a part of it; or wait for a fetch in flight."""
-        gaps = file.valid.gaps(start, end)
+        gaps = file.data.valid.gaps(start, end)
         if not gaps:
             return
         begin, stop = gaps[0]
-        for other in file.fetches:
+        for other in file.data.fetches:
             if _overlaps(other, begin, stop):
                 if other.start <= begin:
                     await other.done.wait()
                     return
                 stop = min(stop, other.start)
         if begin >= file.server_size:  # there is nothing to fetch after the committed end
-            file.store_zeros(begin, min(stop, begin + FETCH_MAX_BYTES))
+            file.data.store_zeros(begin, min(stop, begin + FETCH_MAX_BYTES))
             return
         first = begin - begin % unit_bytes
         last = min(_round_up(stop, unit_bytes), first + FETCH_MAX_BYTES, file.server_size)
-        fetch = Fetch(first, last)
-        file.fetches.append(fetch)
+        fetch = file.data.begin_fetch(first, last)
         await self._run(file, fetch)
 
     async def _run_ahead(self, file: File, fetch: Fetch) -> None:
@@ -157,12 +154,12 @@ class Reader:
         try:
             self._store(file, fetch, await self._bytes(file, fetch.start, fetch.end))
         finally:
-            _end_fetch(file, fetch)
+            file.data.end_fetch(fetch)
 
     def _store(self, file: File, fetch: Fetch, found: Sequence[Buffer]) -> None:
         at = fetch.start
         for buffer in found:
-            file.store(fetch, at, buffer)
+            file.data.store(fetch, at, buffer)
             at += len(buffer)
 
     async def _bytes(
@@ -246,11 +243,6 @@ class Reader:
                 found += await self._backend.chunks.read(location, offset, stop - start)
             start = stop
         return found
-
-
-def _end_fetch(file: File, fetch: Fetch) -> None:
-    file.fetches.remove(fetch)
-    fetch.done.set()
 
 
 def _overlaps(fetch: Fetch, start: int, end: int) -> bool:

@@ -6,6 +6,8 @@ that ``client/mount/process.py`` configures.
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+import msgspec
+
 from ...fs.limits import CACHE_BLOCK_BYTES, CHECKSUM_BLOCK_BYTES, READ_AHEAD_BYTES
 from ..cache.intervals import Range
 
@@ -17,7 +19,7 @@ FILES_IN_A_ROW = 4
 """After this many small files of one directory were read, the following files are prefetched."""
 
 
-class ReadAhead:
+class ReadAhead(msgspec.Struct):
     """The read-ahead window of one open file.
 
     A reader that continues where it stopped is sequential, and its window doubles each time, up to
@@ -25,12 +27,9 @@ class ReadAhead:
     kernel's own read-ahead sends requests out of order.
     """
 
-    __slots__ = ("_ahead", "_next", "_window")
-
-    def __init__(self) -> None:
-        self._next = 0
-        self._window = 0
-        self._ahead = 0
+    _next: int = 0
+    _window: int = 0
+    _ahead: int = 0
 
     def follow(self, offset: int, length: int) -> Range | None:
         """Record a read, and return the range to prefetch; None for a random reader.

@@ -50,13 +50,13 @@ class Syncer:
         """
         if file.sync_all and file.inline is not True:
             for location in await self._all_locations(file):
-                file.unsynced.note_all(location)
+                file.writes.unsynced.note_all(location)
         file.sync_all = False
-        before = file.changes.redone
+        before = file.writes.changes.redone
         own = self._backend.retry()
-        while file.unsynced and file.changes.redone == before:
+        while file.writes.unsynced and file.writes.changes.redone == before:
             failures: list[TideError] = []
-            chunks, file.unsynced.chunks = file.unsynced.chunks, {}
+            chunks, file.writes.unsynced.chunks = file.writes.unsynced.chunks, {}
             async with trio.open_nursery() as nursery:
                 for chunk in chunks.values():
                     nursery.start_soon(self._sync, file, chunk, failures)
@@ -68,19 +68,19 @@ class Syncer:
 
     async def _sync(self, file: File, chunk: UnsyncedChunk, failures: list[TideError]) -> None:
         """Sync one chunk, or note the failure and prepare another attempt."""
-        ranges = file.unsynced.take_ranges(chunk.location.index)
+        ranges = file.writes.unsynced.take_ranges(chunk.location.index)
         try:
             async with self._limit:
                 await self._backend.chunks.sync(chunk.location, chunk.since)
         except TideError as error:
             failures.append(error)
-            file.unsynced.put_back(chunk, ranges)
+            file.writes.unsynced.put_back(chunk, ranges)
             try:
                 await self._repair(file, chunk, error)
             except TideError as second:
                 failures.append(second)
         except BaseException:
-            file.unsynced.put_back(chunk, ranges)
+            file.writes.unsynced.put_back(chunk, ranges)
             raise
 
     async def _repair(self, file: File, chunk: UnsyncedChunk, error: TideError) -> None:
@@ -91,14 +91,14 @@ class Syncer:
             self._pusher.lose(file, slot)
         else:
             self._pusher.redo(file, index)
-        is_committed = not (file.has_deferred or index in file.reserved)
+        is_committed = not (file.has_deferred or index in file.writes.reserved)
         if is_committed and await self._is_replaced(file, chunk):
-            file.unsynced.forget(index)
+            file.writes.unsynced.forget(index)
             return
         # A rewrite is a change like any other, and needs the write lease.
         await self._acquire_write_lease(file)
-        if file.unsynced.ranges_of(index) and file.write_again(index):
-            file.unsynced.chunks.pop(index, None)
+        if file.writes.unsynced.ranges_of(index) and file.write_again(index):
+            file.writes.unsynced.chunks.pop(index, None)
             return
         if error.code is Code.OUT_OF_ORDER:
             _report_lost(file, index, error)
@@ -106,11 +106,11 @@ class Syncer:
         location = await self._pusher.granted(file, index)
         if location is None or location.handle != chunk.location.handle:
             # The file has another chunk or a hole at this index, so this chunk was truncated.
-            file.unsynced.forget(index)
+            file.writes.unsynced.forget(index)
         elif location.fresh:
             _report_lost(file, index, error)
         else:
-            file.unsynced.chunks[index] = chunk.at(location)
+            file.writes.unsynced.chunks[index] = chunk.at(location)
 
     async def _is_replaced(self, file: File, chunk: UnsyncedChunk) -> bool:
         """Whether the file has another chunk or a hole in place of this chunk, which means that
@@ -129,8 +129,8 @@ class Syncer:
 
 def _report_lost(file: File, index: int, error: TideError) -> None:
     """Stop syncing a chunk. Raises DEVICE_ERROR if all replicas lost data that is not cached."""
-    file.unsynced.chunks.pop(index, None)
-    lost: list[Range] = file.unsynced.take_ranges(index)
+    file.writes.unsynced.chunks.pop(index, None)
+    lost: list[Range] = file.writes.unsynced.take_ranges(index)
     if lost:
         start, end = lost[0][0], lost[-1][1]
         detail = (

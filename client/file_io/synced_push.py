@@ -16,7 +16,7 @@ from .backend import Backend
 from .dirty_ranges import only_batch, write_offsets
 from .file import File
 from .layout import PLACEMENT_ERRORS, Slot
-from .push import Pusher, note_written
+from .push import Pusher
 
 
 def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bool] | None:
@@ -27,7 +27,7 @@ def start_synced_push(backend: Backend, pusher: Pusher, file: File) -> Future[bo
     """
     if not _is_ready(backend, file):
         return None
-    ranges = only_batch(file.changes.dirty)
+    ranges = only_batch(file.writes.changes.dirty)
     slot = file.layout.writable(ranges[0][0] // CHUNK_BYTES) if ranges else None
     if slot is None or slot.location.fresh:
         return None
@@ -39,9 +39,9 @@ def _is_ready(backend: Backend, file: File) -> bool:
     """Whether only dirty data has to be synced, and it may be written to existing chunks."""
     return (
         file.inline is False
-        and not (file.failure or file.lost or file.sync_all or file.reserved)
-        and not (file.unsynced.chunks or file.changes.pushing.bytes or file.lock.locked())
-        and file.held_in == backend.meta.session
+        and not (file.writes.failure or file.lost or file.sync_all or file.writes.reserved)
+        and not (file.writes.unsynced.chunks or file.writes.changes.pushing.bytes or file.is_busy)
+        and file.writes.held_in == backend.meta.session
         and backend.reintegrator.may_push(file.inode)
     )
 
@@ -60,18 +60,18 @@ class _SyncedPush:
         self._file = file
         self._slot = slot
         self._ranges = ranges
-        self._loan = file.lend(ranges)
+        self._loan = file.data.lend(ranges)
 
     def send(self) -> bool:
         """Send the request. Returns False if nothing was sent."""
         file, ranges = self._file, self._ranges
-        file.lock.acquire_nowait()
-        file.quiesced += 1
+        file.writes.lock.acquire_nowait()
+        file.writes.suspend_pushes()
         for start, end in ranges:
-            file.changes.take(start, end)
+            file.writes.changes.take(start, end)
         offset, also = write_offsets(ranges)
         if self._backend.chunks.start_write(
-            self._slot.location, offset, self._loan.buffers, file.fence, also, self._answered
+            self._slot.location, offset, self._loan.buffers, file.locks.fence, also, self._answered
         ):
             return True
         self._end(arrived=False)
@@ -97,15 +97,15 @@ class _SyncedPush:
             self._end(arrived=arrived)
 
     def _end(self, *, arrived: bool) -> None:
-        file, changes = self._file, self._file.changes
+        file, changes = self._file, self._file.writes.changes
         if arrived:
             self._loan.give_back()
             current = file.layout.writable(self._slot.location.index)
             arrived = current is self._slot or current is None or current.is_same(self._slot)
         if arrived:
-            note_written(file, self._slot.location)
+            file.writes.note_written(self._slot.location)
         for start, end in self._ranges:
             (changes.arrived if arrived else changes.failed)(start, end)
-        file.quiesced -= 1
-        file.lock.release()
+        file.writes.resume_pushes()
+        file.writes.lock.release()
         self.outcome.resolve(arrived and not changes.dirty.bytes)

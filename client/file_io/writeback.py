@@ -10,7 +10,7 @@ in its inode: its dirty ranges are the patches of one Commit.
 Inline data is on stable storage, in the operation log. When it moves to a chunk, the chunk is
 synced before the Commit that deletes the data from the inode.
 
-A flush, a Commit and a truncation hold the file's ``lock``. Pushes do not: several run
+A flush, a Commit and a truncation hold ``writes.lock``. Pushes do not: several run
 concurrently, and a flush or truncation first blocks new pushes and waits for those in flight
 (`Quiesced`). No byte is ever in two pushes.
 """
@@ -30,11 +30,12 @@ from ..servers.retry import Retry
 from .backend import Backend
 from .commit import Committer
 from .dirty_ranges import split_range, write_batches
-from .file import File, Quiesced
+from .file import File
 from .file_table import FileTable
 from .pending import Loss
 from .push import Pusher
 from .sync import Syncer
+from .write_state import Quiesced
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
 ABANDON_TIMEOUT_MS = 1_000
@@ -82,25 +83,29 @@ class Writer:
             if self._busy:
                 await self._space.park()
                 continue
-            candidates = [file for file in self._files.modified() if file.failure is None]
+            candidates = [file for file in self._files.modified() if file.writes.failure is None]
             if not candidates:
                 return
-            await self._flush_quietly(max(candidates, key=lambda file: file.changes.bytes))
+            await self._flush_quietly(max(candidates, key=lambda file: file.writes.changes.bytes))
 
     # --- in the background
 
     def written(self, file: File, offset: int) -> None:
         """After a write at ``offset``, push the dirty range around it if that is large enough."""
-        if file.changes.dirty.bytes < WRITE_BEHIND_BYTES or file.quiesced or file.failure:
+        if (
+            file.writes.changes.dirty.bytes < WRITE_BEHIND_BYTES
+            or file.writes.quiesced
+            or file.writes.failure
+        ):
             return
-        around = file.changes.dirty.around(offset)
+        around = file.writes.changes.dirty.around(offset)
         if around is None:
             return
         start, end = around[0], around[1] // WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES
-        if end - start < WRITE_BEHIND_BYTES or file.changes.pushing.intersects(start, end):
+        if end - start < WRITE_BEHIND_BYTES or file.writes.changes.pushing.intersects(start, end):
             return
         for begin, stop in split_range(start, end):
-            file.changes.take(begin, stop)
+            file.writes.changes.take(begin, stop)
             self._busy += 1
             pushing = self._stoppable(file)
             self._backend.nursery.start_soon(self._push_behind, file, begin, stop, pushing)
@@ -141,24 +146,24 @@ class Writer:
     async def _push_and_commit(self, file: File, start: int, end: int) -> None:
         try:
             await self._push(file, [(start, end)])
-            if file.changes.pushed.bytes >= COMMIT_BEHIND_BYTES and not file.lock.locked():
+            if file.writes.changes.pushed.bytes >= COMMIT_BEHIND_BYTES and not file.is_busy:
                 if file.has_deferred:
                     self._backend.reintegrator.hurry()
                 else:
-                    async with file.lock:
+                    async with file.writes.lock:
                         await self._commit_behind(file)
         except TideError as error:
             if error.code not in HANDLED_BY_FLUSH:
-                file.failure = file.failure or error
+                file.writes.fail(error)
 
     async def _commit_behind(self, file: File) -> None:
         """Commit the pushed data while the application continues to write."""
-        before = file.changes.redone
+        before = file.writes.changes.redone
         try:
             if await self.pusher.push_head(file):
                 if file.moves_to_chunks:
                     await self._syncer.sync(file)
-                if file.changes.redone == before:
+                if file.writes.changes.redone == before:
                     await self.committer.commit(file)
         except TideError as error:
             if error.code not in HANDLED_BY_FLUSH:
@@ -170,9 +175,9 @@ class Writer:
         before: set[int] = set()
         while True:
             await trio.sleep(WRITE_BEHIND_AGE_MS / 1000)
-            modified = [file for file in self._files.modified() if file.failure is None]
+            modified = [file for file in self._files.modified() if file.writes.failure is None]
             for file in modified:
-                if file.inode in before and not file.lock.locked():
+                if file.inode in before and not file.is_busy:
                     # A file that waits for its servers must not delay the others.
                     self._backend.nursery.start_soon(self._flush_quietly, file)
             before = {file.inode for file in modified}
@@ -182,14 +187,15 @@ class Writer:
             with self._stoppable(file):
                 await self._flush(file, sync=False)
         except TideError as error:
-            file.failure = file.failure or error
+            file.writes.fail(error)
 
     # --- for applications
 
     async def flush(self, file: File, *, sync: bool = False) -> None:
         """Commit all current changes; with ``sync``, also put them on stable storage on every
         replica. An earlier background error is ignored if the data can be written now."""
-        file.syncing += sync
+        if sync:
+            file.writes.begin_sync()
         try:
             await self._flush(file, sync=sync)
         except TideError:
@@ -199,8 +205,9 @@ class Writer:
             await loss.over.wait()
             raise loss.error from None
         finally:
-            file.syncing -= sync
-            file.failure = None
+            if sync:
+                file.writes.end_sync()
+            file.writes.clear_failure()
 
     async def overwrite(self, file: File) -> bool:
         """Put overwritten data on stable storage on every replica, without committing it. Returns
@@ -209,29 +216,29 @@ class Writer:
         This must send no request that is ordered after the write-back log, such as a query for the
         file's chunks, because sending the log takes the file's lock.
         """
-        file.syncing += 1
+        file.writes.begin_sync()
         try:
-            async with file.lock, Quiesced(file):
-                if file.failure or file.lost:
+            async with file.writes.lock, Quiesced(file.writes):
+                if file.writes.failure or file.lost:
                     return False
-                before = file.changes.redone
+                before = file.writes.changes.redone
                 await self.push_all(file)
                 if file.sync_all:
                     return False
                 await self._syncer.sync(file)
-                return file.changes.redone == before and not file.reserved
+                return file.writes.changes.redone == before and not file.writes.reserved
         except TideError as error:
             if error.code in HANDLED_BY_FLUSH:
                 return False
             raise
         finally:
-            file.syncing -= 1
+            file.writes.end_sync()
 
     async def write_back(self, file: File) -> None:
         """Commit all changes for an internal caller. Errors remain to be reported to
         applications."""
         await self._flush(file, sync=False)
-        file.failure = None
+        file.writes.clear_failure()
 
     async def _flush(self, file: File, *, sync: bool) -> None:
         async with self._without_deferred(file):
@@ -241,10 +248,10 @@ class Writer:
     async def _flush_locked(self, file: File, *, sync: bool) -> None:
         retry = self._backend.retry()
         while True:
-            before = file.changes.redone
+            before = file.writes.changes.redone
             try:
                 await self._flush_once(file, retry, sync=sync)
-                if file.changes.redone == before:
+                if file.writes.changes.redone == before:
                     return
                 reason = TideError(Code.REPLICA_FAILED, f"inode {file.inode}")
             except TideError as error:
@@ -268,16 +275,16 @@ class Writer:
         if file.modified and self.committer.fits_inline(file):
             await self.committer.patch(file)
             return
-        before = file.changes.redone
+        before = file.writes.changes.redone
         await self.push_all(file)
         if sync or file.moves_to_chunks:
             await self._syncer.sync(file, retry)
-        if file.changes.redone == before:
+        if file.writes.changes.redone == before:
             await self.committer.commit(file)
 
     async def push_all(self, file: File) -> None:
         """Push all dirty data, several requests at a time."""
-        if not file.changes.dirty:
+        if not file.writes.changes.dirty:
             return
         failures: list[TideError] = []
         await self.pusher.prepare(file)
@@ -288,10 +295,10 @@ class Writer:
             except TideError as error:
                 failures.append(error)
 
-        todo = list(write_batches(file.changes.dirty))
+        todo = list(write_batches(file.writes.changes.dirty))
         for ranges in todo:
             for start, end in ranges:
-                file.changes.take(start, end)
+                file.writes.changes.take(start, end)
         if len(todo) == 1:
             await self._push(file, todo[0])
             return
@@ -306,10 +313,10 @@ class Writer:
             await self.pusher.push(file, ranges)
         except BaseException:
             for start, end in ranges:
-                file.changes.failed(start, end)
+                file.writes.changes.failed(start, end)
             raise
         finally:
-            file.pushes.unpark_all()
+            file.writes.push_ended()
 
     @asynccontextmanager
     async def flushed(self, file: File) -> AsyncIterator[None]:
@@ -327,13 +334,13 @@ class Writer:
                 await self._before_resize(file, request.size)
             file.check_not_lost()
             base, change = file.version, file.seen_change
-            reply = None if file.locked_in else self._backend.reintegrator.do(request)
+            reply = None if file.locks.session else self._backend.reintegrator.do(request)
             if reply is None:
-                reply = await self._backend.meta.call(request, session=file.locked_in)
+                reply = await self._backend.meta.call(request, session=file.locks.session)
             if request.size is not None:
                 if request.size == 0 and await self.committer.discard(file):
                     await self.committer.invalidate_others(file)
-                file.layout.forget()
+                file.forget_layout()
                 file.truncate(request.size)
                 if reply.attributes.change == change + 1:
                     file.see_own(reply.attributes, base)
@@ -343,7 +350,7 @@ class Writer:
                     file.inline = True
             elif file.modified and (request.mtime_ns is not None or request.mtime_now):
                 # A later Commit of earlier writes must not change the mtime again.
-                file.mtime_ns = reply.attributes.mtime_ns
+                file.writes.set_mtime(reply.attributes.mtime_ns)
         self._space.unpark_all()
         return reply
 
@@ -355,7 +362,7 @@ class Writer:
         in it.
         """
         try:
-            if size or file.reserved:
+            if size or file.writes.reserved:
                 await self._flush_locked(file, sync=False)
         except TideError:
             if size:
@@ -371,21 +378,21 @@ class Writer:
         """Discard the uncommitted changes of a file that no other client has open. Does not wait
         for its pushes, and waits only briefly for the metaservers."""
         self.stop_pushes(file)
-        async with file.lock, Quiesced(file):
+        async with file.writes.lock, Quiesced(file.writes):
             await self.committer.discard(file, timeout_ms=ABANDON_TIMEOUT_MS)
         self._space.unpark_all()
 
     async def _drop(self, file: File, start: int) -> bool:
         """Discard changes from ``start`` on. Returns whether other clients must drop cached
         data."""
-        async with file.lock, Quiesced(file):
+        async with file.writes.lock, Quiesced(file.writes):
             replaced = await self.committer.discard(file, start)
         self._space.unpark_all()
         return replaced
 
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
-        async with file.lock, Quiesced(file):
+        async with file.writes.lock, Quiesced(file.writes):
             replaced = file.openings == 1 and await self.committer.discard(file)
         self._space.unpark_all()
         if replaced:
@@ -394,19 +401,23 @@ class Writer:
     def lose(self, file: File, error: TideError, start: int = 0, *, reported: bool = False) -> None:
         """Mark the uncommitted changes from ``start`` on as lost, and drop them in the background.
         ``error`` is reported to every open file, unless it is ``reported`` by another route."""
-        if file.lost is None and (file.modified or file.reserved):
-            file.lost = Loss(error, start, reported)
-            self._backend.nursery.start_soon(self._drop_lost, file, file.lost)
+        if file.lost is None and file.has_uncommitted:
+            loss = Loss(error, start, reported)
+            file.writes.begin_loss(loss)
+            self._backend.nursery.start_soon(self._drop_lost, file, loss)
 
     async def _drop_lost(self, file: File, loss: Loss) -> None:
         replaced = is_missed = False
         try:
-            async with file.lock, Quiesced(file):  # pushes and Commits in flight may have succeeded
-                is_missed = file.changes.pinned(loss.start, END_OF_FILE_MAX)
+            async with (
+                file.writes.lock,
+                Quiesced(file.writes),
+            ):  # pushes and Commits in flight may have succeeded
+                is_missed = file.writes.changes.pinned(loss.start, END_OF_FILE_MAX)
                 replaced = await self.committer.discard(file, loss.start)
             self._space.unpark_all()
         finally:
-            file.lost = None
+            file.writes.end_loss()
             if is_missed and not loss.reported:
                 file.report_loss(loss.error)
             loss.over.set()
@@ -419,8 +430,8 @@ class Writer:
         while True:
             if file.has_deferred:
                 await self._backend.reintegrator.flush()
-            async with file.lock:
+            async with file.writes.lock:
                 if not file.has_deferred:
-                    async with Quiesced(file):
+                    async with Quiesced(file.writes):
                         yield
                     return

@@ -288,6 +288,10 @@ class LockManager:
         """Whether a holder has locks, or a request in flight."""
         return self.cached.known.holds(holder) or holder in self._mutexes
 
+    def concerns_file(self, inode: int) -> bool:
+        """False if no holder has locks on a file, and no request is in flight."""
+        return inode in self.cached.known.files or bool(self._mutexes)
+
     async def confirm_session(self) -> None:
         """Return when the session that holds the locks has renewed its lease, or has expired."""
         try:

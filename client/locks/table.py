@@ -5,6 +5,7 @@ servers have the same table for all sessions. The mount's tables determine which
 close, which requests are unnecessary, and which fencing token the writes to a file carry.
 """
 
+from collections.abc import Container
 from typing import NamedTuple
 
 from ...fs.messages.locks import LockKind
@@ -45,6 +46,8 @@ class LockTable:
 
     def __init__(self) -> None:
         self._files: dict[int, dict[Holder, _Held]] = {}
+        self.files: Container[int] = self._files.keys()
+        """The files with locks."""
 
     def __bool__(self) -> bool:
         return bool(self._files)
@@ -98,8 +101,8 @@ class LockTable:
 
     def through(self, inode: int, handle: int) -> list[Holder]:
         """The holders that acquired locks through this open file and still have some."""
-        held = self._files.get(inode, {})
-        return [holder for holder in held if handle in held[holder].handles]
+        held = self._files.get(inode)
+        return [holder for holder in held if handle in held[holder].handles] if held else []
 
     def pieces(self, holder: Holder, start: int, end: int) -> list[Piece]:
         """A range in parts, each with the mode in which the holder has locked it."""

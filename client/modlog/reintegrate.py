@@ -46,7 +46,6 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
-    INLINE_MAX_BYTES,
     WRITE_BACK_FREE_MIN_BYTES,
     WRITE_BACK_LOG_MAX_BYTES,
     WRITE_BACK_LOG_MAX_CHANGES,
@@ -214,13 +213,6 @@ class Reintegrator:
             return charges_of(scope, record.before, first)
         return charges_of(scope, next((one for one in record.after if not one.links), None), None)
 
-    def _charges_for_bytes(self, known: Attributes, stored_bytes: int) -> Charges:
-        """The quota charges for growing a file to ``stored_bytes``."""
-        scope = self._view.scope(known.inode)
-        if not scope.quotas:
-            return {}
-        return charges_of(scope, known, replace(known, stored_bytes=stored_bytes))
-
     def _is_covered(self, charges: Charges) -> bool:
         if not charges or self._budgets.cover(charges):
             return True
@@ -239,17 +231,6 @@ class Reintegrator:
         if not self._is_timed or self._log.is_large:
             self._more.set()
 
-    def can_write(self, inode: int, end: int) -> bool:
-        """Whether a Commit of this file's data up to ``end`` can certainly be applied locally."""
-        if end > INLINE_MAX_BYTES or not self._accepts():
-            return False
-        known = self._view.attributes(inode)
-        return (
-            known is not None
-            and self._view.is_inline(inode)
-            and self._is_covered(self._charges_for_bytes(known, max(known.stored_bytes, end)))
-        )
-
     def may_buffer(self, file: BufferedFile, start: int, end: int) -> Attributes | None:
         """The attributes of a file, if data that needs chunks may be buffered: the file is under a
         write lease, the cluster has space, and the space that the data will take is known."""
@@ -266,7 +247,11 @@ class Reintegrator:
             )
         if not is_certain:
             return None
-        charges = self._charges_for_bytes(known, self._stored_at(known, max(end, file.size)))
+        scope = self._view.scope(file.inode)
+        if not scope.quotas:
+            return known
+        stored_bytes = self._stored_at(known, max(end, file.size))
+        charges = charges_of(scope, known, replace(known, stored_bytes=stored_bytes))
         if charges and self._log.is_transferred(file.inode):
             return None  # an earlier Commit would take the data, and charge the previous owner
         return known if self._is_covered(charges) else None
@@ -283,17 +268,18 @@ class Reintegrator:
         now."""
         inode, size = file.inode, file.size
         record = self._log.written(inode)
-        stored_bytes = self._stored_at(known, size)
-        self._spend(self._charges_for_bytes(known, stored_bytes))
         after = replace(
             known,
             size=size,
-            stored_bytes=stored_bytes,
+            stored_bytes=self._stored_at(known, size),
             mtime_ns=now_ns if mtime_ns is None else mtime_ns,
             ctime_ns=now_ns,
             change=known.change + (record is None),
             data_version=known.data_version + (record is None),
         )
+        scope = self._view.scope(inode)
+        if scope.quotas:
+            self._spend(charges_of(scope, known, after))
         if record is None:
             record = Record(None, b"", now_ns, known, (after,), file)
             self._log.add(record)

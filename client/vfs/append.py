@@ -10,7 +10,8 @@ The lock is also needed to truncate a file without a write lease, or to replace 
 Otherwise the next append would go to the old end and leave zeros before it. In modes with leases,
 the cached size is used only while no other client can change it.
 
-The appends of one mount to one file queue on ``File.appending``, which also guards the append lock.
+The appends of one mount to one file queue on ``WriteState.appending``, which also guards the append
+lock.
 
 When the session expires, uncommitted appended data must not be written, since another client may
 have appended at that offset. The data is dropped, and the next flush reports the loss.
@@ -106,8 +107,8 @@ class Appender:
         if (
             lock is None
             or lock.waited
-            or file.appending.locked()
-            or file.failure is not None
+            or file.writes.appending.locked()
+            or file.writes.failure is not None
             or file.lost is not None
             or self._backend.clock.monotonic_ns() >= lock.until_ns
             or not self._writer.has_space(len(data))
@@ -133,7 +134,7 @@ class Appender:
     async def finish(self, file: File) -> None:
         """Release the append lock now, because the file was unlinked or its changes will be
         dropped. Otherwise the lock is retained briefly after the last close, for the next open."""
-        async with file.appending:
+        async with file.writes.appending:
             await self._commit_and_release(file)
 
     def set_attributes(self, file: File, request: SetAttributes) -> Awaitable[Node]:
@@ -156,7 +157,7 @@ class Appender:
     async def stopped(self, file: File) -> AsyncIterator[None]:
         """Exclude all appends within this context. Later appends start at the new end of the
         file."""
-        async with file.appending:
+        async with file.writes.appending:
             await self._commit_and_release(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
             # retry if the session expires, unless an application's lock was lost with it
@@ -171,7 +172,7 @@ class Appender:
                     if is_locked or session == self._backend.meta.session:
                         raise
             if not is_locked:
-                file.locked_in = None  # the change may also be made in a later session
+                file.locks = file.locks.in_any_session()
             try:
                 yield
             finally:
@@ -180,7 +181,7 @@ class Appender:
     async def _run(self, append: _Append) -> None:
         file = append.file
         try:
-            async with file.appending:
+            async with file.writes.appending:
                 try:
                     with append.begun:
                         await self._make_ready(append)
@@ -197,7 +198,7 @@ class Appender:
         """Acquire the append lock and cache space for the data. The lock may be lost at any
         await."""
         file, length = append.file, len(append.data)
-        if file.failure is not None:
+        if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         while True:
             await self._ensure_lock(file)
@@ -254,7 +255,7 @@ class Appender:
             if not self._mode.cache_data:
                 file.drop_clean(keep_unsynced=True)
 
-    # --- the append lock. The caller holds ``file.appending``
+    # --- the append lock. The caller holds ``file.writes.appending``
 
     async def _ensure_lock(self, file: File) -> None:
         """Acquire the append lock, and with it the current size of the file."""
@@ -291,13 +292,13 @@ class Appender:
 
     async def _end_in_time(self, lock: _AppendLock) -> None:
         await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
-        async with lock.file.appending:
+        async with lock.file.writes.appending:
             if self._held.get(lock.file.inode) is lock:
                 await self._commit_and_release(lock.file)
 
     async def _release_if_contended(self, file: File) -> None:
         lock = self._held.get(file.inode)
-        if lock is not None and lock.waited and not file.appending.waiting:
+        if lock is not None and lock.waited and not file.writes.appending.waiting:
             await self._commit_and_release(file)
 
     async def _commit_and_release(self, file: File) -> None:
@@ -311,7 +312,7 @@ class Appender:
                 await self._writer.write_back(file)
         except TideError as error:
             if file.lost is None:
-                was_reported = file.error_reported
+                was_reported = file.writes.error_reported
                 await self._writer.discard(file, min(lock.start, file.server_size))
                 if not was_reported:
                     file.report_loss(error)

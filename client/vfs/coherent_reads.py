@@ -1,7 +1,7 @@
 """Reads under leases.
 
 Reads are linearizable (Herlihy and Wing 1990): a read returns data that is leased from its start to
-its end. A recall waits for the reads that began under the lease (``File.reading``).
+its end. A recall waits for the reads that began under the lease (``CachedData.reading``).
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class CoherentReads:
         """Whether the file is leased, and has no changes that could still be discarded."""
         if self._attributes.get_valid(file.inode) is None:
             return False
-        return not (file.is_in_doubt(self._meta.session) if file.has_deferred else file.changes)
+        return not (file.is_in_doubt(self._meta.session) if file.has_deferred else file.has_changes)
 
     def _from_memory(self, file: File, offset: int, length: int) -> Buffer | None:
         """The data, if it is leased and cached."""
@@ -74,11 +74,11 @@ class CoherentReads:
         end = min(offset + length, file.size)
         if offset >= end:
             return b""
-        if not file.valid.covers(offset, end):
+        if not file.data.valid.covers(offset, end):
             return None
         self._kernel_pages.filled(file)
         self._siblings.was_read(file.inode)
-        return file.get(offset, end)
+        return file.data.get(offset, end)
 
     def _read_if_leased(
         self, opened: OpenFile, offset: int, length: int, pending: Awaitable[Buffer]
@@ -86,7 +86,7 @@ class CoherentReads:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
         file, connection = opened.file, self._attributes.connection
-        file.reading += 1
+        file.data.read_began()
 
         def check(found: Buffer) -> MaybeAwaitable[Buffer]:
             if self._has_lasted(file, connection):
@@ -94,7 +94,7 @@ class CoherentReads:
                 return found
             return self._read_when_leased(opened, offset, length)
 
-        return finally_(then(pending, check), file.read_ended)
+        return finally_(then(pending, check), file.data.read_ended)
 
     def _has_lasted(self, file: File, connection: int) -> bool:
         """Whether the leases of this connection are still valid, with no half-written changes."""
@@ -128,7 +128,7 @@ class CoherentReads:
             known is not None
             and known.attributes.kind is Kind.FILE
             and 0 < known.attributes.size <= INLINE_MAX_BYTES
-            and (file is None or not (file.valid or file.modified))
+            and (file is None or not (file.data.valid or file.modified))
             and not self._reintegrator.touches(inode)
         )
 
@@ -142,17 +142,17 @@ class CoherentReads:
                 # These changes could still be lost with this mount, and a reader would then have
                 # seen data that the file never had. (``appending``: a write(2) in progress sends
                 # them.)
-                async with file.appending:
+                async with file.writes.appending:
                     with suppress(TideError):
                         await self._settle(file)
             await self._leases.hold(file)
             connection = self._attributes.connection
-            file.reading += 1
+            file.data.read_began()
             try:
                 unit = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
                 found = await self._reader.wait(file, offset, length, unit)
             finally:
-                file.read_ended()
+                file.data.read_ended()
             if self._has_lasted(file, connection):
                 self._kernel_pages.filled(file)
                 return found

@@ -125,14 +125,13 @@ class FileLocks:
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a
         lock expects."""
-        has_unsent = file.modified or file.failure is not None
-        return not (has_unsent or self._reintegrator.touches(file.inode))
+        return not (file.needs_flush or self._reintegrator.touches(file.inode))
 
     # --- locks that a close releases
 
     def at_close(self, file: File, owner: int | None) -> list[Holder]:
         """The locks that end with one close(2) by ``owner``: all its fcntl locks on the file."""
-        if owner is None:
+        if owner is None or not self._manager.concerns_file(file.inode):
             return []
         holder = Holder(file.inode, LockKind.RANGE, owner)
         return [holder] if self._manager.concerns(holder) else []

@@ -151,7 +151,7 @@ class FileOperations:
     def read(self, handle: int, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         opened = self._open_files.usable(handle)
         file = opened.file
-        if self._session_locks.in_doubt(file):
+        if file.locks.session is not None and self._session_locks.in_doubt():
             return self._when_session_confirmed(lambda: self.read(handle, offset, length))
         if opened.read_at_change != file.seen_change or self._metadata.atime_updates.always:
             opened.read_at_change = file.seen_change
@@ -180,7 +180,7 @@ class FileOperations:
             raise TideError(Code.FILE_TOO_LARGE, f"a write at {offset}")
         if not len(data):
             return 0
-        if self._session_locks.in_doubt(file):
+        if file.locks.session is not None and self._session_locks.in_doubt():
             return self._when_session_confirmed(
                 lambda: self.write(
                     handle, offset, data, kill_privileges=kill_privileges, append=append
@@ -224,7 +224,7 @@ class FileOperations:
     def flush_unreported(self, handle: int) -> None:
         """Record that no application saw the error of the last flush."""
         file = self._open_files.handles.get(handle).file
-        file.error_reported = False
+        file.writes.set_reported(is_reported=False)
         self._errors.not_reported(file.inode)
 
     def fsync(self, handle: int, data_only: bool) -> MaybeAwaitable[None]:
@@ -258,11 +258,7 @@ class FileOperations:
         holds_unlinked = self._appender.has_append_lock(file) and self._metadata.is_unlinked(
             file.inode
         )
-        if (
-            holders
-            or holds_unlinked
-            or ((file.modified or file.reserved) and not file.has_deferred)
-        ):
+        if holders or holds_unlinked or (file.has_uncommitted and not file.has_deferred):
             self._open_files.closing.begins(file.inode)
             return self._release_slowly(file, holders)
         self._open_files.released(file)
@@ -287,10 +283,10 @@ class FileOperations:
                 await self._writer.flush(file)
         except TideError as error:
             log.warning("inode %d: the last writes could not be stored: %s", file.inode, error)
-            if not file.error_reported:
+            if not file.writes.error_reported:
                 file.report_loss(error)
         finally:
-            if file.openings == 1 and (file.modified or file.reserved):
+            if file.openings == 1 and file.has_uncommitted:
                 await self._writer.discard_at_last_close(file)
             self._open_files.released(file)
 

@@ -77,7 +77,7 @@ class Leases:
 
     async def ready_to_write(self, file: File) -> None:
         """Send the file's deferred writes, then ``acquire_write_lease`` it. The caller holds
-        ``file.appending``."""
+        ``file.writes.appending``."""
         if file.has_deferred:
             await self._reintegrator.flush()
         await self.acquire_write_lease(file)

@@ -214,7 +214,7 @@ class Metadata:
         file = self._files.peek(inode)
         if file is None or not self._mode.cache_data:
             return 0
-        return file.version if file.valid.covers(0, file.server_size) else 0
+        return file.version if file.data.valid.covers(0, file.server_size) else 0
 
     def learn_content(self, file: File, reply: Content, content: Buffer, held: int) -> None:
         """Cache the contents of a file if they are inline and not already ``held``. (For a file
@@ -317,7 +317,7 @@ class Metadata:
         # visible when they are committed.)
         if self._files.account.bytes and not self._mode.write_through:
             file = self._files.peek(inode)
-            if file is not None and not file.has_deferred:
+            if file is not None:
                 attributes = file.merged(attributes)
         read_ns = self.atime_updates.atime_ns(inode)
         if read_ns is not None:

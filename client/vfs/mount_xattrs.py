@@ -131,8 +131,8 @@ class MountXattrs:
         if file is None:
             return {"cached": 0, "dirty": 0, "version": 0, "openings": 0}
         return {
-            "cached": file.valid.bytes,
-            "dirty": file.changes.bytes,
+            "cached": file.data.valid.bytes,
+            "dirty": file.writes.changes.bytes,
             "version": file.version,
             "openings": file.openings,
         }

@@ -68,11 +68,15 @@ class OpenFile:
     def check_not_lost(self) -> None:
         """Raise EIO if locks were lost while the file was open."""
         if self.lost:
-            raise TideError(
-                Code.DEVICE_ERROR,
-                f"inode {self.file.inode}: locks on it were lost with an earlier session of this"
-                " mount; close it, and open it again",
-            )
+            raise self.loss()
+
+    def loss(self) -> TideError:
+        """The error for every use of the file after its locks were lost."""
+        return TideError(
+            Code.DEVICE_ERROR,
+            f"inode {self.file.inode}: locks on it were lost with an earlier session of this"
+            " mount; close it, and open it again",
+        )
 
 
 class OpenDirectory:
@@ -171,7 +175,8 @@ class OpenFiles:
     def usable(self, handle: int) -> OpenFile:
         """The open file with this handle. Raises EIO if locks on it were lost."""
         opened = self.handles.get(handle)
-        opened.check_not_lost()
+        if opened.lost:
+            raise opened.loss()
         return opened
 
     # --- opening and closing

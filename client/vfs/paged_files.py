@@ -129,7 +129,7 @@ class PagedFiles:
                     self._kernel_pages.invalidate(file)
                 return len(data)
             return self._write_through(file, offset, data)
-        if file.failure is not None or file.lost or not self._writer.has_space(len(data)):
+        if file.writes.failure is not None or file.lost or not self._writer.has_space(len(data)):
             return self._write_later(file, offset, data)
         return self._write_now(file, offset, data)
 
@@ -141,7 +141,7 @@ class PagedFiles:
     async def _write_later(self, file: File, offset: int, data: Buffer) -> int:
         if file.lost is not None:
             await file.lost.over.wait()
-        if file.failure is not None:
+        if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         await self._writer.wait_space(len(data))
         return self._write_now(file, offset, data)
@@ -150,7 +150,7 @@ class PagedFiles:
         """Write, and wait until the data is committed or, under a write lease, in the write-back
         log."""
         await self._writer.wait_space(len(data))
-        async with file.appending:  # one at a time: a failure drops all changes
+        async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
@@ -220,7 +220,7 @@ class PagedFiles:
         return self._flush(opened, sync=True)
 
     def _failed(self, opened: OpenFile, error: TideError) -> None:
-        opened.file.error_reported = True
+        opened.file.writes.set_reported()
 
     async def _sync_in_place(self, opened: OpenFile) -> None:
         """Sync without a Commit (`in_place_sync.py`). That suffices only if the servers are still
@@ -230,7 +230,7 @@ class PagedFiles:
             if await self._writer.overwrite(file) and self._reintegrator.is_prepared(file.inode):
                 return
         except TideError:
-            file.error_reported = True
+            file.writes.set_reported()
             raise
         await self._flush(opened, sync=True)
 
@@ -244,7 +244,7 @@ class PagedFiles:
                     file.drop_clean(keep_unsynced=True)
             opened.check_not_lost()  # the lock for these writes may just have been lost
         except TideError:
-            file.error_reported = True
+            file.writes.set_reported()
             raise
 
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
@@ -362,7 +362,7 @@ class PagedFiles:
             self._kernel.invalidate_attributes(file.inode)
 
     async def before_unlock(self, file: File) -> None:
-        if file.modified or file.failure is not None:
+        if file.needs_flush:
             await self._settle(file)
 
     # --- the mount
@@ -389,4 +389,4 @@ class PagedFiles:
 
 def _is_synced(file: File) -> bool:
     """Whether all data of a file is committed and on stable storage."""
-    return not (file.needs_flush or file.unsynced or file.sync_all)
+    return not (file.needs_flush or file.writes.unsynced or file.sync_all)

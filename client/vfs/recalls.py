@@ -71,10 +71,10 @@ class Recalls:
             # granted only after the recall is answered, so the recall must not wait for them.
             is_written = inode in self._leases.unanswered
             is_unannounced = inode in self._open_files.unannounced
-            if file is not None and (file.reading or is_written or is_unannounced):
+            if file is not None and (file.data.reading or is_written or is_unannounced):
                 busy.append(file)
             elif file is not None:
-                file.stop_fetching()
+                file.data.stop_fetching()
         forgotten = self._kernel.invalidate(inodes)
         if busy or has_unsent:
             return self._return_leases(busy, inodes, forgotten)
@@ -94,9 +94,8 @@ class Recalls:
     ) -> None:
         await self._send_changes()
         for file in files:
-            while file.reading:
-                await file.readers.park()
-            file.stop_fetching()
+            await file.data.wait_reads()
+            file.data.stop_fetching()
             await self._open_files.announce([file.inode])
             if file.inode in self._leases.unanswered:
                 try:

@@ -44,7 +44,6 @@ class SessionLocks:
         deferred_writes: DeferredWrites,
         file_cache: FileCache | None,
     ) -> None:
-        self._clock = backend.clock
         self._nursery = backend.nursery
         self._meta = backend.meta
         self._mode = mode
@@ -92,17 +91,14 @@ class SessionLocks:
         if file is None:
             return
         token = self.manager.held.token(inode)
-        file.fence = max(file.fence, token) if token else 0
-        file.locked_in = self.manager.session if token else None
+        file.locks = file.locks.held(self.manager.session, token)
 
     # --- the session
 
-    def in_doubt(self, file: File) -> bool:
-        """Whether locks on the file may have been lost unnoticed, because no server has responded
-        for the length of the session lease."""
-        return (
-            file.locked_in is not None and self._clock.monotonic_ns() >= self._meta.lease_until_ns
-        )
+    def in_doubt(self) -> bool:
+        """Whether locks may have been lost unnoticed, because no server has responded for the
+        length of the session lease."""
+        return not self._attributes.has_session_lease()
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session, with all its locks."""

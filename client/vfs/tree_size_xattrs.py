@@ -100,7 +100,7 @@ class TreeSizeXattrs:
             try:
                 await self._writer.write_back(file)
             except TideError as error:
-                file.failure = file.failure or error
+                file.writes.fail(error)
                 is_all_sent = False
         await self._reintegrator.flush()
         return is_all_sent

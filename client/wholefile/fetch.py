@@ -32,10 +32,12 @@ class _Held:
         self._holds = holds
 
     def __enter__(self) -> None:
-        self._file.reading += self._holds
+        if self._holds:
+            self._file.data.read_began()
 
     def __exit__(self, *_: object) -> None:
-        self._file.read_ended(self._holds)
+        if self._holds:
+            self._file.data.read_ended()
 
 
 class _Download(NamedTuple):

@@ -106,7 +106,7 @@ class Publisher:
 
     def _is_at_rest(self, file: File) -> bool:
         """Whether no other change of the file's data is in progress."""
-        return not (file.modified or file.lost or file.locked_in or file.lock.locked())
+        return not (file.modified or file.lost or file.locks.session or file.is_busy)
 
     async def publish(
         self, file: File, container: Container, *, base: int = 0, sync: bool = False
@@ -279,7 +279,7 @@ class Publisher:
     ) -> tuple[Node, int | None] | None:
         """Replace the contents of an empty file, which needs no append lock. None if it is not
         empty, or another client has changed it since."""
-        async with file.appending:
+        async with file.writes.appending:
             cached = self._attributes.peek(file.inode)
             if cached is None or cached.attributes.size or self._appender.has_append_lock(file):
                 return None

@@ -118,7 +118,7 @@ class Transfers:
         since been replaced, or they were never published.
         """
         retry = self._backend.retry()
-        locked_in, known = file.locked_in, file.version
+        locked_in, known = file.locks.session, file.version
         in_doubt: InDoubtError | None = None
         while True:
             session = self._backend.meta.session
@@ -234,7 +234,7 @@ class Transfers:
         """Close a staging file that is empty, or whose upload has ended. This does not wait for a
         slow or broken link."""
         with trio.CancelScope(shield=True):
-            if source.modified or source.reserved:
+            if source.has_uncommitted:
                 await self._writer.abandon(source)
         self._open_files.released(source)
         self._files.forget(source.inode)

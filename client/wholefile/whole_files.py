@@ -356,7 +356,7 @@ class WholeFiles:
 
     def _changed_through(self, opened: Session) -> None:
         """Record that an application has changed the container."""
-        opened.file.error_reported = False
+        opened.file.writes.set_reported(is_reported=False)
         self._containers.prefer(opened.container)
 
     # --- flush, fsync, release
@@ -384,7 +384,7 @@ class WholeFiles:
         try:
             await self.publisher.publish(opened.file, opened.container, sync=sync)
         except TideError:
-            opened.file.error_reported = True
+            opened.file.writes.set_reported()
             raise
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
@@ -475,7 +475,7 @@ class WholeFiles:
                 log.warning("inode %d: the last writes are not published: %s", file.inode, error)
                 if container.openings == 1 and error.code is not Code.STALE_HANDLE:
                     self._containers.abandon(container, str(error))
-                if not file.error_reported:
+                if not file.writes.error_reported:
                     file.report_loss(error)
         finally:
             self._open_files.closing.ends(file.inode)

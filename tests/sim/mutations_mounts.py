@@ -58,8 +58,8 @@ def _shows_its_own(read_through: Any) -> Any:
     async def read_own(self: Reader, file: File, offset: int, length: int) -> Buffer:
         found = bytearray(await read_through(self, file, offset, length))
         end = offset + len(found)
-        for start, stop in file.changes.pinned_ranges().within(offset, end):
-            found[start - offset : stop - offset] = file.get(start, stop)
+        for start, stop in file.pinned_ranges().within(offset, end):
+            found[start - offset : stop - offset] = file.data.get(start, stop)
         return found
 
     return read_own

@@ -91,7 +91,7 @@ class HandOver:
             return container
         if not is_wanted:
             return None
-        content = record.payload if record.file is None else record.file.get(0, after.size)
+        content = record.payload if record.file is None else record.file.data.get(0, after.size)
         container = self._containers.make(after.inode, after.data_version)
         if content:
             container.put(0, [content])

@@ -46,4 +46,7 @@ async def watch_uplink(
 def _waiting_bytes(files: FileTable) -> int:
     if not files.account.bytes:
         return 0
-    return sum(file.changes.dirty.bytes + file.changes.pushing.bytes for file in files.modified())
+    return sum(
+        file.writes.changes.dirty.bytes + file.writes.changes.pushing.bytes
+        for file in files.modified()
+    )

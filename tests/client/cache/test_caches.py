@@ -301,4 +301,4 @@ def test_a_reply_does_not_undo_changes_in_the_write_back_log():
     file.move_to_chunks()
     assert files.get(attributes(change=2, version=2)) is file
     assert file.inline is False, "its bytes need chunks"
-    assert file.valid.covers(0, 5)
+    assert file.data.valid.covers(0, 5)

@@ -36,14 +36,14 @@ def steps_to_write_again(pages):
     for number in range(pages):
         start = 2 * number * PAGE
         file.write(start, bytes(PAGE), 0)
-        file.changes.take(start, start + PAGE)
-        file.changes.arrived(start, start + PAGE)
-        file.unsynced.note(ChunkLocation(0, 7, 1, [], fresh=False), start, start + PAGE)
-    file.changes.begin_commit()
-    file.changes.commit_done()
+        file.writes.changes.take(start, start + PAGE)
+        file.writes.changes.arrived(start, start + PAGE)
+        file.writes.unsynced.note(ChunkLocation(0, 7, 1, [], fresh=False), start, start + PAGE)
+    file.writes.changes.begin_commit()
+    file.writes.changes.commit_done()
     with Steps() as steps:
         assert file.write_again(0)
-    assert file.changes.dirty.bytes == pages * PAGE
+    assert file.writes.changes.dirty.bytes == pages * PAGE
     return steps.count
 
 

@@ -414,7 +414,7 @@ async def test_an_open_during_the_discard_at_last_close_loses_nothing(autojump_c
         inode, handle = await new_file(mount)
         await mount.write(handle, 0, b"a" * MIB)
         file = mount.vfs.files.peek(inode)
-        async with trio.open_nursery() as nursery, file.lock:
+        async with trio.open_nursery() as nursery, file.writes.lock:
             nursery.start_soon(mount.vfs.writer.discard_at_last_close, file)
             await trio.testing.wait_all_tasks_blocked()
             other = (await mount.open(inode, RW)).handle

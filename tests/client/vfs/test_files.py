@@ -180,7 +180,7 @@ async def test_a_write_wins_over_a_fetch_that_began_before_it(autojump_clock, cl
             await second.write(opened.handle, 0, b"new")
             await second.flush(opened.handle)
             second.vfs.files.blocks.drop(inode, 0)
-            file.valid.remove(0, CACHE_BLOCK_BYTES)
+            file.data.valid.remove(0, CACHE_BLOCK_BYTES)
             second.chunks.read = read
             release.set()
         assert bytes(await second.read(opened.handle, 0, 3)) == b"new"

@@ -74,7 +74,7 @@ async def test_a_new_open_waits_until_the_lost_writes_are_discarded(autojump_clo
         cluster.weather.slowest_s = 3
         await first.write(one, 0, b"late" * MIB)
         await trio.sleep(0.1)
-        assert first.vfs.files.peek(inode).changes.pushing, "some of it is on its way"
+        assert first.vfs.files.peek(inode).writes.changes.pushing, "some of it is on its way"
         first.meta.lose_session()
         cluster.weather.slowest_s = 0.001
         again = (await first.open(inode, RW)).handle
@@ -133,7 +133,7 @@ async def test_a_late_commit_of_data_pushed_in_time_is_rejected(autojump_clock, 
         await flock(first, one, A)
         await first.write(one, MIB, b"1" * MIB)
         await trio.sleep(1)
-        assert not first.vfs.files.peek(inode).changes.dirty, "it was sent behind the writer"
+        assert not first.vfs.files.peek(inode).writes.changes.dirty, "it was sent behind the writer"
         first.meta.expire_session()
         await flock(second, two, A)
         with suppress(TideError):
@@ -149,7 +149,7 @@ async def test_the_token_alone_refuses_a_late_write(autojump_clock, cluster, on)
         await flock(first, one, A)
         await first.write(one, 0, b"1" * 100_000)
         place = first.vfs.files.peek(inode).layout.writable(0).location
-        fence = first.vfs.files.peek(inode).fence
+        fence = first.vfs.files.peek(inode).locks.fence
         first.meta.expire_session()
         await flock(second, two, A)
         await second.write(two, 0, b"2" * 100_000)
@@ -231,7 +231,7 @@ async def test_the_token_can_be_read(autojump_clock, cluster, on):
         assert int(await first.getxattr(inode, FENCE_XATTR)) == early
         await first.flush(one, A)
         assert await refused(first.getxattr, inode, FENCE_XATTR) is Code.NO_ATTRIBUTE
-        assert first.vfs.files.peek(inode).fence == 0
+        assert first.vfs.files.peek(inode).locks.fence == 0
 
 
 async def test_a_lock_is_revalidated_after_the_session_lease_ends(autojump_clock, cluster, on):

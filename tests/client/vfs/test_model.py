@@ -155,7 +155,7 @@ class Run:
     async def change_elsewhere_meanwhile(self, offset, length):
         """Another mount writes a range that is clean on this mount, which may have other dirty
         data."""
-        changes = self.mount.vfs.files.peek(self.inode).changes
+        changes = self.mount.vfs.files.peek(self.inode).writes.changes
         if not changes.pinned(offset, offset + length):
             self.unseen.add(min(offset, len(self.model)), offset + length)
             await self.write_elsewhere(offset, length)

@@ -43,7 +43,7 @@ async def read_passed(mount, handle, offset, length):
     file = mount.vfs.open_files.usable(handle).file
     while True:
         found = bytes(await mount.read(handle, offset, length))
-        if not file.valid:
+        if not file.data.valid:
             return found
         file.drop_clean()
 
@@ -53,7 +53,7 @@ async def test_only_the_kernel_caches_a_buffered_read(mount, inode):
     assert await read_passed(mount, opened.handle, PIECE, PIECE) == CONTENT[PIECE : 2 * PIECE]
     past = await mount.open(inode, os.O_RDONLY | os.O_DIRECT)
     assert bytes(await mount.read(past.handle, 0, PIECE)) == CONTENT[:PIECE]
-    assert mount.vfs.files.peek(inode).valid.covers(0, PIECE)
+    assert mount.vfs.files.peek(inode).data.valid.covers(0, PIECE)
 
 
 async def ask(reader, file):

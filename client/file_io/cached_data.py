@@ -1,0 +1,133 @@
+"""The cached bytes of one file, and the fetches and reads that are in progress on them."""
+
+from collections.abc import Iterable
+
+import trio
+
+from ...fs.codec import Buffer
+from ...fs.limits import CACHE_BLOCK_BYTES
+from ..cache.blocks import BlockCache, Loan
+from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
+from .pending import Fetch
+
+
+class CachedData:
+    """``valid`` has the cached ranges, including changed ones. A fetch in flight is in ``fetches``,
+    and stores no data that is written or dropped meanwhile. ``reading`` counts the reads that began
+    under a lease."""
+
+    __slots__ = ("_blocks", "_inode", "_readers", "fetches", "reading", "valid")
+
+    def __init__(self, inode: int, blocks: BlockCache) -> None:
+        self.valid = IntervalSet()
+        self.fetches: list[Fetch] = []
+        self.reading = 0
+        self._inode = inode
+        self._blocks = blocks
+        self._readers: trio.lowlevel.ParkingLot | None = None
+
+    # --- bytes
+
+    def get(self, start: int, end: int) -> Buffer:
+        """A valid range, usable until the next await."""
+        return self._blocks.get(self._inode, start, end)
+
+    def lend(self, ranges: Iterable[Range]) -> Loan:
+        """Borrow valid ranges. Later writes do not affect the loan."""
+        return self._blocks.lend(self._inode, ranges)
+
+    def write(self, offset: int, data: Buffer, *, pinned: bool) -> None:
+        """Store data that an application has written."""
+        end = offset + len(data)
+        self._blocks.put(self._inode, offset, data, pinned=pinned)
+        self.valid.add(offset, end)
+        for fetch in self.fetches:
+            fetch.wanted.remove(offset, end)
+
+    def fill(self, offset: int, data: Buffer) -> None:
+        """Store the parts of clean data that are not cached yet."""
+        view = memoryview(data)
+        for start, end in self.valid.gaps(offset, offset + len(view)):
+            self._blocks.put(self._inode, start, view[start - offset : end - offset], pinned=False)
+            self.valid.add(start, end)
+
+    def store(self, fetch: Fetch, offset: int, data: Buffer) -> None:
+        """Store the parts of fetched data that are still wanted and not cached yet."""
+        view = memoryview(data)
+        for start, end in fetch.wanted.within(offset, offset + len(view)):
+            self.fill(start, view[start - offset : end - offset])
+
+    def store_zeros(self, start: int, end: int) -> None:
+        """Store zeros for an unwritten range past the committed end."""
+        self.fill(start, bytes(end - start))
+
+    def pin(self, start: int, end: int) -> None:
+        """Pin the blocks of a range that has become dirty."""
+        for index in range(start // CACHE_BLOCK_BYTES, -(-end // CACHE_BLOCK_BYTES)):
+            self._blocks.pin(self._inode, index)
+
+    def unpin(self, index: int) -> None:
+        """Unpin a block that has no changes left."""
+        self._blocks.unpin(self._inode, index)
+
+    def evicted(self, start: int, end: int) -> None:
+        """Record that the block cache has evicted a range."""
+        self.valid.remove(start, end)
+
+    def forget(self, start: int = 0, end: int = END_OF_FILE_MAX) -> None:
+        """Drop a range, also from the fetches in flight."""
+        for fetch in self.fetches:
+            fetch.wanted.remove(start, end)
+        if not self.valid.bytes:
+            return
+        for begin, stop in self.valid.within(start, end):
+            self.valid.remove(begin, stop)
+            for index in range(begin // CACHE_BLOCK_BYTES, -(-stop // CACHE_BLOCK_BYTES)):
+                first = index * CACHE_BLOCK_BYTES
+                if not self.valid.intersects(first, first + CACHE_BLOCK_BYTES):
+                    self._blocks.drop(self._inode, index)
+
+    def renumber(self, inode: int) -> None:
+        """Move the data, all of which is dirty, to a new inode number."""
+        kept = [(start, bytes(self.get(start, end))) for start, end in self.valid]
+        self.forget()
+        self._inode = inode
+        for start, data in kept:
+            self.write(start, data, pinned=True)
+
+    # --- fetches
+
+    def begin_fetch(self, start: int, end: int) -> Fetch:
+        """Register a fetch that is about to be sent."""
+        fetch = Fetch(start, end)
+        self.fetches.append(fetch)
+        return fetch
+
+    def end_fetch(self, fetch: Fetch) -> None:
+        """Unregister a fetch, and wake the readers that wait for it."""
+        assert not fetch.done.is_set(), "a fetch ends once"
+        self.fetches.remove(fetch)
+        fetch.done.set()
+
+    def stop_fetching(self) -> None:
+        """Ignore the fetches in flight, which may return data of another version."""
+        for fetch in self.fetches:
+            fetch.wanted.clear()
+
+    # --- reads under a lease
+
+    def read_began(self) -> None:
+        self.reading += 1
+
+    def read_ended(self) -> None:
+        assert self.reading > 0, "a read ends once"
+        self.reading -= 1
+        if not self.reading and self._readers is not None:
+            self._readers.unpark_all()
+
+    async def wait_reads(self) -> None:
+        """Wait until no read is in progress."""
+        while self.reading:
+            if self._readers is None:
+                self._readers = trio.lowlevel.ParkingLot()
+            await self._readers.park()
