@@ -41,7 +41,8 @@ class LocalChanges:
     ) -> T | Awaitable[Any]:
         """Change ``inode``, and perhaps the inodes in ``also``: locally first if possible,
         otherwise on the servers."""
-        acquiring = self._write_leases.before_change(request)
+        changes_names = hasattr(request, "parent")
+        acquiring = self._write_leases.before_change(request) if changes_names else None
         if acquiring is not None:
             return self._change_after(acquiring, inode, request, learn, also, payload)
         reply = self.change_locally(request, payload)
