@@ -15,7 +15,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES
 from ...fs.messages.locks import LockAnswer
-from ...fs.messages.meta import GetSpace, SetAttributes
+from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
 from ..file_io.file import File
 from ..file_io.holes import Holes
@@ -277,18 +277,21 @@ class PagedFiles:
     async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
         """Check that the space is free, without reserving it, and extend the file."""
         file = opened.file
+        self.check_space(file, length, await self._meta.call(GetSpace(file.inode)))
+        # Without a lease, another mount may have truncated the file since ``file.size`` was read.
+        is_current = self._attributes.get_valid(file.inode) is not None
+        if size > file.size or (size and not is_current):
+            await self.zero(opened, size, size, size)
+
+    def check_space(self, file: File, length: int, space: Space) -> None:
+        """Raise NO_SPACE or OVER_QUOTA if a file of ``length`` bytes clearly does not fit."""
         known = self._attributes.get(file.inode)
         stored_bytes = 0 if known is None else known.attributes.stored_bytes
-        space = await self._meta.call(GetSpace(file.inode))
         if length - stored_bytes > space.free_bytes:
             raise TideError(
                 Code.OVER_QUOTA if space.by_quota else Code.NO_SPACE,
                 f"{length} bytes for inode {file.inode}: {space.free_bytes} are free",
             )
-        # Without a lease, another mount may have truncated the file since ``file.size`` was read.
-        is_current = self._attributes.get_valid(file.inode) is not None
-        if size > file.size or (size and not is_current):
-            await self.zero(opened, size, size, size)
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file

@@ -32,6 +32,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import APPEND_LOCK_HOLD_MS, BUFFERED_FILE_MAX_BYTES, FILE_MAX_BYTES
 from ...fs.messages.locks import LockAnswer
+from ...fs.messages.meta import GetSpace, Space
 from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
 from ..servers.future import settled, then
@@ -58,6 +59,7 @@ class WholeFiles:
     def __init__(self, core: Core, containers: Containers) -> None:
         self._containers = containers
         self._pages = PagedFiles(core)
+        self._meta = core.meta
         """For files that are opened to append."""
         transfers = Transfers(core, MountBases(core.metadata, containers))
         self._fetcher = Fetcher(core, containers, transfers)
@@ -489,8 +491,23 @@ class WholeFiles:
     async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
         if not isinstance(opened, Session):
             await self._pages.allocate(opened, length, size)
-        elif size > opened.container.size:
+            return
+        space = await self._space_for(opened.file)
+        if space is not None:
+            self._pages.check_space(opened.file, length, space)
+        if size > opened.container.size:
             await self.zero(opened, size, size, size)
+
+    async def _space_for(self, file: File) -> Space | None:
+        """The free space in a file's volume. None if the servers cannot tell: the local copy stays
+        usable, and its close reports any lack of space."""
+        if not self._meta.is_linked:
+            return None
+        try:
+            space = await self._meta.call(GetSpace(file.inode))
+        except TideError:
+            return None
+        return space if self._meta.is_linked else None  # else the offline emulation has answered
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         if not isinstance(opened, Session):

@@ -84,3 +84,17 @@ async def test_a_write_that_is_refused_leaves_nothing(autojump_clock, cluster, o
         assert cluster.state.attributes(inode).size == MIB
         await mount.write(handle, MIB, b"x" * 10)
         await mount.release(handle)
+
+
+@pytest.mark.parametrize("mode", ["strict", "afs"])
+async def test_fallocate_checks_the_quota(autojump_clock, cluster, on, mode):
+    async with on(mode) as mount:
+        inode, handle = await new_file(mount)
+        allow(cluster, MIB)
+        with pytest.raises(TideError) as caught:
+            await mount.fallocate(handle, 0, 0, 2 * MIB)
+        assert caught.value.code is Code.OVER_QUOTA
+        assert (await mount.getattr(inode, handle)).attributes.size == 0
+        await mount.fallocate(handle, 0, 0, 1_000)
+        assert (await mount.getattr(inode, handle)).attributes.size == 1_000
+        await mount.release(handle)
