@@ -78,11 +78,12 @@ class Leases:
         return True
 
     def may_lease(self, session: int, inode: int) -> bool:
-        """Whether a shared lease can be granted now."""
+        """Whether a shared lease can be granted now. The holder of a write lease has unsent changes
+        until it has answered the recall."""
         return not (
             self.changing.by_others(session, inode)
             or self.awaiting_write_lease.by_others(session, inode)
-            or self._exclusive.get(inode, session) != session
+            or self.is_exclusive_elsewhere(session, (inode,))
         )
 
     def grant_write_lease(self, session: int, inode: int) -> None:

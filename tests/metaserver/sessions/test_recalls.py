@@ -10,7 +10,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
-from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm
+from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
@@ -101,6 +101,21 @@ async def test_many_leases_are_confirmed_in_one_request(server):
     assert [attributes.inode for attributes in found.attributes] == [inodes[0], inodes[2]]
     await bob.change(mode(inodes[2], 0o600))
     assert ann.recalled[-1] == [inodes[2]]
+
+
+@pytest.mark.parametrize("batch", [Confirm, GetContents])
+async def test_a_batch_omits_an_inode_whose_write_lease_is_being_recalled(server, nursery, batch):
+    """The holder may have changes that it has not sent yet."""
+    writer, reader, other = [await LeaseHolder.begin(server) for _ in range(3)]
+    inode = await writer.create("file")
+    assert await writer.claim(inode)
+    writer.holds_back = True
+    waiting = Task(nursery, other.call, meta.GetAttributes(inode))
+    await until(lambda: writer.held_back)
+    assert (await reader.call(batch([inode]))).attributes == []
+    writer.answer_all()
+    await waiting.over()
+    assert [one.inode for one in (await reader.call(batch([inode]))).attributes] == [inode]
 
 
 async def test_uncontended_write_leases_are_granted_in_one_request(server):
