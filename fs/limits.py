@@ -102,7 +102,16 @@ LEASE_BATCH_MAX = 1_024
 """The maximum number of inodes in one request that renews leases (Confirm) or acquires uncontended
 write leases (ClaimFree)."""
 GET_CONTENTS_FILES_MAX = 128
-"""The maximum number of small files that one GetContents request reads."""
+"""The maximum number of small files that one GetContents request reads, and that one GetLayouts
+request locates."""
+TREE_SIZE_MAX = 512
+"""The maximum size of the listings in one reply to ReadTree, in directory entries. A single
+directory may have a full page."""
+TREE_DIRECTORY_SIZE = 4
+"""The number of entries that each directory adds to the size of a ReadTree, for the work of
+listing it."""
+TREE_ROOTS_MAX = 128
+"""The maximum number of directories that one ReadTree request names."""
 COMPOUND_STEPS_MAX = 32
 """The maximum number of steps in one Compound request."""
 NAMES_SCANNED_MAX = 1_024
@@ -371,6 +380,21 @@ ATTRIBUTES_CACHED_MAX = 65_536
 """The maximum number of inodes whose attributes a client caches."""
 NAMES_CACHED_MAX = 131_072
 """The maximum number of name lookups whose results a client caches."""
+PREFETCHED_TREE_SIZE_MAX = 8_192
+"""How far a client prefetches listings ahead of a program that walks a tree, in directory
+entries."""
+PREFETCHED_BYTES_MAX = 8 * MIB
+"""How far a client prefetches files ahead of a program that reads a tree; at most an eighth of its
+cache. Each file counts 4 KiB more than its size."""
+PREFETCHED_FILE_MAX_BYTES = 512 * KIB
+"""The size of the largest file that a client prefetches for a program that reads a tree."""
+PREFETCHED_WRITE_LEASES_MAX = 2_048
+"""The maximum number of write leases that a client acquires ahead of a program that removes a
+tree."""
+PREFETCH_GROWTH = 4
+"""A client prefetches at most this many times as much as a program has needed of a tree."""
+PREFETCH_PAUSE_MS = 2_000
+"""After a pause of this length, a client considers the walk of a tree finished."""
 LISTED_ENTRIES_MAX = 65_536
 """The maximum total number of entries in the directory listings that a client caches."""
 KERNEL_LISTINGS_MAX = 4_096

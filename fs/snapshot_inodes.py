@@ -62,3 +62,9 @@ def split(inode: int) -> tuple[int, int]:
 def is_in_trash(inode: int) -> bool:
     """Whether this is the number of a deleted inode, or of a directory that leads to one."""
     return FIRST + TRASH * INODE_END <= inode < 2 * FIRST
+
+
+def is_hidden(inode: int) -> bool:
+    """Whether the inode is a ``.snapshots`` directory or in the trash. No listing of an ordinary
+    directory leads there."""
+    return FIRST <= inode < FIRST + INODE_END or is_in_trash(inode)

@@ -282,7 +282,7 @@ class File:
             self.inline = True
 
     def store_content(self, content: Buffer) -> None:
-        """Store the whole contents of an inline file, which must be of the current version."""
+        """Store the whole contents of a small file, which must be of the current version."""
         self.data.fill(0, memoryview(content)[: self.server_size])
 
     def promote_inline(self, size: int) -> None:

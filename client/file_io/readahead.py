@@ -1,10 +1,8 @@
-"""Decides when and how far to read ahead, within a file and across small files. Pure.
+"""Decides when and how far to read ahead within a file. Pure.
 
-The window within a file is for mode ``nfs``. Under leases the kernel reads ahead, by the amount
+The window is for mode ``nfs``. Under leases the kernel reads ahead, by the amount
 that ``client/mount/process.py`` configures.
 """
-
-from collections.abc import Callable, Iterable, Iterator, Sequence
 
 import msgspec
 
@@ -13,10 +11,6 @@ from ..cache.intervals import Range
 
 FIRST_WINDOW_BYTES = 2 * CACHE_BLOCK_BYTES
 RANDOM_UNIT_BYTES = 4096
-
-
-FILES_IN_A_ROW = 4
-"""After this many small files of one directory were read, the following files are prefetched."""
 
 
 class ReadAhead(msgspec.Struct):
@@ -57,53 +51,3 @@ class ReadAhead(msgspec.Struct):
         if self._window:
             return CACHE_BLOCK_BYTES
         return CHECKSUM_BLOCK_BYTES if size <= cache_bytes // 2 else RANDOM_UNIT_BYTES
-
-
-class DirectoryReadAhead:
-    """Predicts the small files that a program such as grep(1) or a compiler will read next."""
-
-    def __init__(self, names: Callable[[int], Iterable[int]]) -> None:
-        """``names`` returns the known inodes of a directory, in directory order."""
-        self._names = names
-        self._directory = 0
-        self._count = 0
-        self._next: Iterator[int] = iter(())
-        self._is_walk = False
-        """Whether whole directories are read one after the other."""
-        self._fetched = 0
-        """How many files of the directory were fetched ahead."""
-        self._unread: set[int] = set()
-        """The prefetched files that have not been read yet."""
-
-    def next_in(self, directory: int) -> Iterator[int]:
-        """Record a cache miss on a file of the directory, and return the files to prefetch.
-
-        Each inode is returned once. If misses continue, all are returned again whenever the number
-        of misses reaches a power of two. If prefetching helped in the previous directory, it starts
-        at the first miss.
-        """
-        if directory != self._directory:
-            self._enter(directory)
-        self._count += 1
-        is_row = self._count >= FILES_IN_A_ROW and self._count & (self._count - 1) == 0
-        if is_row or (self._is_walk and self._count == 1):
-            self._next = iter(list(self._names(directory)))
-        return self._next
-
-    def _enter(self, directory: int) -> None:
-        if self._fetched:
-            self._is_walk = 2 * len(self._unread) <= self._fetched
-        elif self._count > 1:
-            self._is_walk = True
-        self._directory, self._count, self._next = directory, 0, iter(())
-        self._fetched = 0
-        self._unread.clear()
-
-    def fetched(self, inodes: Sequence[int]) -> None:
-        """Record that these files were prefetched."""
-        self._fetched += len(inodes)
-        self._unread.update(inodes)
-
-    def was_read(self, inode: int) -> None:
-        """Record a read of a file that was already cached."""
-        self._unread.discard(inode)

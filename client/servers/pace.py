@@ -42,7 +42,7 @@ class Pace:
         self.latency_ms = 0
         """How long the last piece took."""
         self._clock = clock
-        self._window_bytes = WINDOW_FIRST_BYTES
+        self.window_bytes = WINDOW_FIRST_BYTES
         self._in_flight_bytes = 0
         self._shortest_ns = 0
         self._active_ns = 0
@@ -83,14 +83,14 @@ class Pace:
     def _piece_bytes(self) -> int:
         """The piece size: a power of two, so that pieces align with the checksum blocks of a
         chunk."""
-        share = self._window_bytes // PIECES_PER_WINDOW
+        share = self.window_bytes // PIECES_PER_WINDOW
         return max(PIECE_MIN_BYTES, 1 << share.bit_length() >> 1)
 
     def _may_pass(self, length: int) -> bool:
         return not self._order.locked() and self._has_space(length)
 
     def _has_space(self, length: int) -> bool:
-        return not self._in_flight_bytes or self._in_flight_bytes + length <= self._window_bytes
+        return not self._in_flight_bytes or self._in_flight_bytes + length <= self.window_bytes
 
     async def _transfer_piece(self, move: Move, start: int, end: int) -> None:
         """Transfer one piece, which is already counted as in flight."""
@@ -117,12 +117,12 @@ class Pace:
         self._shortest_ns = min(self._shortest_ns or took_ns, took_ns)
         fitting = delivered_bytes * (self._shortest_ns + QUEUE_MS * NS_PER_MS) // took_ns
         if took_ns <= self._shortest_ns + QUEUE_MS * NS_PER_MS:
-            fitting = max(fitting, self._window_bytes)  # a small request does not measure the rate
-        widest = min(self._window_bytes + GROWTH * length, WINDOW_MAX_BYTES)
-        self._window_bytes = max(PIECES_PER_WINDOW * PIECE_MIN_BYTES, min(fitting, widest))
+            fitting = max(fitting, self.window_bytes)  # a small request does not measure the rate
+        widest = min(self.window_bytes + GROWTH * length, WINDOW_MAX_BYTES)
+        self.window_bytes = max(PIECES_PER_WINDOW * PIECE_MIN_BYTES, min(fitting, widest))
 
     def _restart(self) -> None:
-        self._window_bytes, self._shortest_ns = WINDOW_FIRST_BYTES, 0
+        self.window_bytes, self._shortest_ns = WINDOW_FIRST_BYTES, 0
 
     def _since_ns(self, then_ns: int) -> int:
         return self._clock.monotonic_ns() - then_ns

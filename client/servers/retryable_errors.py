@@ -10,11 +10,9 @@ from ...fs.messages.locks import SetLock, Unlock, Withdraw
 from ...fs.messages.meta import (
     Change,
     Compound,
-    Content,
     Create,
     CreateUnnamed,
     Entry,
-    Listing,
     Node,
     Open,
 )
@@ -51,11 +49,9 @@ def opens(request: Request[Any]) -> bool:
 
 def without_lease(reply: Any) -> Any:
     """Strip the lease from a reply that is processed so late that a recall may have followed it."""
-    return msgspec.structs.replace(reply, leased=False) if _is_leased(reply) else reply
-
-
-def _is_leased(reply: object) -> bool:
-    return isinstance(reply, Entry | Node | Content | Listing) and reply.leased
+    return (
+        msgspec.structs.replace(reply, leased=False) if getattr(reply, "leased", False) else reply
+    )
 
 
 def opened_inode(request: Request[Any], reply: object) -> int:

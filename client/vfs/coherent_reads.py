@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from itertools import islice
 
-from ...fs.attributes import Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
-from ...fs.limits import GET_CONTENTS_FILES_MAX, INLINE_MAX_BYTES
+from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages.leases import Contents, GetContents
 from ..file_io.file import File
-from ..file_io.readahead import DirectoryReadAhead
 from ..servers.future import finally_, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
@@ -30,7 +27,6 @@ class CoherentReads:
         """``settle`` returns when all writes have reached the servers, or never will."""
         self._meta = core.meta
         self._clock = core.clock
-        self._files = core.files
         self._cache_bytes = core.files.blocks.capacity_bytes
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
@@ -39,7 +35,7 @@ class CoherentReads:
         self._leases = core.leases
         self._reader = core.reader
         self._settle = settle
-        self._siblings = DirectoryReadAhead(core.metadata.names.inodes)
+        self._prefetch = core.content_prefetch
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         """Read data of one version, which was current at some time during the call."""
@@ -50,6 +46,18 @@ class CoherentReads:
         found = self._from_memory(file, offset, length)
         if found is not None:
             return found
+        coming = self._prefetch.coming(file.inode) if offset else self._prefetch.missed(file.inode)
+        if coming is None:
+            return self._fetch(opened, offset, length)
+        return then(coming, lambda _: self._after_prefetch(opened, offset, length))
+
+    def _after_prefetch(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
+        found = self._from_memory(opened.file, offset, length)
+        return self._fetch(opened, offset, length) if found is None else found
+
+    def _fetch(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
+        """Read data that is not leased, or not cached."""
+        file = opened.file
         if self._is_settled(file):
             unit_bytes = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)
             pending = self._reader.start_read(
@@ -57,7 +65,7 @@ class CoherentReads:
             )
             if pending is not None:
                 return self._read_if_leased(opened, offset, length, pending)
-            if file.inline is not False and self._is_small_and_missing(file.inode):
+            if file.inline is not False and self._is_small_and_missing(file):
                 return self._read_small(opened, offset, length)
         return self._read_when_leased(opened, offset, length)
 
@@ -77,7 +85,8 @@ class CoherentReads:
         if not file.data.valid.covers(offset, end):
             return None
         self._kernel_pages.filled(file)
-        self._siblings.was_read(file.inode)
+        if file.inode in self._prefetch.unused:
+            self._prefetch.hit(file.inode)
         return file.data.get(offset, end)
 
     def _read_if_leased(
@@ -102,14 +111,8 @@ class CoherentReads:
         return lives and connection == self._attributes.connection and not file.half_written
 
     def _read_small(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
-        """Fetch a file that is probably inline, whole and with its lease. If it is one of many that
-        are read in order, prefetch the next files too."""
+        """Fetch a file that is probably inline, whole and with its lease."""
         file = opened.file
-        known = self._attributes.peek(file.inode)
-        following = self._siblings.next_in(known.parent) if known and known.parent else iter(())
-        wanted = list(islice(filter(self._is_small_and_missing, following), GET_CONTENTS_FILES_MAX))
-        wanted = [inode for inode in wanted if inode != file.inode][: GET_CONTENTS_FILES_MAX - 1]
-        self._siblings.fetched(wanted)
 
         def learned(answer: tuple[Contents, Buffer]) -> MaybeAwaitable[Buffer]:
             self._metadata.learn_contents(answer)
@@ -117,19 +120,14 @@ class CoherentReads:
             return self._read_when_leased(opened, offset, length) if found is None else found
 
         return then(
-            self._meta.start_exchange(GetContents([file.inode, *wanted])),
+            self._meta.start_exchange(GetContents([file.inode])),
             learned,
             lambda _: self._read_when_leased(opened, offset, length),
         )
 
-    def _is_small_and_missing(self, inode: int) -> bool:
-        known, file = self._attributes.peek(inode), self._files.peek(inode)
-        return (
-            known is not None
-            and known.attributes.kind is Kind.FILE
-            and 0 < known.attributes.size <= INLINE_MAX_BYTES
-            and (file is None or not (file.data.valid or file.modified))
-            and not self._reintegrator.touches(inode)
+    def _is_small_and_missing(self, file: File) -> bool:
+        return 0 < file.size <= INLINE_MAX_BYTES and not (
+            file.data.valid or file.modified or self._reintegrator.touches(file.inode)
         )
 
     async def _read_when_leased(self, opened: OpenFile, offset: int, length: int) -> Buffer:

@@ -25,6 +25,7 @@ from ..modlog.reintegrate import Reintegrator
 from ..options import AccessTimes
 from ..servers.interface import ChunkServers, MetaServers
 from .attributes import InodeAttributes
+from .content_prefetch import ContentPrefetch
 from .directories import Directories
 from .directory_modes import DirectoryModes
 from .directory_pages import DirectoryPages
@@ -43,6 +44,7 @@ from .recalls import Recalls
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
+from .tree_walks import TreeWalks
 from .write_leases import WriteLeases
 from .xattrs import ExtendedAttributes
 
@@ -201,7 +203,9 @@ class Core:
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)
         self.pages = DirectoryPages(meta, mode, self.metadata)
-        self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages)
+        walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.reintegrator)
+        self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages, walks)
+        self.content_prefetch = ContentPrefetch(self.backend, self.metadata, self.files, file_cache)
         self.directories = Directories(
             meta,
             clock,

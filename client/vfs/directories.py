@@ -171,7 +171,6 @@ class Directories:
         """Advance to another page. Returns the part of it that is shown."""
         if cookie == 0:
             self._metadata.was_read(directory.inode)
-            self._prefetch.listed(directory.inode, page)
         return directory.stream.advance(cookie, page)
 
     async def _readdir(

@@ -31,14 +31,14 @@ class DirectoryPages:
     def fetch(self, inode: int, cookie: int) -> Awaitable[NewPage]:
         """Fetch a page, and update all caches from it."""
         pending = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
-        return then(pending, lambda reply: self._fetched(cookie, reply))
+        return then(pending, lambda reply: self._fetched(cookie, reply, reply.leased))
 
-    def _fetched(self, cookie: int, reply: Listing) -> NewPage:
+    def _fetched(self, cookie: int, reply: Listing, leased: bool) -> NewPage:
         inode, version = reply.directory.inode, reply.directory.data_version
-        self._metadata.absorb(reply.directory, leased=reply.leased)
+        self._metadata.absorb(reply.directory, leased=leased)
         collection = self._names.collection(inode)
         for entry in reply.entries:
-            self._metadata.absorb(entry.attributes, leased=reply.leased)
+            self._metadata.absorb(entry.attributes, leased=leased)
             self._names.put(inode, entry.name, entry.attributes.inode, version)
             self._metadata.is_in(inode, entry.attributes)
         inodes = [entry.attributes.inode for entry in reply.entries]
@@ -62,14 +62,22 @@ class DirectoryPages:
         stream.listed = version
         return page
 
-    def fetch_unhindered(self, inode: int) -> Awaitable[NewPage]:
-        def learn(reply: Listing) -> NewPage:
-            new = self._fetched(0, reply)
-            self.note(inode, DirectoryStream(), 0, new)
-            return new
+    def is_cached(self, inode: int) -> bool:
+        """Whether the first page of a directory is cached, and valid with all its entries."""
+        page = self._listings.get(inode, self._names.version(inode), 0)
+        return page is not None and self._metadata.attributes.all_valid([inode, *page.inodes])
 
-        request = ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True)
-        return then(self._meta.start(request), learn)
+    def learn_first(self, listing: Listing, *, leased: bool) -> NewPage:
+        """Update all caches from a first page that no directory stream has requested."""
+        new = self._fetched(0, listing, leased)
+        if listing.end:
+            self._names.is_complete(listing.directory.inode, new.version, new.collection)
+        return new
+
+    def fetch_unhindered(self, inode: int) -> Awaitable[NewPage]:
+        """Fetch the first page. Raises WOULD_BLOCK if that would wait for other clients."""
+        pending = self._meta.start(ReadDirectory(inode, 0, READDIR_ENTRIES_MAX, unhindered=True))
+        return then(pending, lambda reply: self.learn_first(reply, leased=reply.leased))
 
     async def fetch_names(self, inode: int) -> None:
         """Fetch the whole listing of a directory."""

@@ -68,6 +68,8 @@ class FileCache(Protocol):
     """The file cache on the local disk, in a mode that has one (`client/wholefile/store.py`). No
     method waits."""
 
+    capacity_bytes: int
+
     @property
     def unwritten_bytes(self) -> int:
         """The number of bytes written to cached files that no server has."""

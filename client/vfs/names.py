@@ -80,13 +80,16 @@ class Names:
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
         _check_name(name)
+        if parent in self._prefetch.unused:
+            self._prefetch.entered(parent)
         known = self._lookup_cached(parent, name)
         if known is not None:
             return known
-        if name in DOTS or not self._prefetch.is_listed_first(parent):
+        listing = None if name in DOTS else self._prefetch.before_lookup(parent)
+        if listing is None:
             return self._lookup(parent, name)
         return then(
-            self._prefetch.list_unhindered(parent),
+            listing,
             lambda _: self._lookup_cached(parent, name) or self._lookup(parent, name),
             lambda _: self._lookup(parent, name),
         )

@@ -1,4 +1,8 @@
-"""Fetches listings before a program requests them."""
+"""Decides when to fetch listings that no program has requested, in modes with leases.
+
+A listing replaces the lookups in a small directory, and many lookups in a large one. For a program
+that walks a tree, `tree_walks.py` fetches many listings at once.
+"""
 
 from __future__ import annotations
 
@@ -8,12 +12,12 @@ from contextlib import suppress
 import trio
 
 from ...fs.errors import TideError
-from ..cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups, Page
+from ...fs.limits import READDIR_ENTRIES_MAX
+from ..cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups
 from ..modes import Mode
-from ..servers.future import then
 from ..servers.interface import MetaServers
-from .directory_pages import DirectoryPages, fetch_ahead
-from .directory_streams import NewPage, PageAhead
+from .directory_pages import DirectoryPages
+from .directory_streams import PageAhead
 from .metadata import Metadata
 from .tree_walks import TreeWalks
 
@@ -28,6 +32,7 @@ class Prefetch:
         mode: Mode,
         metadata: Metadata,
         pages: DirectoryPages,
+        walks: TreeWalks,
     ) -> None:
         self._meta = meta
         self._nursery = nursery
@@ -35,49 +40,35 @@ class Prefetch:
         self._attributes = metadata.attributes
         self._names = metadata.names
         self._pages = pages
+        self._walks = walks
+        self.unused, self.entered = walks.unused, walks.entered
+        """Call ``entered`` for a lookup in an ``unused`` directory."""
         self._lookups = Lookups()
-        self._walks = TreeWalks(metadata.names, metadata.listings)
         self._learning: set[int] = set()
         """Directories whose names are all being fetched."""
 
     def before_listing(self, inode: int) -> PageAhead | None:
         """Record that a readdir begins at cookie 0. Returns the first page, if it is on its way."""
-        return self._walks.coming.get(inode)
+        if not self._mode.leases:
+            return None
+        self._walks.entered(inode)
+        return None if self._pages.is_cached(inode) else self._walks.missed(inode)
 
-    def listed(self, inode: int, page: Page) -> None:
-        """Prefetch the directories that a tree walk may list after this one. The requests are sent
-        immediately, together."""
-        if not (self._mode.leases and self._meta.is_linked):
-            return
-        for following in self._walks.listed(inode, page):
-            self._nursery.start_soon(
-                self._fetch_next, following, self._pages.fetch_unhindered(following)
-            )
+    def before_lookup(self, inode: int) -> Awaitable[object] | None:
+        """Record a lookup of an uncached name. Returns the listing to wait for first, if any.
 
-    async def _fetch_next(self, inode: int, pending: Awaitable[NewPage]) -> None:
-        try:
-            await fetch_ahead(pending, self._walks.coming[inode])
-        finally:
-            del self._walks.coming[inode]
-
-    def is_listed_first(self, inode: int) -> bool:
-        """Whether to list a directory before looking up a name in it: it has few entries, and none
-        is cached. A program that looks up one entry usually continues with the others. (Not while
-        offline: an emulated listing may lack names that the servers have.)"""
+        A program that looks up one entry usually continues with the others. (Not while offline: an
+        emulated listing may lack names that the servers have.)
+        """
         is_online = self._mode.leases and self._meta.is_linked
         directory = self._attributes.get_valid(inode) if is_online else None
-        return (
-            directory is not None
-            and 0 < directory.attributes.size <= SMALL_DIRECTORY_ENTRIES
-            and self._names.has_no_entries(inode)
-        )
-
-    def list_unhindered(self, inode: int) -> Awaitable[None]:
-        """Fetch the listing of a small directory, unless that would wait for other clients."""
-        coming = self._walks.coming.get(inode)
+        size = 0 if directory is None else directory.attributes.size
+        if not 0 < size <= READDIR_ENTRIES_MAX or not self._names.has_no_entries(inode):
+            return None
+        coming = self._walks.missed(inode)
         if coming is not None:
             return coming.arrived.wait()
-        return then(self._pages.fetch_unhindered(inode), lambda new: self.listed(inode, new.page))
+        return self._pages.fetch_unhindered(inode) if size <= SMALL_DIRECTORY_ENTRIES else None
 
     def looked_up(self, inode: int) -> None:
         """Record that a name in a directory had to be looked up on the servers."""

@@ -2,7 +2,7 @@
 
 A write lease on a directory is acquired at the second change in it, and then on every inode in it
 that no other client uses. After that, further unused directories are acquired before their first
-change; otherwise removing a tree of small directories would wait for the servers in each.
+change. For the removal of a tree, `removal_leases.py` acquires the leases of many directories.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ import trio
 from ...fs.errors import TideError
 from ...fs.limits import LEASE_BATCH_MAX, WRITE_LEASE_BACKOFF_MS
 from ...fs.messages.leases import ClaimFree, Nodes
-from ...fs.messages.meta import Change
+from ...fs.messages.meta import Change, RemoveDirectory, Unlink
 from ...fs.ports.clock import Clock
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases
 from .metadata import Metadata
+from .removal_leases import RemovalLeases
 
 REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024
@@ -60,24 +61,30 @@ class WriteLeases:
         contents."""
         self._uncontended_until_ns = 0
         """Until this time, the next inodes to be changed are assumed to be uncontended."""
+        self._removals = RemovalLeases(clock, nursery, metadata, self._acquire_uncontended)
 
     def recalled(self, inode: int) -> None:
         """Delay the next request for a write lease on an inode that another client uses."""
+        self._removals.recalled(inode)
         if inode in self._wanted:
             self._wanted[inode] = self._clock.monotonic_ns() + REACQUIRE_NS
             self._uncontended_until_ns = 0
 
     def before_change(self, request: Change[Any]) -> Awaitable[object] | None:
         """Acquire the write leases that a change should wait for; None if there are none."""
-        free = self._probably_uncontended(request)
+        is_uncontended = (
+            self._clock.monotonic_ns() < self._uncontended_until_ns and self._meta.is_linked
+        )
+        if isinstance(request, Unlink | RemoveDirectory):
+            coming = self._removals.before_removal(request, is_uncontended=is_uncontended)
+            if coming is not None:
+                return coming
+        free = self._lacking(request) if is_uncontended else None
         return self._acquire_uncontended(free) if free else None
 
-    def _probably_uncontended(self, request: Change[Any]) -> list[int]:
+    def _lacking(self, request: Change[Any]) -> list[int]:
         """The inodes whose write leases would let a namespace change be applied locally: the
-        directory and some of its entries. Empty if none is needed, or if other clients may use
-        them."""
-        if self._clock.monotonic_ns() >= self._uncontended_until_ns or not self._meta.is_linked:
-            return []
+        directory and some of its entries. Empty if none is needed."""
         directory = getattr(request, "parent", 0)
         found = self._metadata.names.get(directory, getattr(request, "name", b""))
         needed = [one for one in (directory, found) if isinstance(one, int)]

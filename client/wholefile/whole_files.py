@@ -80,6 +80,7 @@ class WholeFiles:
         self._open_files = core.open_files
         self._privileges = core.privileges
         self._leases = core.leases
+        self._prefetch = core.content_prefetch
         self._reintegrator = core.reintegrator
         self._local = core.local
 
@@ -252,6 +253,8 @@ class WholeFiles:
         if found is None:
             return self._begin(file, self._fetcher.new(file), flags)
         self._containers.enter(found)
+        if file.inode in self._prefetch.unused:
+            self._prefetch.hit(file.inode)
         return self._begin(file, found, flags)
 
     def _needs_servers(self, file: File, found: Container | None) -> bool:
@@ -269,6 +272,9 @@ class WholeFiles:
             empties = flags & os.O_TRUNC
             if self._tails and not empties:
                 await self._send_tails(file)
+            # The hoard opens with O_NOATIME, and wants only the files on its list.
+            if not flags & (os.O_ACCMODE | os.O_TRUNC | os.O_NOATIME):
+                await settled(self._prefetch.missed(file.inode))
             container = self._fetcher.emptied(file) if empties else await self._fetcher.open(file)
         except BaseException:
             self._open_files.released(file)

@@ -76,6 +76,14 @@ class Layouts:
             return self._get_slowly(request, session, right)
         return self._answer(request, draft, right)
 
+    def first_if_ready(self, inode: int) -> Layout | None:
+        """The read layout of the first chunk of a file; None if it would have to be waited for."""
+        request = GetLayout(inode, 0, 1, write=False)
+        draft = self._draft_to_read(request)
+        if draft is None or draft.unready:
+            return None
+        return self._layout(request, draft, Right.READ)
+
     async def _get_slowly(self, request: GetLayout, session: int, right: Right) -> Answer:
         """Answer after waiting for chunk reports and for new grants."""
         await self._chunks.wait_settled()
@@ -122,6 +130,9 @@ class Layouts:
             await self._chunks.grants.obtain(handle)
 
     def _answer(self, request: GetLayout, draft: _Draft, right: Right) -> Answer:
+        return Answer(self._layout(request, draft, right))
+
+    def _layout(self, request: GetLayout, draft: _Draft, right: Right) -> Layout:
         is_preallocated = request.write and self._state.is_preallocated(request.inode)
         inode = request.inode
         attributes = (
@@ -130,7 +141,7 @@ class Layouts:
             else attributes_of(self._state, inode)
         )
         capabilities = self._capabilities.issue(draft.locations, right)
-        return Answer(Layout(attributes, draft.locations, capabilities))
+        return Layout(attributes, draft.locations, capabilities)
 
     # --- read layouts ------------------------------------------------------------------------
 

@@ -7,6 +7,7 @@ parent, like the root of a file system.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from msgspec.structs import replace
@@ -21,6 +22,7 @@ from ...fs.rpc.peer import Mutation, Peer
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..sessions.session_manager import SessionManager
 from ..state.machine import State
+from ..state.path_rights import PathRights
 from ..state.rights import Rights
 from .path_authorization import LISTS, PathAuthorization
 
@@ -82,6 +84,22 @@ class Authorization:
         """Raise TideError unless this machine may receive the reply at this moment."""
         self._paths.check(access, request, session)
         self._check_inodes(access, request)
+
+    def reader(self, peer: Peer, session: int) -> Callable[[Request[Any]], bool]:
+        """A function that applies ``check_read`` to each of the reads that make up one request."""
+        access = self.limits(peer)
+        if access is None:
+            return lambda request: True
+        paths = PathRights(self._state, access)
+
+        def may_read(request: Request[Any]) -> bool:
+            try:
+                self._paths.check(access, request, session, paths)
+            except TideError:
+                return False
+            return self._may(access, request)
+
+        return may_read
 
     def resuming(self, peer: Peer, request: meta.ResumeSession) -> None:
         """Check the open files and leases that a session is about to reclaim."""

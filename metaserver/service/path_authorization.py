@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX
-from ...fs.messages import leases, locks, meta, modlog
+from ...fs.messages import leases, locks, meta, modlog, prefetch
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request, to_wire
 from ...fs.replicated_limits import ATIME_UPDATES_MAX
@@ -32,7 +32,7 @@ VERIFIED_MAX = 1_024
 """The most inodes that are verified when a session resumes. The rest need a path at their next
 use."""
 
-LISTS = (leases.ClaimFree, leases.Confirm, leases.GetContents)
+LISTS = (leases.ClaimFree, leases.Confirm, leases.GetContents, prefetch.GetLayouts)
 """Requests about several inodes, which are answered only for those that the machine may use."""
 _WITHOUT_PATH = (meta.ResumeSession, locks.Unlock, locks.Withdraw)
 _REFUSED = meta.SetAttributes(0)
@@ -50,15 +50,18 @@ class PathAuthorization:
         self._links: dict[tuple[int, int], int] = {}
         """By machine and inode with many links: the directory in which the machine found it."""
 
-    def check(self, access: Access, request: Request[Any], session: int) -> None:
-        """Raise TideError if the session has no path to an inode of the request."""
+    def check(
+        self, access: Access, request: Request[Any], session: int, paths: PathRights | None = None
+    ) -> None:
+        """Raise TideError if the session has no path to an inode of the request. Checks that share
+        ``paths`` share one bound on their work."""
         if not self._applies or isinstance(request, _WITHOUT_PATH):
             return
         if isinstance(request, meta.KeepUpload) and self._sessions.orphans.is_retained_for(
             access.number, request.inode
         ):
             return  # the machine had the file in use at its first request
-        paths = PathRights(self._state, access)
+        paths = paths or PathRights(self._state, access)
         for inode in inodes_of(request):
             if (refusal := self._refusal(paths, access, session, inode)) is not None:
                 raise refusal

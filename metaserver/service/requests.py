@@ -15,7 +15,7 @@ import trio
 
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
-from ...fs.limits import GET_CONTENTS_FILES_MAX, LEASE_BATCH_MAX, SESSION_SLOTS
+from ...fs.limits import LEASE_BATCH_MAX, SESSION_SLOTS
 from ...fs.messages import chunk as chunk_messages
 from ...fs.messages import meta, own_snapshots
 from ...fs.messages.base import Done, Message, Request
@@ -28,8 +28,9 @@ from ...fs.messages.chunkservers import (
 from ...fs.messages.clients import EvictClient, ListClients
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.hello import CHUNKSERVER
-from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, Contents, GetContents, Nodes
+from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, GetContents, Nodes
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
+from ...fs.messages.prefetch import GetLayouts, ReadTree
 from ...fs.messages.quotas import ListQuotas
 from ...fs.messages.replica_count import SetReplicaCount
 from ...fs.messages.snapshots import CreateSnapshot
@@ -54,6 +55,7 @@ from .leader import Leader
 from .maintenance_mode import MaintenanceMode
 from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
+from .prefetch import Prefetches
 from .replica_count import set_replica_count
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
@@ -108,6 +110,7 @@ class Service:
         maintenance = MaintenanceMode(leader)
         self._clients = ClientAdministration(leader)
         disks = DiskRequests(leader)
+        prefetches = Prefetches(leader, self._authorization, self._layouts)
         self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
@@ -134,7 +137,13 @@ class Service:
             ListDamage: self._list_damage,
             Claim: self._acquire_write_lease,
             ClaimFree: self._acquire_free_write_leases,
-            GetContents: self._get_contents,
+            GetContents: lambda request, caller: prefetches.contents(
+                request, self._session(caller)
+            ),
+            GetLayouts: lambda request, caller: prefetches.layouts(request, self._session(caller)),
+            ReadTree: lambda request, caller: prefetches.tree(
+                request, caller.peer, self._session(caller)
+            ),
             Confirm: lambda request, caller: Answer(
                 self._recalls.confirmed(self._session(caller), request.inodes)
             ),
@@ -385,21 +394,6 @@ class Service:
         inodes = {handle: chunk.inode if chunk else 0 for handle, chunk in chunks.items()}
         blocks = [(one.server, one.handle, one.offset, inodes[one.handle]) for one in found]
         return Answer(DamagedBlocks(number + len(found), blocks, self._incidents.reported))
-
-    def _get_contents(self, request: GetContents, caller: Caller) -> Answer:
-        found, pieces = Contents([], []), []
-        wanted = request.inodes[:GET_CONTENTS_FILES_MAX]
-        known = self._recalls.confirmed(self._session(caller), wanted).attributes
-        for inode in (*(one.inode for one in known), *filter(is_in_snapshot, wanted)):
-            try:
-                reply, inline = READS[meta.GetContent](self._state, meta.GetContent(inode, 0))
-            except TideError:  # not a file, or its snapshot is removed
-                continue
-            if isinstance(reply, meta.Content) and reply.inline:
-                found.attributes.append(reply.attributes)
-                found.lengths.append(len(inline))
-                pieces.append(inline)
-        return Answer(found, b"".join(pieces))
 
     # --- sessions ----------------------------------------------------------------------------
 

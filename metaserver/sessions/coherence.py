@@ -309,6 +309,14 @@ class Coherence:
         """Whether no session can hold changes that are not in the state."""
         return not (self._leases.has_exclusive or self._grace_period.log_owners)
 
+    def is_readable(self, session: int, inodes: Inodes) -> bool:
+        """Whether ``read`` would answer a read of these inodes immediately."""
+        grace_period = self._grace_period
+        return not self._leases.is_exclusive_elsewhere(session, inodes) and not (
+            grace_period.others_may_have_changes(session)
+            and grace_period.may_hold_lease(session, inodes)
+        )
+
     def read(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """Answer a read of ``session`` (0: no session).
 

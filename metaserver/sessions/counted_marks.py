@@ -46,3 +46,7 @@ class CountedMarks(Generic[K]):
         """Whether a session other than ``session`` has marked the key."""
         marks = self._of.get(key)
         return marks is not None and (len(marks) > 1 or session not in marks)
+
+    def any_by_others(self, session: int, keys: Iterable[K]) -> bool:
+        """Whether a session other than ``session`` has marked one of the keys."""
+        return bool(self._of) and any(self.by_others(session, key) for key in keys)

@@ -71,19 +71,19 @@ class Leases:
         """Grant shared leases on all of these inodes, or on none. Return False if another session
         changes one of them, or holds or awaits a write lease on it. Existing leases are unchanged.
         The caller checks ``lacks_space``."""
-        if not all(self.may_lease(session, inode) for inode in inodes):
+        if not self.may_lease(session, inodes):
             return False
         for inode in inodes:
             self._hold(session, inode)
         return True
 
-    def may_lease(self, session: int, inode: int) -> bool:
-        """Whether a shared lease can be granted now. The holder of a write lease has unsent changes
-        until it has answered the recall."""
+    def may_lease(self, session: int, inodes: Collection[int]) -> bool:
+        """Whether shared leases can be granted on all of these inodes now. The holder of a write
+        lease has unsent changes until it has answered the recall."""
         return not (
-            self.changing.by_others(session, inode)
-            or self.awaiting_write_lease.by_others(session, inode)
-            or self.is_exclusive_elsewhere(session, (inode,))
+            self.changing.any_by_others(session, inodes)
+            or self.awaiting_write_lease.any_by_others(session, inodes)
+            or self.is_exclusive_elsewhere(session, inodes)
         )
 
     def grant_write_lease(self, session: int, inode: int) -> None:

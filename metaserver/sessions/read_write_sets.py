@@ -13,6 +13,7 @@ from ...fs.errors import TideError
 from ...fs.limits import NAME_MAX_BYTES
 from ...fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, trash, volumes
 from ...fs.messages.base import Message, Request
+from ...fs.messages.prefetch import Listings
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
 from ..state.machine import State
@@ -307,6 +308,10 @@ def _of_listing(reply: meta.Listing) -> Inodes:
     return (reply.directory.inode, *(entry.attributes.inode for entry in reply.entries))
 
 
+def _of_listings(reply: Listings) -> Inodes:
+    return tuple(inode for listing in reply.listings for inode in _of_listing(listing))
+
+
 def _of_many(reply: leases.Nodes | leases.Contents) -> Inodes:
     return tuple(attributes.inode for attributes in reply.attributes)
 
@@ -319,4 +324,5 @@ REPLY_SETS: dict[type[Message], Callable[[Any], Inodes]] = {
     leases.Claimed: _of_one,
     leases.Nodes: _of_many,
     leases.Contents: _of_many,
+    Listings: _of_listings,
 }

@@ -124,7 +124,7 @@ class Recalls:
         found = []
         for inode in inodes[:LEASE_BATCH_MAX]:
             record = self._state.tables.inodes.get(inode)
-            if record is not None and self._leases.may_lease(session, inode):
+            if record is not None and self._leases.may_lease(session, (inode,)):
                 found.append(record.attributes())
         return Nodes(found)
 

@@ -15,6 +15,7 @@ from ...fs.messages import (
     meta,
     modlog,
     own_snapshots,
+    prefetch,
     raft,
     trash,
     tree_size,
@@ -175,6 +176,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     leases.ClaimFree: _of_inodes(Need.VISIBLE),
     leases.Confirm: _of_inodes(Need.VISIBLE),
     leases.GetContents: _of_inodes(Need.READ),
+    prefetch.GetLayouts: _of_inodes(Need.READ),
+    prefetch.ReadTree: _nothing,  # each directory is checked as for a ReadDirectory
     tree_size.GetTreeSize: _of_inode(Need.READ),
     own_snapshots.CreateOwnSnapshot: _of_inode(Need.OWN),
     own_snapshots.RemoveOwnSnapshot: _of_inode(Need.OWN),

@@ -21,7 +21,7 @@ from tidefs.client.wholefile.store import open_containers
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FILE_CACHE_BYTES, KIB
-from tidefs.fs.messages import locks, meta, names
+from tidefs.fs.messages import locks, meta, names, prefetch
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.leases import (
     Claim,
@@ -58,6 +58,7 @@ from tidefs.tests.client.fake_chunks import FakeChunks, Weather
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness
 
+NEWER_THAN_0_2 = (meta.KeepUpload, meta.DiscardUpload, prefetch.ReadTree, prefetch.GetLayouts)
 START_NS = 1_700_000_000_000_000_000
 
 
@@ -367,7 +368,7 @@ class FakeMeta:
             return self.content(request)
         if isinstance(request, GetContents):
             return self.contents(request)
-        if isinstance(request, meta.KeepUpload | meta.DiscardUpload):  # as in release 0.2
+        if isinstance(request, NEWER_THAN_0_2):
             raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
         if isinstance(request, meta.CloseSession):
             cluster.metas.pop(request.session, None)

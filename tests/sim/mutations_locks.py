@@ -79,6 +79,7 @@ TWO: Mapping[str, Any] = {
     "lockers": 0,
     "counters": 0,
     "appenders": 0,
+    "walkers": 0,
     "chunkservers": 1,
     "replicas": 1,
     "steps": 15,

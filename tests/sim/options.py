@@ -18,6 +18,8 @@ WITNESSES_IN = 0.15
 """The share of the other runs in which mounts work on the same files."""
 
 VISITORS_IN = 0.1
+WALKERS_STEPS = 20
+"""Only the shortest runs have walkers, because each of their steps has many operations."""
 """The share of the other runs in which such mounts cache without leases."""
 VOLUMES_IN = 0.3
 """Among runs with independent applications, the share that tests volumes."""
@@ -51,7 +53,7 @@ OFFLINE_FEATURES = {
 WORKERS = (
     *("callers", "lock_callers", "applications", "rivals", "lockers", "counters", "appenders"),
     *("name_witnesses", "byte_witnesses", "attribute_witnesses", "home_witnesses", "visitors"),
-    *("mappers", "travellers", "authors"),
+    *("mappers", "travellers", "authors", "walkers"),
 )
 
 COHERENT = tuple(name for name, mode in MODES.items() if not mode.disconnects)
@@ -117,6 +119,8 @@ class Options:
     visitors: int = 0
     mappers: int = 0
     """Programs that map files: their mounts have a simulated page cache."""
+    walkers: int = 0
+    """Applications that walk, change and remove parts of one tree, on mounts with leases."""
     travellers: int = 0
     """Applications that change the same files, each on a mount that can work offline."""
     volumes: bool = False
@@ -267,6 +271,8 @@ class Options:
             think_max_s=chance.choice((0.01, 0.05, 0.3, 1.0)),
             faults=(*faults, *lost),
         )
+        if mode_named(options.mode).leases and options.steps == WALKERS_STEPS:
+            options = replace(options, walkers=options.clients)
         if options.mode in LINEARIZABLE:
             return options._with_deaths(chance)
         nobody = {"name_witnesses": 0, "byte_witnesses": 0, "attribute_witnesses": 0}

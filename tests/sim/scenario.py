@@ -50,6 +50,7 @@ from .updates import Updates
 from .user import User
 from .versions import Versions
 from .visitors import Ledger
+from .walkers import make_walkers
 from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
 from .workload import Worker
 
@@ -187,7 +188,8 @@ class Scenario:
             Author(cluster, number, self._options, versions)
             for number in range(self._options.authors)
         ]
-        for several in (witnesses, visitors, mappers, travellers, authors):
+        walkers = make_walkers(cluster, self._options)
+        for several in (witnesses, visitors, mappers, travellers, authors, walkers):
             for number, one in enumerate(several):
                 self._place(one, [clients[number % len(clients)]])
 

@@ -62,6 +62,7 @@ from ....fs.messages.meta import (
     Space,
     Unlink,
 )
+from ....fs.messages.prefetch import GetLayouts, Layouts, Listings, ReadTree
 from ....fs.messages.trash import Restore
 from ....fs.ports.clock import Clock
 from ....fs.ports.disk import Disk
@@ -121,6 +122,8 @@ class Emulator:
             ClaimFree: lambda request: Nodes(self._known(request.inodes)),
             Confirm: lambda request: Nodes(self._known(request.inodes)),
             GetContents: lambda request: Contents([], []),
+            GetLayouts: lambda request: Layouts([]),
+            ReadTree: lambda request: Listings([], []),
             GetSpace: lambda request: self._space(),
         }
 

@@ -31,6 +31,7 @@ from ....fs.messages.meta import (
     SetXattr,
     Target,
 )
+from ....fs.messages.prefetch import Listings, ReadTree
 from ....fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
 from ....fs.messages.volumes import Volumes
 from ....fs.snapshot_inodes import is_in_snapshot
@@ -64,6 +65,7 @@ class Replies:
             Node: self._node,
             Claimed: self._node,
             Listing: self._listing,
+            Listings: self._listings,
             Target: self._target,
             Content: self._one,
             LockAnswer: self._one,
@@ -182,6 +184,10 @@ class Replies:
                     part.names[name] = Dentry(found.inode, found.kind, before.cookie)
 
     # --- listings
+
+    def _listings(self, request: ReadTree, reply: Listings) -> None:
+        for one in reply.listings:
+            self.learn(ReadDirectory(one.directory.inode, 0, len(one.entries)), one)
 
     def _listing(self, request: ReadDirectory, reply: Listing) -> None:
         """Add a page of a listing. If the directory changes between pages, the listing is recorded

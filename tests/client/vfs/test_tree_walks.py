@@ -1,14 +1,15 @@
-"""Listings are prefetched for programs that walk a tree."""
+"""Listings are prefetched for programs that walk a tree, also from servers of release 0.2."""
 
 from tidefs.client.vfs.interface import Caller
-from tidefs.client.vfs.tree_walks import AHEAD_MAX
+from tidefs.client.vfs.tree_walks import SINGLE_LISTINGS_MAX
 from tidefs.fs.attributes import Kind
+from tidefs.fs.messages.meta import ReadDirectory
 
 from .test_leases import names
 
 ME = Caller(1000, 1000, 1, 0o022)
 ROOT = 1
-WIDE = 2 * AHEAD_MAX
+WIDE = 2 * SINGLE_LISTINGS_MAX
 
 
 async def list_all(mount, inode):
@@ -39,14 +40,13 @@ async def test_the_next_listings_are_prefetched(autojump_clock, cluster, on):
         names(cluster)
         found = await list_all(second, top)
         assert list(found) == [b"%d" % at for at in range(WIDE)]
-        asked = names(cluster)
+        sent = cluster.calls
         for at, inode in enumerate(found.values()):
             assert list(await list_all(second, inode)) == [b"in %d" % at]
-            if not at:
-                asked += names(cluster)
-                assert asked.count("ReadDirectory") > AHEAD_MAX
-        asked += names(cluster)
-        assert asked.count("ReadDirectory") == 1 + WIDE, "none of them twice"
+            assert len(sent) > SINGLE_LISTINGS_MAX
+        listed = [one.inode for one in sent if isinstance(one, ReadDirectory)]
+        assert len(listed) == len(set(listed)), "none of them twice"
+        assert names(cluster).count("ReadTree") == 1, "it is not repeated on this connection"
 
 
 async def test_listing_one_directory_prefetches_nothing(autojump_clock, cluster, on):

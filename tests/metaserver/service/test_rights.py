@@ -11,7 +11,17 @@ import msgspec
 import pytest
 from tidefs.fs.access.authority_files import AUTHORITY, AUTHORITY_KEY, AuthorityFiles
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages import access, disks, meta, modlog, raft, snapshots, tree_size, volumes
+from tidefs.fs.messages import (
+    access,
+    disks,
+    meta,
+    modlog,
+    prefetch,
+    raft,
+    snapshots,
+    tree_size,
+    volumes,
+)
 from tidefs.fs.messages.base import Notice
 from tidefs.fs.messages.hello import CHUNKSERVER, CLIENT
 from tidefs.fs.messages.locations import ServerAddress
@@ -127,6 +137,8 @@ def request(kind, directory, file, session):
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
     if kind in (meta.ReadDirectory, tree_size.GetTreeSize):
         here["inode"] = directory
+    if kind is prefetch.ReadTree:
+        here["inodes"] = [directory]
     if kind is access.Identify:
         here["server"] = 0
     return msgspec.structs.replace(made, **here)
@@ -180,7 +192,8 @@ async def outcome(caller, wanted):
         return "no"
     if isinstance(reply, modlog.Reintegrated) and reply.refused:
         return "no" if reply.refused[0].code in REFUSALS else "yes"
-    lists = [getattr(reply, name) for name in ("attributes", "volumes") if hasattr(reply, name)]
+    fields = ("attributes", "volumes", "listings", "layouts")
+    lists = [getattr(reply, name) for name in fields if hasattr(reply, name)]
     return "no" if [] in lists else "yes"
 
 

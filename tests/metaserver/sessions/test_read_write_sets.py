@@ -8,7 +8,17 @@ from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import CHUNK_BYTES, LOCK_END
-from tidefs.fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, volumes
+from tidefs.fs.messages import (
+    access,
+    leases,
+    locks,
+    meta,
+    modlog,
+    prefetch,
+    quotas,
+    snapshots,
+    volumes,
+)
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.trash import Restore, RestoreEntries
 from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
@@ -213,7 +223,7 @@ def test_every_read_has_a_read_set():
 def test_every_leasable_reply_has_a_reply_set():
     leased = {
         value
-        for value in (*vars(meta).values(), *vars(leases).values())
+        for value in (*vars(meta).values(), *vars(leases).values(), *vars(prefetch).values())
         if isinstance(value, type)
         and issubclass(value, msgspec.Struct)
         and "leased" in value.__struct_fields__

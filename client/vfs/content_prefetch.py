@@ -1,0 +1,211 @@
+"""Prefetches small files, whole, for a program that reads one file after the other.
+
+Inline files come in batches from the leader. For files with a chunk, the layouts come in batches,
+and the chunks are read concurrently. Only leased files are prefetched, so no other client holds a
+write lease on them. The bytes in flight are bounded by the measured rate of the link.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+
+import trio
+
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import (
+    CHUNK_BYTES,
+    GET_CONTENTS_FILES_MAX,
+    INLINE_MAX_BYTES,
+    KIB,
+    PREFETCHED_BYTES_MAX,
+    PREFETCHED_FILE_MAX_BYTES,
+)
+from ...fs.messages.leases import GetContents
+from ...fs.messages.meta import Layout
+from ...fs.messages.prefetch import GetLayouts
+from ...fs.snapshot_inodes import is_in_trash
+from ..file_io.backend import Backend
+from ..file_io.file_table import FileTable
+from ..servers.future import then
+from ..servers.pace import Pace
+from .metadata import FileCache, Metadata
+from .tree_order import TreeOrder
+
+MISSES_MIN = 3
+"""Prefetching begins with this many consecutive reads of uncached files."""
+FILE_BYTES = 4 * KIB
+"""Each file counts this much more than its size: its attributes, and its state in memory."""
+CACHE_SHARE = 8
+"""The window takes at most this fraction of the cache."""
+CHUNKS_TIMEOUT_MS = 2_000
+"""After this time, programs stop waiting for prefetched chunks, and read the chunks themselves."""
+
+Fetch = Callable[[list[Attributes]], Awaitable[None]]
+
+
+class ContentPrefetch:
+    """The prefetched files of one mount, in a mode with leases."""
+
+    def __init__(
+        self, backend: Backend, metadata: Metadata, files: FileTable, file_cache: FileCache | None
+    ) -> None:
+        self._backend = backend
+        self._meta = backend.meta
+        self._metadata = metadata
+        self._attributes = metadata.attributes
+        self._files = files
+        self._file_cache = file_cache
+        cache_bytes = (files.blocks if file_cache is None else file_cache).capacity_bytes
+        size_max = min(PREFETCHED_BYTES_MAX, cache_bytes // CACHE_SHARE)
+        self._file_max_bytes = min(PREFETCHED_FILE_MAX_BYTES, CHUNK_BYTES, size_max // 2)
+        self._order = TreeOrder(backend.clock, metadata, size_max, self._size_of)
+        self._window = self._order.window
+        self.unused = self._window.unused
+        """The prefetched files that no program has read yet."""
+        self._pace = Pace(backend.clock)
+        self._in_flight_bytes = 0
+        self._coming: dict[int, trio.Event] = {}
+        self._unknown_on = 0
+        """The last connection on which the leader did not know GetLayouts."""
+
+    def hit(self, inode: int) -> None:
+        """Record that a program reads an ``unused`` file."""
+        self._order.hit(inode)
+        self._refill([])
+
+    def missed(self, inode: int) -> Awaitable[None] | None:
+        """Record that a program starts to read an uncached file. If the file is being prefetched
+        now, the result ends with that attempt."""
+        if inode not in self._coming and self.unused.pop(inode, None) is None:
+            cached = self._attributes.peek(inode)
+            if cached is not None and cached.parent and (size := self._size_of(cached.attributes)):
+                is_walk = self._order.missed(cached.parent, inode, size)
+                if is_walk and self._order.misses >= MISSES_MIN and self._link_space > 0:
+                    self._coming[inode] = trio.Event()  # so that the batch does not get it twice
+                    self._refill([cached.attributes])
+        return self.coming(inode)
+
+    def coming(self, inode: int) -> Awaitable[None] | None:
+        """The end of the attempt to prefetch a file that a program needs, if there is one."""
+        arrived = self._coming.get(inode)
+        if arrived is None:
+            return None
+        if inode in self.unused:
+            self.hit(inode)
+        return arrived.wait()
+
+    def _size_of(self, attributes: Attributes) -> int:
+        """The size of a file in the window; 0 if it is not to be prefetched."""
+        inode, size = attributes.inode, attributes.size
+        if attributes.kind is not Kind.FILE or not 0 < size <= self._file_max_bytes:
+            return 0
+        held = self._metadata.version_held(inode)
+        # The file cache fetches only the differences from an older version of a file with chunks.
+        if held == attributes.data_version or inode in self._coming or is_in_trash(inode):
+            return 0
+        if size > INLINE_MAX_BYTES and (held or self._unknown_on == self._attributes.connection):
+            return 0
+        return size + FILE_BYTES if self._is_current(attributes) else 0
+
+    def _is_current(self, attributes: Attributes) -> bool:
+        """Whether this version of a file is leased, and this mount is not changing it."""
+        inode = attributes.inode
+        cached, file = self._attributes.get_valid(inode), self._files.peek(inode)
+        return (
+            cached is not None
+            and cached.attributes.data_version == attributes.data_version
+            and not (file is not None and file.modified)
+            and not self._backend.reintegrator.touches(inode)
+        )
+
+    # --- requests
+
+    @property
+    def _link_space(self) -> int:
+        """How many more bytes may be in flight; 0 while that would make only a small request."""
+        window_bytes = self._pace.window_bytes if self._meta.is_linked else 0
+        space = window_bytes - self._in_flight_bytes
+        return space if 2 * space >= window_bytes else 0
+
+    def _refill(self, batch: list[Attributes]) -> None:
+        """Request the files of ``batch``, and as many of the next as the window and link allow."""
+        while True:
+            if (space := self._window.space) > 0:
+                space = min(space, self._link_space)
+                batch += self._order.take(space, GET_CONTENTS_FILES_MAX - len(batch))
+            if not batch:
+                return
+            self._start([one for one in batch if one.size <= INLINE_MAX_BYTES], self._fetch_inline)
+            self._start([one for one in batch if one.size > INLINE_MAX_BYTES], self._fetch_chunks)
+            if len(batch) < GET_CONTENTS_FILES_MAX:
+                return
+            batch = []
+
+    def _start(self, batch: list[Attributes], fetch: Fetch) -> None:
+        if batch:
+            arrived = trio.Event()
+            self._coming.update(dict.fromkeys([one.inode for one in batch], arrived))
+            self._in_flight_bytes += _bytes_of(batch)
+            self._backend.nursery.start_soon(self._run, batch, fetch, arrived)
+
+    async def _run(self, batch: list[Attributes], fetch: Fetch, arrived: trio.Event) -> None:
+        try:
+            await fetch(batch)
+        except TideError:  # a program that needs a file reads it, and gets the error
+            self._order.stop()
+        self._in_flight_bytes -= _bytes_of(batch)
+        for one in batch:
+            del self._coming[one.inode]
+        arrived.set()
+        self._refill([])
+
+    async def _fetch_inline(self, batch: list[Attributes]) -> None:
+        def fetch(*_: int) -> Awaitable[None]:
+            request = GetContents([one.inode for one in batch])
+            return then(self._meta.start_exchange(request), self._metadata.learn_contents)
+
+        await self._pace.transfer(_bytes_of(batch), fetch, splits=False)
+
+    async def _fetch_chunks(self, batch: list[Attributes]) -> None:
+        connection = self._attributes.connection
+        try:
+            reply = await self._meta.call(GetLayouts([one.inode for one in batch]))
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            self._unknown_on = connection
+            return
+        read_all = partial(self._read_all, reply.layouts, connection)
+        with trio.move_on_after(CHUNKS_TIMEOUT_MS / 1000):
+            await self._pace.transfer(_bytes_of(batch), read_all, splits=False)
+
+    async def _read_all(self, layouts: list[Layout], connection: int, *_: int) -> None:
+        async with trio.open_nursery() as nursery:
+            for layout in layouts:
+                is_whole = layout.attributes.size <= self._file_max_bytes
+                if layout.chunks and is_whole and self._is_current(layout.attributes):
+                    nursery.start_soon(self._read, layout, connection)
+
+    async def _read(self, layout: Layout, connection: int) -> None:
+        """Read and cache a file. A write gives the file a new version before it can be leased
+        again, so the data is valid if the version is leased before and after the read."""
+        attributes, chunks = layout.attributes, self._backend.chunks
+        location, size, version = layout.chunks[0], attributes.size, attributes.data_version
+        chunks.learn(layout, write=False)
+        with suppress(TideError):
+            started = chunks.start_read(location, 0, size, version)
+            buffers = await (started or chunks.read(location, 0, size))
+            if connection != self._attributes.connection or not self._is_current(attributes):
+                return
+            content = buffers[0] if len(buffers) == 1 else b"".join(buffers)
+            if self._file_cache is None:
+                self._files.get(attributes).store_content(content)
+            else:
+                self._file_cache.learn(attributes.inode, version, size, content)
+
+
+def _bytes_of(batch: list[Attributes]) -> int:
+    return sum(one.size for one in batch) + len(batch) * FILE_BYTES

@@ -1,0 +1,149 @@
+"""Predicts the inodes that a program will use next, as it works through a cached tree.
+
+The order is that of a depth-first walk, except that the files of a directory precede its
+subdirectories. A program that alternates between the two then finds the files prefetched as well.
+The walk stays within the smallest subtree that contains everything that the program has missed.
+Nothing here waits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from ...fs.attributes import Attributes, Kind
+from ...fs.ports.clock import Clock
+from ...fs.snapshot_inodes import is_hidden
+from .metadata import Metadata
+from .prefetch_window import PrefetchWindow
+
+DEPTH_MAX = 256
+EXAMINED_MAX = 2_048
+"""The most inodes that are examined for one batch."""
+
+
+def entries_of(metadata: Metadata, directory: int) -> list[Attributes]:
+    """The cached entries of a directory, in order, except for those at which a walk stops."""
+    above = metadata.names.get(directory, b"..")
+    found = map(metadata.attributes.peek, metadata.names.inodes(directory))
+    return [
+        attributes
+        for cached in found
+        if cached is not None
+        and (
+            (attributes := cached.attributes).kind is not Kind.DIRECTORY
+            or not (
+                attributes.inode in (directory, above)
+                or attributes.caching
+                or is_hidden(attributes.inode)
+            )
+        )
+    ]
+
+
+class TreeOrder:
+    """A position in a tree, and the window of what was prefetched up to that position."""
+
+    def __init__(
+        self, clock: Clock, metadata: Metadata, size_max: int, size_of: Callable[[Attributes], int]
+    ) -> None:
+        """``size_of`` returns the size of an inode in the window; 0: it needs no prefetching."""
+        self.window = PrefetchWindow(clock, size_max)
+        self.misses = 0
+        """The number of misses of the current walk."""
+        self._metadata = metadata
+        self._attributes = metadata.attributes
+        self._size_of = size_of
+        self._top = 0
+        """The root of the subtree in which the walk stays."""
+        self._place: tuple[int, int | None] | None = None
+        """The directory of the last miss, and the version of its cached listing."""
+        self._misses_there = 0
+        self._following: Iterator[Attributes | None] = iter(())
+        self._held: Attributes | None = None
+        """The next inode, if it did not fit into the last batch."""
+
+    def stop(self) -> None:
+        """End the walk."""
+        self.window.close()
+        self.misses = self._top = 0
+        self._following, self._held, self._place = iter(()), None, None
+
+    def hit(self, inode: int) -> None:
+        """Record that a program uses an inode that is ``unused`` in the window."""
+        if self.window.is_new_walk():
+            self.stop()
+        else:
+            self.window.hit(inode)
+
+    def missed(self, directory: int, inode: int, size: int) -> bool:
+        """Record that a program uses an inode that was not predicted, and continue after it.
+        Returns whether to prefetch now.
+
+        Moving takes time in proportion to the directory. So after repeated misses in one directory,
+        as by a random reader, the position moves only when their number is a power of two.
+        """
+        if self.window.is_new_walk():
+            self.stop()
+        if not self.window.missed(size):
+            return False
+        self.misses += 1
+        place = directory, self._metadata.listings.version(directory)
+        self._misses_there = self._misses_there + 1 if place == self._place else 1
+        self._place = place
+        if self._misses_there & (self._misses_there - 1) == 0:
+            path = self._path(directory)
+            self._top = next((one for one in self._path(self._top) if one in path), directory)
+            self._following = self._after(inode, path[: path.index(self._top) + 1])
+            self._held = None
+        return True
+
+    def take(self, space: int, count_max: int) -> list[Attributes]:
+        """The next inodes to prefetch, of at most this total size. They enter the window."""
+        batch: list[Attributes] = []
+        window = self.window
+        for _ in range(EXAMINED_MAX):
+            attributes, self._held = self._held or next(self._following, None), None
+            if attributes is None:
+                break
+            size = 0 if attributes.inode in window.unused else self._size_of(attributes)
+            if size > space or (size and len(batch) >= count_max):
+                self._held = attributes
+                break
+            if size:
+                space -= size
+                window.fetched(attributes.inode, size)
+                batch.append(attributes)
+        return batch
+
+    def _path(self, directory: int) -> list[int]:
+        """A directory and its known ancestors, within one snapshot if it is in a snapshot."""
+        path = [directory]
+        while len(path) < DEPTH_MAX and (cached := self._attributes.peek(path[-1])) is not None:
+            if not cached.parent or is_hidden(cached.parent):
+                break
+            path.append(cached.parent)
+        return path
+
+    def _after(self, inode: int, path: list[int]) -> Iterator[Attributes | None]:
+        """The inodes after an entry of the first directory of ``path``, up to the end of the last.
+        Yields None while the next directory is not listed."""
+        names = self._metadata.names
+        for directory in path:
+            if (cached := self._attributes.peek(directory)) is not None:
+                yield cached.attributes
+            entries = entries_of(self._metadata, directory)
+            at = next((at for at, one in enumerate(entries) if one.inode == inode), -1)
+            later, earlier = entries[at + 1 :], entries[: max(at, 0)]
+            yield from (one for one in later + earlier if one.kind is not Kind.DIRECTORY)
+            stack = [one for one in reversed(later) if one.kind is Kind.DIRECTORY]
+            seen = set()  # outdated names may form a cycle
+            while stack:
+                yield (below := stack.pop())
+                if below.size and below.inode not in seen:
+                    seen.add(below.inode)
+                    while names.has_no_entries(below.inode):
+                        yield None
+                    entries = entries_of(self._metadata, below.inode)
+                    yield from [one for one in entries if one.kind is not Kind.DIRECTORY]
+                    stack += [one for one in reversed(entries) if one.kind is Kind.DIRECTORY]
+            inode = directory
