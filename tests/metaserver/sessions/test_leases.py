@@ -106,9 +106,10 @@ def test_write_lease_is_exclusive():
     assert table.is_exclusive_elsewhere(B, (1,)), "until it is over"
     assert table.pending_exclusive(B, (1,)) == table.pending(B, (1,))
     assert table.pending_exclusive(B, (2,)) == []
-    assert table.lease(B, (1,))
+    assert not table.lease(B, (1,)), "A may have unsent changes"
     table.complete(table.pending(B, (1,))[0])
     assert not table.has_exclusive
+    assert table.lease(B, (1,))
 
 
 def test_pending_recall_of_a_shared_lease_does_not_block_reads():
