@@ -90,6 +90,7 @@ class ChunkManager:
         self._changed = trio.Event()
         self._settled = trio.Event()
         self._is_late = False
+        self._registered = trio.Event()
 
     async def begin(self) -> None:
         """Reserve handles before any session is served. Raises NOT_LEADER if the term has ended.
@@ -139,6 +140,8 @@ class ChunkManager:
         if before is not None:
             before.close("it registered on another connection")
         log.info("chunkserver %016x on %s is up", address.server, address.host)
+        if self.knows_space():
+            self._registered.set()
         if has_moved or recorded != address:
             self._admit(AdmitServer(address.server, CHUNKSERVER, address.host, address.addresses))
 
@@ -238,6 +241,18 @@ class ChunkManager:
     async def wait_settled(self) -> None:
         await self._settled.wait()
 
+    def knows_space(self) -> bool:
+        """Whether all chunkservers have registered with this leader, or count as down."""
+        return self._is_late or all(
+            self.servers.get(one.server) is not None
+            for one in self._state.servers()
+            if one.role == CHUNKSERVER
+        )
+
+    async def wait_space_known(self) -> None:
+        """Wait until ``knows_space``, at most ``chunkserver_dead`` from the start of the term."""
+        await self._registered.wait()
+
     def _check_settled(self) -> None:
         admitted = [s.server for s in self._state.servers() if s.role == CHUNKSERVER]
         if admitted and self.servers.have_reported(admitted):
@@ -254,6 +269,7 @@ class ChunkManager:
         """
         await trio.sleep(self._config.chunkserver_dead / 1000)
         self._is_late = True
+        self._registered.set()
         self._check_settled()
         left_ms = self._config.repair_after - self._config.chunkserver_dead
         await trio.sleep(max(0, left_ms) / 1000)

@@ -7,7 +7,9 @@ from ...fs.messages.health import NOTICE
 from ...fs.messages.meta import GetSpace, Space, Status
 from ...fs.messages.volumes import Volume
 from ...fs.process.quantities import format_size
+from ..sessions.coherence import Answered
 from ..state.quota_reads import free_bytes_of_owners, owner_notes
+from ..state.read_requests import Answer
 from ..state.snapshot_reads import live_inode_for
 from ..state.snapshots.held_space import TOTAL
 from . import draining
@@ -19,8 +21,21 @@ from .server_list import all_servers
 QUOTA_NEARLY_USED = 0.95
 
 
+def answer_space(leader: Leader, request: GetSpace) -> Answered:
+    """Answer a ``GetSpace``. A new leader first waits for the chunkservers to register: a caller
+    would take the missing space for a full file system."""
+    if leader.chunks.knows_space():
+        return Answer(space(leader, request))
+    return _space_when_known(leader, request)
+
+
+async def _space_when_known(leader: Leader, request: GetSpace) -> Answer:
+    await leader.chunks.wait_space_known()
+    return Answer(space(leader, request))
+
+
 def space(leader: Leader, request: GetSpace) -> Space:
-    """Answer a ``GetSpace``. The trash counts as free space, because it is purged on demand."""
+    """The free space. The trash counts as free space, because it is purged on demand."""
     tables, trash = leader.state.tables, leader.state.tables.trash
     number = live_inode_for(leader.state, request.inode)
     volume = tables.volumes.without_trash(leader.state.volume_of(number))

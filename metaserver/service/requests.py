@@ -47,7 +47,7 @@ from ..state.tables.sessions import nonce_of
 from .authorization import Authorization
 from .chunkservers import ChunkserverAdministration
 from .clients import ClientAdministration
-from .cluster_status import space, status
+from .cluster_status import answer_space, status
 from .compound import Execution, parse
 from .disks import DiskRequests
 from .incidents import Incident
@@ -126,7 +126,7 @@ class Service:
             meta.DiscardUpload: self._discard_upload,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
-            meta.GetSpace: lambda request, caller: Answer(space(leader, request)),
+            meta.GetSpace: lambda request, caller: answer_space(leader, request),
             ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
             meta.GetStatus: self._get_status,
             meta.Compound: self._compound,

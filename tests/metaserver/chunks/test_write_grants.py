@@ -110,6 +110,27 @@ async def test_restarted_metaserver_issues_a_new_grant(server):
     assert read.version == found.version, "the grant was logged before it was given out"
 
 
+async def test_a_new_leader_reports_space_only_when_its_chunkservers_have_registered(
+    server, nursery
+):
+    servers = await chunkservers(server)
+    client, _inode, _place = await written_file(server, servers)
+    before, answers = await client.call(meta.GetSpace()), []
+    await server.stop(crash=True)
+    await server.start()
+    await client.resume()
+
+    async def ask():
+        answers.append(await client.call(meta.GetSpace()))
+
+    nursery.start_soon(ask)
+    for one in servers:
+        await client.call(meta.GetAttributes(1))
+        await again(server, one)
+    await until(lambda: answers)
+    assert answers == [before]
+
+
 async def test_grant_after_a_restart_waits_for_known_chunkservers(server):
     servers = await chunkservers(server)
     client, inode, place = await written_file(server, servers)

@@ -200,6 +200,7 @@ class Machine(RuleBasedStateMachine):
     @rule(session=SESSIONS, inodes=INODES)
     def lease(self, session, inodes):
         kept = any(by != session and inode in inodes for by, inode in self.exclusive)
+        kept |= any(one.session != session and one.exclusive & {*inodes} for one in self.out)
         may = not kept and not self.is_marked(session, inodes)
         assert self.table.lease(session, inodes) == may
         for inode in inodes if may else ():
