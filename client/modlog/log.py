@@ -348,11 +348,10 @@ class WriteBackLog:
             self.count -= 1
             self.bytes -= len(record.payload) + record.buffered_bytes
             if record.request is None:
-                _count_down(self.kept, record.after[0].inode)
+                _count_down(self.kept, record.after)
             elif record.before is None:
                 self._made.discard(record.after[0].inode)
-            for attributes in record.after:
-                _count_down(self._touched, attributes.inode)
+            _count_down(self._touched, record.after)
         self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:
@@ -364,11 +363,12 @@ class WriteBackLog:
         return records
 
 
-def _count_down(counts: dict[int, int], inode: int) -> None:
-    if counts[inode] > 1:
-        counts[inode] -= 1
-    else:
-        del counts[inode]
+def _count_down(counts: dict[int, int], changed: Iterable[Attributes]) -> None:
+    for attributes in changed:
+        if counts[attributes.inode] > 1:
+            counts[attributes.inode] -= 1
+        else:
+            del counts[attributes.inode]
 
 
 def _move(table: dict[int, T], numbers: Mapping[int, int]) -> None:
