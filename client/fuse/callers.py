@@ -39,6 +39,7 @@ _HARMLESS = _mask(
 _EXITING = 0x4
 """PF_EXITING of the kernel's task flags (<linux/sched.h>), the ninth field of proc_pid_stat(5)."""
 _FLAGS_BEHIND_NAME = 6
+_START_BEHIND_NAME = 19
 
 
 @lru_cache(maxsize=64)
@@ -50,6 +51,21 @@ def process_of(thread: int) -> int:
     except OSError:
         return thread
     return int(status.partition(b"\nTgid:")[2].split()[0])
+
+
+def uptime_s() -> float:
+    """The time on the clock of ``started_before`` (proc_uptime(5))."""
+    return float(Path("/proc/uptime").read_text().split()[0])
+
+
+def started_before(process: int, time_s: float) -> bool:
+    """Whether a process may have existed at this time."""
+    try:
+        stat = Path(f"/proc/{process}/stat").read_text()
+    except OSError:
+        return True
+    ticks = int(stat.rpartition(")")[2].split()[_START_BEHIND_NAME])
+    return ticks / os.sysconf("SC_CLK_TCK") <= time_s
 
 
 def is_dying(thread: int) -> bool:
@@ -186,6 +202,29 @@ _LINE_MAX_BYTES = 256
 """An upper bound on the size of /proc/PID/syscall, which has nine numbers (proc(5))."""
 
 
+_FIRST_NAMESPACES = {"pid": 0xEFFF_FFFC, "user": 0xEFFF_FFFD}
+"""PROC_PID_INIT_INO and PROC_USER_INIT_INO of <linux/proc_ns.h>."""
+_CAP_SYS_PTRACE = 1 << 19
+_YAMA_SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
+
+
+def can_inspect_all() -> bool:
+    """Whether every thread of the machine has an id here, and its system call may be read
+    (ptrace(2), "Ptrace access mode checking")."""
+    own = Path("/proc/self")
+    try:
+        capabilities = int((own / "status").read_text().partition("\nCapEff:")[2].split()[0], 16)
+        return (
+            bool(capabilities & _CAP_SYS_PTRACE)
+            and all((own / "ns" / kind).stat().st_ino == n for kind, n in _FIRST_NAMESPACES.items())
+            and (own / "syscall").exists()
+            and not (_YAMA_SCOPE.exists() and _YAMA_SCOPE.read_text().strip() == "3")
+            and os.uname().machine in _NAMELESS_CALLS
+        )
+    except OSError:
+        return False
+
+
 def syscall_of(thread: int) -> int | None:
     """The number of the system call in which the thread is blocked; None if unknown."""
     fields = _syscall(thread)
@@ -210,6 +249,7 @@ def _syscall(thread: int) -> list[str]:
 # --- the kernel functions in which the thread is blocked -----------------------------------------
 
 _WALKS_PATH = " link_path_walk"
+_LISTS = " iterate_dir"
 _WAITS_FOR_REPLY = " fuse_"
 _OTHER_LOOKUPS = (" lookup_one", " lookup_noperm", " lookup_positive")
 """The lookup functions of nfsd and overlayfs, which look up a name after requesting the attributes
@@ -238,6 +278,8 @@ class DirectoryHolders:
         if _WALKS_PATH in stack:
             self._knows_walk = True
             return False
+        if _LISTS in stack:
+            return True
         if not self._knows_walk or _WAITS_FOR_REPLY not in stack:
             return None
         if any(function in stack for function in _OTHER_LOOKUPS):

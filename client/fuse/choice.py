@@ -18,6 +18,7 @@ from ..options import DriverName, MountOptions
 from ..vfs.interface import Driver, FileSystem, KernelCaches
 from .access_format import AccessFormat
 from .attach import attach, check_rights, fuse_options
+from .callers import can_inspect_all
 from .device import Device
 from .directory_modes import OpenMode
 from .kernel_driver import KernelDriver
@@ -53,6 +54,8 @@ class MountTarget(NamedTuple):
     root: int = ROOT
     open_mode: OpenMode | None = None
     access_log: AccessSink | None = None
+    may_skip_opens: bool = False
+    """Whether the kernel may open directories, and the files of a snapshot, without a request."""
 
 
 def candidates(options: MountOptions) -> Sequence[DriverName]:
@@ -93,9 +96,11 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
 
 def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
     device = attach(target.point, target.name, target.options)
-    mode, numbering = target.options.mode, st_ino_of
-    if target.options.snapshot:  # immutable, so the kernel's caches are never invalidated
-        mode, numbering = mode._replace(leases=False), live_st_ino_of
+    mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
+    numbering = live_st_ino_of if is_snapshot else st_ino_of
+    # Without OPENDIR, each reader of a directory requests the attributes while it holds the
+    # directory, and must be recognised at a barrier (`invalidation.py`). Snapshots have none.
+    skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())
     open_device: Callable[[int], Device] = Device
     if target.access_log is not None:
         formats = AccessFormat(target.root, numbering)
@@ -109,6 +114,8 @@ def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
         root=target.root,
         numbering=numbering,
         open_device=open_device,
+        opens_directories=not skips_opens,
+        is_immutable=skips_opens and is_snapshot,
     )
     return Opened(driver, driver.caches)
 

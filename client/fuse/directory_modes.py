@@ -93,7 +93,14 @@ class DirectoryModes:
             log.error("directories in mode %s cannot be used on this mount: %s", name, error)
             raise TideError(Code.NOT_SUPPORTED, f"mode {name}: {error}") from error
         mode = mode_named(name)
-        served = ServedMode(vfs, caches, leases=mode.leases, sessions=mode.sessions, number=number)
+        served = ServedMode(
+            vfs,
+            caches,
+            leases=mode.leases,
+            sessions=mode.sessions,
+            number=number,
+            opens_directories=own.opens_directories,
+        )
         served.modes = self
         served.mappings.through_pages = own.mappings.through_pages
         if served.coherence is not None:

@@ -52,9 +52,10 @@ from .callers import (
     makes_no_lookup,
     may_hold_directory,
     restarts_after_estale,
+    uptime_s,
     wait_processed,
 )
-from .kernel_cache import NOTHING, KernelCache, KernelInode
+from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
 from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups
 from .notifications import KernelNotifier
 from .protocol import notify
@@ -104,9 +105,9 @@ class _Barrier(msgspec.Struct, eq=False):
 class KernelCoherence:
     """Implements ``LeasedCaches`` on /dev/fuse."""
 
-    def __init__(self, kernel: KernelNotifier) -> None:
+    def __init__(self, kernel: KernelNotifier, *, is_immutable: bool = False) -> None:
         self._kernel = kernel
-        self.cached = KernelCache(kernel.nodes)
+        self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
         self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
@@ -167,7 +168,8 @@ class KernelCoherence:
         known = replace(known, attributes_ttl_ms=ttl_ms)
         if self._kernel.notifies_unordered:
             known = self._cacheable_if_tracked(thread, directory, known)
-        self._inodes[directory].pages = None  # the kernel invalidates its listing itself
+        if self._inodes[directory].pages is not None:
+            self.listing_changed(directory)
         return self.cached.looked_up(directory, name, known)
 
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
@@ -212,13 +214,23 @@ class KernelCoherence:
         pages = self._inodes.get(inode, NOTHING).pages
         return pages not in (None, version) or inode in self._dropping
 
-    def invalidate_pages(self, inode: int) -> None:
-        """Start to invalidate all pages of a file."""
-        if inode not in self._dropping:
-            forgotten = self._dropping[inode] = trio.Event()
-            if inode in self._inodes:
-                self._inodes[inode].pages = None  # pages sent from now on are tracked anew
-            self.nursery.start_soon(self._invalidate_pages, inode, forgotten)
+    def has_one_version(self, inode: int) -> bool:
+        """Whether all pages that the kernel may have of an inode are of one data version."""
+        return self.pages_version(inode) not in (None, MIXED)
+
+    def invalidate_pages(self, *inodes: int) -> None:
+        """Start to invalidate all pages of these files or directories."""
+        starting = [inode for inode in inodes if inode not in self._dropping]
+        if not starting:
+            return
+        forgotten, readers = trio.Event(), set()
+        for inode in starting:
+            self._dropping[inode] = forgotten
+            if (record := self._inodes.get(inode)) is not None:
+                if record.listing is not None:
+                    readers |= record.listing.readers
+                record.pages = record.listing = None  # pages sent from now on are tracked anew
+        self.nursery.start_soon(self._invalidate_pages, starting, readers, forgotten)
 
     async def wait_pages_invalidated(self, inode: int) -> None:
         """Wait until the pages of a file are invalidated."""
@@ -226,10 +238,41 @@ class KernelCoherence:
         if forgotten is not None:
             await forgotten.wait()
 
-    async def _invalidate_pages(self, inode: int, forgotten: trio.Event) -> None:
-        await self._kernel.invalidate_inode_and_wait(inode)
-        del self._dropping[inode]
+    async def _invalidate_pages(
+        self, inodes: list[int], readers: set[int], forgotten: trio.Event
+    ) -> None:
+        for thread in readers:  # unlike a page of a file, a listing is not locked while it is read
+            await wait_processed(thread)
+        await self._kernel.send_from_thread(map(notify.invalidate_pages, inodes))
+        for inode in inodes:
+            del self._dropping[inode]
         forgotten.set()
+
+    # --- listings that are read without a handle
+
+    def has_listing(self, inode: int) -> bool:
+        """Whether the kernel may have a listing that it has read without a handle."""
+        return self._inodes.get(inode, NOTHING).listing is not None
+
+    def invalidate_listing(self, directory: int) -> None:
+        """Invalidate a listing that may be wrong although the directory's version is unchanged."""
+        if self._inodes.get(directory, NOTHING).listing is not None:
+            self.invalidate_pages(directory)
+            self._invalidate_attributes(directory)
+
+    def listing_changed(self, directory: int) -> None:
+        """Record a successful namespace change. The kernel then discards a complete listing itself.
+        It would still complete any other, which therefore remains tracked at its old version."""
+        record = self._inodes.get(directory)
+        if record is not None and (record.listing is None or record.listing.is_kept):
+            record.pages = record.listing = None
+
+    def lost(self, inodes: Iterable[int], error: TideError) -> None:
+        """Record that a change to these inodes was lost, for fsync(2) of a directory."""
+        now_s = uptime_s()
+        for inode in inodes:
+            if inode in self._inodes:
+                self._inodes[inode].loss = Loss(error, now_s, set())
 
     # --- invalidation
 
@@ -256,6 +299,7 @@ class KernelCoherence:
 
     def forget_all(self) -> None:
         """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later."""
+        self.invalidate_pages(*(inode for inode, one in self._inodes.items() if one.listing))
         late = []
         for inode, record in self._inodes.items():
             if record.names:
@@ -346,7 +390,6 @@ class KernelCoherence:
             self._lookups.moved([directory for directory, _ in names])
         for directory, name in names:
             record = self._inodes[directory]
-            record.pages = None  # the kernel invalidates its listing itself
             is_cached = is_cached or directory in self._barriers or name in (record.names or ())
         for directory, name in names if is_cached else ():
             self._close(directory).removing[thread] = removal
@@ -411,6 +454,8 @@ class KernelCoherence:
             await barrier.wait(expired)
             if expired.is_set() or self.is_busy(directory):
                 return True
+            if makes_no_lookup(thread):  # at the first check it may not have been asleep yet
+                return False
             if may_restart and may_hold_directory(thread):
                 break
         if not may_restart:

@@ -17,8 +17,29 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
+from ...fs.errors import TideError
 from ..vfs.interface import MIXED, Known
 from .nodeids import Nodes
+
+
+class KernelListing(msgspec.Struct, eq=False):
+    """The kernel's listing of a directory that is read without a handle (`kept_listings.py`)."""
+
+    readers: set[int]
+    """The threads that may not have added their last reply to the listing yet."""
+    end: int = 0
+    """The offset up to which the listing was sent without a gap."""
+    size_bytes: int = 0
+    may_be_kept: bool = True
+    is_kept: bool = False
+
+
+class Loss(msgspec.Struct):
+    """A change to a directory that was lost at ``uptime_s``, and the processes that were told."""
+
+    error: TideError
+    uptime_s: float
+    reported: set[int]
 
 
 class KernelInode(msgspec.Struct):
@@ -30,6 +51,8 @@ class KernelInode(msgspec.Struct):
     """The names in a directory."""
     pages: int | None = None
     """For a file or a listing, the data version of all cached pages, or MIXED."""
+    listing: KernelListing | None = None
+    loss: Loss | None = None
 
 
 NOTHING = KernelInode()
@@ -39,7 +62,9 @@ NOTHING = KernelInode()
 class KernelCache:
     """What the kernel may have cached for one mount."""
 
-    def __init__(self, nodes: Nodes | None = None) -> None:
+    def __init__(self, nodes: Nodes | None = None, *, is_immutable: bool = False) -> None:
+        """``is_immutable``: no name ever changes, so names are not tracked."""
+        self.is_immutable = is_immutable
         self._nodes = nodes or Nodes()
         self.inodes: dict[int, KernelInode] = defaultdict(KernelInode)
         """The records. Indexing creates one; a query uses ``get`` with NOTHING."""
@@ -69,6 +94,8 @@ class KernelCache:
 
     def add_names(self, directory: int, names: Iterable[bytes]) -> None:
         """Record that the kernel may cache these names."""
+        if self.is_immutable:
+            return
         record = self.inodes[directory]
         if record.names is None:
             record.names = set()

@@ -1,26 +1,31 @@
 """The built-in driver, which speaks the kernel's FUSE protocol on /dev/fuse.
 
-kernel_driver.py        life cycle: negotiate, serve, shut down
-loop.py                 reads requests
-dispatch.py             answers requests, immediately or by a task; interrupts
-operations.py           the table: decode a request, call its handler, encode the reply
-handlers/               one handler for each opcode, which calls the vfs and the steps below
-served_mode.py          what the handlers of one consistency mode share
-notifications.py        sends invalidations to the kernel
-invalidation.py         keeps the kernel's caches coherent under leases
-kernel_cache.py         what the kernel may have cached
-late_replies.py         the threads that an invalidation must wait for
-callers.py              inspects the thread that sent a request
-mappings.py             shared mappings alongside direct I/O
-passthrough.py          files that the kernel reads directly
-inherited_files.py      close(2) by a child that inherited the file
-nodeids.py              several node ids for one inode
-st_ino.py               the inode numbers that programs see
-directory_modes.py      per-directory consistency modes
-device.py               reads and writes on /dev/fuse, and their errors
-logged_device.py        the device of a mount with an access log
-access_format.py        the lines of that log
-protocol/               the messages
+    kernel_driver.py        life cycle: negotiate, serve, shut down
+    loop.py                 reads requests
+    dispatch.py             answers requests, immediately or by a task; interrupts
+    operations.py           the table: decode a request, call its handler, encode the reply
+    handlers/               one handler for each opcode, which calls the vfs and the steps below
+    served_mode.py          what the handlers of one consistency mode share
+    notifications.py        sends invalidations to the kernel
+    invalidation.py         keeps the kernel's caches coherent under leases
+    kernel_cache.py         what the kernel may have cached
+    streams.py              directories that the kernel opens without a request
+    offsets.py              the position of a reader in such a directory
+    kept_listings.py        which of their listings the kernel may use again
+    late_replies.py         the threads that an invalidation must wait for
+    callers.py              inspects the thread that sent a request
+    mappings.py             shared mappings alongside direct I/O
+    passthrough.py          files that the kernel reads directly
+    inherited_files.py      close(2) by a child that inherited the file
+    nodeids.py              several node ids for one inode
+    st_ino.py               the inode numbers that programs see
+    directory_modes.py      per-directory consistency modes
+    device.py               reads and writes on /dev/fuse, and their errors
+    logged_device.py        the device of a mount with an access log
+    access_format.py        the lines of that log
+    protocol/               the messages
+
+`handlers/` is the place to start: each handler names the steps of its request.
 """
 
 import logging
@@ -67,10 +72,13 @@ class KernelDriver:
         root: int = ROOT,
         numbering: Numbering = st_ino_of,
         open_device: Callable[[int], Device] = Device,
+        opens_directories: bool = True,
+        is_immutable: bool = False,
     ) -> None:
         """``device`` is a descriptor that ``serve_forever`` closes on exit. ``mode`` is the
         consistency mode of ``file_system``. ``open_mode`` opens per-directory modes; with None they
-        are ignored. ``root`` is the inode at the mount point."""
+        are ignored. ``root`` is the inode at the mount point. For the last two arguments, see
+        ``ServedMode``."""
         self.negotiated: Negotiated | None = None
         self._device = open_device(device)
         self.caches = KernelNotifier(device, root)
@@ -95,6 +103,8 @@ class KernelDriver:
             root=root,
             numbering=numbering,
             passthrough=self._passthrough,
+            opens_directories=opens_directories,
+            is_immutable=is_immutable,
         )
         if open_mode is not None:
             own.modes = DirectoryModes(mode.name, own, dispatcher, device, open_mode)

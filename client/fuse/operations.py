@@ -16,6 +16,8 @@ from .handlers.attributes import AttributeHandlers
 from .handlers.directories import DirectoryHandlers
 from .handlers.files import FileHandlers, acquires_lock
 from .handlers.names import NameHandlers
+from .handlers.unopened_directories import UnopenedDirectories
+from .handlers.unopened_files import UnopenedFiles
 from .protocol import replies
 from .protocol.listing import Listing
 from .protocol.opcodes import Opcode
@@ -47,15 +49,22 @@ class Operation(NamedTuple):
 Table: TypeAlias = dict[int, Operation]
 """Operations by opcode. Any other request is answered with ENOSYS."""
 
+_ON_READ_ONLY_FILES = (
+    *(Opcode.READ, Opcode.LSEEK, Opcode.FSYNC),
+    *(Opcode.GETLK, Opcode.SETLK, Opcode.SETLKW),
+)
+"""The requests with a handle that the kernel sends to a read-only mount."""
+
 
 def table_of(served: ServedMode) -> Table:
     """The operations of one mode."""
     names, attributes = NameHandlers(served), AttributeHandlers(served)
-    files, directories = FileHandlers(served), DirectoryHandlers(served)
+    files = FileHandlers(served)
+    directories = (DirectoryHandlers if served.opens_directories else UnopenedDirectories)(served)
     done, undo_lookup = replies.done, served.undo_lookup
     entry = partial(replies.entry, numbering=served.numbering)
     attr = partial(replies.attr, numbering=served.numbering)
-    return {
+    table: Table = {
         Opcode.LOOKUP: Operation(names.lookup, entry, undo=undo_lookup),
         Opcode.FORGET: Operation(names.forget, None),
         Opcode.BATCH_FORGET: Operation(names.batch_forget, None),
@@ -98,6 +107,15 @@ def table_of(served: ServedMode) -> Table:
         Opcode.FSYNCDIR: Operation(directories.fsyncdir, done),
         Opcode.RELEASEDIR: Operation(directories.releasedir, done),
     }
+    # After one ENOSYS, the kernel performs each of these operations without a request.
+    if not served.opens_directories:
+        del table[Opcode.OPENDIR], table[Opcode.RELEASEDIR]
+    if served.is_immutable:
+        del table[Opcode.OPEN], table[Opcode.FLUSH], table[Opcode.RELEASE]
+        unopened = UnopenedFiles(served.vfs)
+        for opcode in _ON_READ_ONLY_FILES:
+            table[opcode] = table[opcode]._replace(call=partial(unopened.call, table[opcode].call))
+    return table
 
 
 def _sized_reply(unique: int, answer: Buffer | int) -> Reply:

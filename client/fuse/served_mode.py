@@ -18,6 +18,7 @@ from .notifications import KernelNotifier
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
 from .st_ino import Numbering, st_ino_of
+from .streams import SeenDirectories
 
 
 class OtherModes(Protocol):
@@ -44,9 +45,16 @@ class ServedMode:
         root: int = ROOT,
         numbering: Numbering = st_ino_of,
         passthrough: Passthrough | None = None,
+        opens_directories: bool = True,
+        is_immutable: bool = False,
     ) -> None:
         """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
-        ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point."""
+        ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point.
+        ``opens_directories``: the kernel sends OPENDIR. ``is_immutable``: the vfs shows a snapshot,
+        and the kernel sends no OPEN."""
+        self.opens_directories = opens_directories
+        self.is_immutable = is_immutable
+        self.directories = None if opens_directories or leases else SeenDirectories()
         self.vfs = vfs
         self.caches = caches
         self.sessions = sessions
@@ -57,7 +65,7 @@ class ServedMode:
         self.mappings = Mappings(caches)
         self.coherence: KernelCoherence | None = None
         if leases:
-            self.coherence = caches.leases = KernelCoherence(caches)
+            self.coherence = caches.leases = KernelCoherence(caches, is_immutable=is_immutable)
         self.modes: OtherModes | None = None
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that
@@ -65,6 +73,8 @@ class ServedMode:
 
     def with_node(self, known: Known) -> Known:
         """An entry reply with the inode's node in this mode. Mode 0 needs no call."""
+        if self.directories is not None:
+            self.directories.note(known)
         return replace(known, node=node_in(self.number, known.attributes.inode))
 
     def second_inode(self, node: int) -> int:
@@ -81,6 +91,9 @@ class ServedMode:
         self.vfs.forget(inodes)
         if self.coherence is not None:
             self.coherence.forgotten(inodes)
+        if self.directories is not None:
+            for inode, _ in inodes:
+                self.directories.attributes.pop(inode, None)
         for inode, count in inodes if self.named_by else ():
             outer = self.named_by.get(inode)
             if outer is not None:

@@ -277,11 +277,15 @@ class _Mounting:
 
     def _open_driver(self, name: DriverName) -> MountedDriver:
         point, options, vfs = self._request.point, self._request.options, self._clients.own.vfs
-        target = MountTarget(point, self._request.name, options, access_log=self._access_log)
+        target = MountTarget(
+            point, self._request.name, options, access_log=self._access_log, may_skip_opens=True
+        )
         if self._snapshot is not None:
             target = target._replace(root=self._snapshot.inode)
             view = SnapshotView(vfs, self._snapshot, options.snapshot)
-            return open_driver(name, view, target).driver
+            driver, caches = open_driver(name, view, target)
+            vfs.kernel = caches if options.mode.leases else None
+            return driver
         # A mode that was given as an option overrides those of directories.
         open_mode = None if options.is_mode_asked else self._clients.open_mode
         target = target._replace(root=self._request.root, open_mode=open_mode)

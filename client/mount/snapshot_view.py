@@ -4,6 +4,10 @@ A snapshot is immutable, so the kernel may cache all of it for ever. But a snaps
 and a later one can get its number, and thus its inode numbers. Each call is therefore followed by a
 check that the root of the snapshot is unchanged. The check needs no request while the root is
 leased, because the servers recall the lease before they remove the snapshot.
+
+In a mode with leases, the kernel opens files and directories without a request. The end of a lease
+therefore invalidates the kernel's caches, as on a live mount: otherwise cached files could still be
+opened after the removal of the snapshot, or after the machine's access was revoked.
 """
 
 from __future__ import annotations
@@ -13,6 +17,8 @@ import os
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
+
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
@@ -20,7 +26,7 @@ from ...fs.messages.meta import DirectoryEntry, Space
 from ...fs.snapshot_inodes import split
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known, Opened, OpenedDirectory
+from ..vfs.interface import FileSystem, Known, ListingState, Opened, OpenedDirectory
 from .snapshot_xattr import SNAPSHOT_XATTR
 
 log = logging.getLogger(__name__)
@@ -102,6 +108,12 @@ class SnapshotView:
             self._vfs.opendir, inode, undo=lambda opened: self._vfs.releasedir(opened.handle)
         )
         return then(opening, lambda opened: opened._replace(keep_listing=True, cache_listing=True))
+
+    def open_listing(self, inode: int) -> MaybeAwaitable[int]:
+        return self._checked(self._vfs.open_listing, inode, undo=self._vfs.releasedir)
+
+    def listing_state(self, handle: int) -> ListingState:
+        return replace(self._vfs.listing_state(handle), ttl_ms=FOREVER_MS)
 
     def readdir(
         self, handle: int, cookie: int

@@ -20,7 +20,7 @@ from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .directory_pages import DirectoryPages, fetch_ahead
 from .directory_streams import NewPage, PageAhead
-from .interface import Known, OpenedDirectory
+from .interface import Known, ListingState, OpenedDirectory
 from .kernel import Kernel
 from .local_servers import LocalServers
 from .metadata import Metadata
@@ -123,6 +123,31 @@ class Directories:
             self._kernel_listings.drop(directory.inode)
         directory.cached = True
         return OpenedDirectory(handle, keep, cache_listing=True)
+
+    def open_listing(self, inode: int) -> MaybeAwaitable[int]:
+        """Open a directory for one or more reads, which may begin at any cookie."""
+        known = self._attributes.peek(inode)
+        if known is None:
+            fetching = self._metadata.fetch(inode)
+            return then(fetching, lambda found: self._open.add(OpenDirectory(found.attributes)))
+        directory = OpenDirectory(known.attributes)
+        if self._attributes.get_valid(inode) is not None:
+            directory.stream.listed = self._names.version(inode)
+        return self._open.add(directory)
+
+    def listing_state(self, handle: int) -> ListingState:
+        """The state of a handle after a ``readdir``. The vfs sees no read of a listing that the
+        kernel keeps, so none is kept with ``strictatime``. An offline listing may lack entries."""
+        directory = self._open.get(handle)
+        stream, ttl_ms = directory.stream, 0
+        if (
+            self._meta.is_linked
+            and not self._metadata.atime_updates.always
+            and stream.listed == self._names.version(directory.inode)
+        ):
+            left_ns = self._names_until_ns(directory.inode) - self._clock.monotonic_ns()
+            ttl_ms = max(left_ns // NS_PER_MS, 0)
+        return ListingState(stream.entries, stream.listed, ttl_ms)
 
     def readdir(
         self, handle: int, cookie: int
@@ -261,6 +286,15 @@ class Directories:
         """Make the changes in the directory durable, and raise the errors of earlier changes."""
         directory = self._open.get(handle)
         return self._open_files.report_errors(directory, directory, self._sync())
+
+    def sync_directory(self, inode: int) -> MaybeAwaitable[None]:
+        """Like ``fsyncdir``, but raise only an earlier error that no caller has received."""
+        caller, errors = object(), self._errors
+        return then(
+            self._sync(),
+            lambda _: errors.raise_unreported(inode, caller),
+            lambda error: errors.reported(inode, caller, error),
+        )
 
     def _sync(self) -> MaybeAwaitable[None]:
         """Send the write-back log. Other changes were durable when they returned, unless they were

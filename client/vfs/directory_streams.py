@@ -61,6 +61,11 @@ class DirectoryStream:
             return None
         return page.behind(cookie)[:LISTED_AT_ONCE_MAX]
 
+    @property
+    def entries(self) -> int:
+        """The number of entries that the directory had when the page was read."""
+        return 0 if self._page is None else self._page.names
+
     def ends_at(self, cookie: int) -> bool:
         """Whether ``cookie`` is where the page ends."""
         return self._page is not None and self._page.last == cookie

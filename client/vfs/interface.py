@@ -20,6 +20,7 @@ import msgspec
 
 from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
+from ...fs.errors import TideError
 from ...fs.messages.meta import DirectoryEntry, Space
 from ..servers.counters import Counters
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -88,6 +89,16 @@ class OpenedDirectory(NamedTuple):
     handle: int
     keep_listing: bool
     cache_listing: bool
+
+
+class ListingState(msgspec.Struct, frozen=True):
+    """The page that was read last through a handle. ``entries``: the number of entries in the
+    directory. ``ttl_ms``: how long the kernel may cache those entries; with 0, it may not use their
+    listing again."""
+
+    entries: int
+    version: int
+    ttl_ms: int
 
 
 class NewAttributes(NamedTuple):
@@ -233,6 +244,16 @@ class FileSystem(Protocol):
 
     def releasedir(self, handle: int) -> None: ...
     def fsyncdir(self, handle: int) -> MaybeAwaitable[None]: ...
+    def open_listing(self, inode: int) -> MaybeAwaitable[int]:
+        """A handle for ``readdir`` and ``releasedir``, if the kernel opens directories without a
+        request. The driver then tracks the kernel's listing."""
+        ...
+
+    def listing_state(self, handle: int) -> ListingState: ...
+    def sync_directory(self, inode: int) -> MaybeAwaitable[None]:
+        """``fsyncdir`` without a handle."""
+        ...
+
     def statfs(self, inode: int) -> MaybeAwaitable[Space]: ...
     def setxattr(
         self,
@@ -308,12 +329,21 @@ class LeasedCaches(Protocol):
         version (or MIXED)."""
         ...
 
-    def invalidate_pages(self, inode: int) -> None:
+    def invalidate_pages(self, inode: int, /) -> None:
         """Start to invalidate all pages of a file."""
         ...
 
     async def wait_pages_invalidated(self, inode: int) -> None:
         """Wait until the pages of a file are invalidated."""
+        ...
+
+    def invalidate_listing(self, directory: int) -> None:
+        """Invalidate a listing that may be wrong although the directory's version is unchanged."""
+        ...
+
+    def lost(self, inodes: Iterable[int], error: TideError) -> None:
+        """Report that a change to these inodes was lost. The vfs does not know which directories
+        are open if the kernel opens them without a request."""
         ...
 
     def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:

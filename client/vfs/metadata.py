@@ -184,7 +184,7 @@ class Metadata:
             elif attributes.change > change + own:
                 # Another client may have moved it, which does not change its data version.
                 self.names.forget_parent(inode)
-                self.kernel_listings.forget(inode)
+                self._forget_kernel_listing(inode)
         elif attributes.kind is Kind.FILE:
             self._files.see(attributes)
         return cached
@@ -387,6 +387,8 @@ class Metadata:
                 self._file_cache.outdate(inode)
         if lost is not None:
             self._files.errors.add(inodes, lost)
+            if self._kernel.leased is not None:
+                self._kernel.leased.lost(inodes, lost)
 
     def forget(self, inodes: Sequence[int]) -> None:
         """Drop the cached state of inodes, which may be wrong or have obsolete version numbers."""
@@ -438,7 +440,12 @@ class Metadata:
         wrong although its version is unchanged."""
         self.names.forget(directory)
         self.listings.forget(directory)
+        self._forget_kernel_listing(directory)
+
+    def _forget_kernel_listing(self, directory: int) -> None:
         self.kernel_listings.forget(directory)
+        if self._kernel.leased is not None:
+            self._kernel.leased.invalidate_listing(directory)
 
     # --- removed and closed files
 

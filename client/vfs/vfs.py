@@ -57,6 +57,8 @@ class Vfs:
         self.rename = names.rename
         self.opendir, self.readdir = directories.opendir, directories.readdir
         self.releasedir, self.fsyncdir = directories.releasedir, directories.fsyncdir
+        self.open_listing, self.listing_state = directories.open_listing, directories.listing_state
+        self.sync_directory = directories.sync_directory
         self.getattr, self.setattr = contents.getattr, contents.setattr
         self.getxattr, self.listxattr = xattrs.getxattr, xattrs.listxattr
         self.setxattr, self.removexattr = xattrs.setxattr, xattrs.removexattr

@@ -1,6 +1,7 @@
 """``tidefs mount --snapshot`` on real mounts: backups skip unchanged files."""
 
 import errno
+import fcntl
 import json
 import os
 import random
@@ -8,8 +9,10 @@ import re
 import shutil
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from tidefs.client.fuse.handlers.unopened_files import FILES_MAX
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import errno_of, needs_fuse
@@ -84,11 +87,40 @@ def test_the_kernel_caches_everything(cluster, work):
         identities(point)
         assert (point / "sub" / "small").read_text() == "small"
         now = counters(point)
-        names = ("lookup", "getattr", "readdirplus")
+        names = ("lookup", "getattr", "readdirplus", "read")
         return [now["operations"].get(name) for name in names], now["round_trips"]
 
     assert read_all()[0] == read_all()[0]
+    assert not {"open", "flush", "release", "opendir"} & counters(point)["operations"].keys()
     assert read_all()[1].get("GetAttributes", 0) < 10, "the check of the root needs no request"
+
+
+def test_many_files_are_read_at_once_and_cannot_be_locked(cluster, work):
+    contents = {f"{number}": LARGE[number:][:20_000] for number in range(FILES_MAX + 10)}
+    for name, content in contents.items():
+        (work / name).write_bytes(content)
+    cluster.call("snapshot", "create", work, "many")
+    point = cluster.mount("backup", "--snapshot", "/work@many")
+    with (point / "large").open("rb", buffering=0) as first, ThreadPoolExecutor(8) as pool:
+        assert first.read(1) == LARGE[:1]
+        found = pool.map(lambda name: (point / name).read_bytes(), contents)
+        assert list(found) == list(contents.values())
+        assert first.read() == LARGE[1:]
+        assert os.lseek(first.fileno(), 0, os.SEEK_HOLE) == len(LARGE)
+        os.fsync(first.fileno())
+        for lock in (fcntl.flock, fcntl.lockf):
+            assert errno_of(lock, first, fcntl.LOCK_SH) == errno.EROFS
+
+
+def test_cached_files_of_a_removed_snapshot_cannot_be_opened(cluster, work):
+    point = cluster.mount("backup", "--snapshot", "/work@monday")
+    for _ in range(2):
+        identities(point)
+        assert (point / "sub" / "small").read_text() == "small"
+    cluster.call("snapshot", "remove", work, "monday")
+    assert errno_of(os.open, point / "sub" / "small", os.O_RDONLY) == errno.ESTALE
+    assert errno_of(os.listdir, point / "sub") == errno.ESTALE
+    assert errno_of(os.listdir, point) == errno.ESTALE
 
 
 def backups(cluster, work, back_up):
@@ -100,7 +132,7 @@ def backups(cluster, work, back_up):
     cluster.call("snapshot", "create", work, "tuesday")
     cluster.mount("backup", "-o", "snapshot=/work@tuesday")
     second = back_up(point)
-    assert counters(point)["operations"]["open"] == 1
+    assert counters(point)["operations"]["read"] == 1
     return first, second
 
 
@@ -134,7 +166,7 @@ def test_after_the_removal_of_the_snapshot_reads_fail_and_the_unmount_succeeds(c
         cluster.call("snapshot", "remove", work, "monday")
         cluster.call("snapshot", "create", work, "monday")
         assert errno_of(file.read, 1) == errno.ESTALE
-    assert errno_of(os.listdir, directory) == errno.EIO
+    assert errno_of(os.listdir, directory) == errno.ESTALE
     os.close(directory)
     assert errno_of(os.listdir, point) == errno.ESTALE
     assert errno_of((point / "changing").read_text) == errno.ESTALE
@@ -188,7 +220,7 @@ def test_the_mount_helper_never_leaves_another_snapshot_in_place(cluster, work):
     assert "shows the snapshot /work@monday: unmount it first" in refused.stderr
 
 
-def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded):
+def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded, wait_until):
     embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
     embedded.call("volume", "create", embedded.directory, "projects")
     top = embedded.mount()
@@ -207,3 +239,7 @@ def test_a_limited_machine_mounts_snapshots_in_its_volume(embedded):
     embedded.call("umount", laptop.point)
     with pytest.raises(AssertionError, match="PATH must start with /projects"):
         laptop.mount(None, source.rpartition("@")[2], "--snapshot", "/@monday")
+    laptop.mount(None, source.rpartition("@")[2], "--snapshot", "/projects/work@monday")
+    assert (laptop.point / "large").read_bytes() == LARGE
+    embedded.call("access", "remove", embedded.directory, "laptop")
+    wait_until(lambda: errno_of((laptop.point / "large").read_bytes))

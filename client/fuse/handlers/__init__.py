@@ -4,6 +4,7 @@
     attributes.py    getattr, setattr, extended attributes
     files.py         open, create, read, write, flush, release, ranges, locks
     directories.py   opendir, readdir
+    unopened_*.py    directories and files that the kernel opens without a request
 
 A handler receives the header and the decoded arguments, and returns a result or an awaitable. It
 calls the vfs, and by name each step that the kernel's caches need before or after that call. A step
@@ -12,14 +13,19 @@ after the call is passed to ``after``, so a request that is answered from memory
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from ...servers.future import then
 from ...servers.maybe_awaitable import MaybeAwaitable
 
+T = TypeVar("T")
 
-def after(answer: MaybeAwaitable[Any], step: Callable[..., Any], *arguments: Any) -> Any:
+
+def after(
+    answer: MaybeAwaitable[Any], step: Callable[..., MaybeAwaitable[T]], *arguments: Any
+) -> MaybeAwaitable[T]:
     """Call ``step`` with ``arguments`` and the result of ``answer``, as soon as that is known."""
     if hasattr(answer, "__await__"):
-        return then(answer, partial(step, *arguments))
+        later: Callable[[Any], MaybeAwaitable[T]] = partial(step, *arguments)
+        return then(answer, later)
     return step(*arguments, answer)

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 import stat
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
 
 from msgspec.structs import replace
 
+from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import Space
-from ...servers.future import settled
+from ...servers.future import settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Known, NewAttributes
+from ..callers import makes_no_lookup, uses_descriptor
 from ..invalidation import KernelCoherence
 from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
 from ..protocol.requests import NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
+from ..streams import SeenDirectories
 from . import after
+
+T = TypeVar("T")
 
 _MODE, _UID, _GID, _SIZE = (
     int(flag) for flag in (SetAttrValid.MODE, SetAttrValid.UID, SetAttrValid.GID, SetAttrValid.SIZE)
@@ -33,6 +41,7 @@ class AttributeHandlers:
 
     def __init__(self, served: ServedMode) -> None:
         self._vfs = served.vfs
+        self._directories = served.directories
         self._coherence = served.coherence
         self._passthrough = served.passthrough
 
@@ -42,6 +51,8 @@ class AttributeHandlers:
         """Valid attributes let the kernel use the cached names of a directory and the cached pages
         of a file, so stale names and pages are invalidated first."""
         coherence = self._coherence
+        if self._directories is not None:
+            return self._getattr_of_seen(self._directories, header, arguments)
         if coherence is None:
             return self._attributes(header, arguments)
         if coherence.is_closed(header[NODEID], header[PID]):
@@ -50,12 +61,21 @@ class AttributeHandlers:
         return after(found, self._found, coherence, header, arguments)
 
     def _attributes(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
-        handle = arguments[1] if arguments[0] & o.GETATTR_FH else None
+        handle = (arguments[1] or None) if arguments[0] & o.GETATTR_FH else None
         passthrough = self._passthrough
         if passthrough is None:
             return self._vfs.getattr(header[NODEID], handle)
         found = self._vfs.getattr(header[NODEID], passthrough.handle_of(header) or handle)
         return after(found, passthrough.for_node, header)
+
+    def _getattr_of_seen(
+        self, directories: SeenDirectories, header: Header, arguments: Arguments
+    ) -> MaybeAwaitable[Known]:
+        before = directories.attributes.get(header[NODEID])
+        found = self._attributes(header, arguments)
+        if before is None:
+            return after(found, directories.note)
+        return then(found, directories.note, partial(_if_open, header[PID], before))
 
     def _found(
         self, coherence: KernelCoherence, header: Header, arguments: Arguments, known: Known
@@ -90,6 +110,8 @@ class AttributeHandlers:
 
     def setattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         """The arguments are the fields of struct fuse_setattr_in."""
+        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
+            return _without_listing(self._coherence, self.setattr, header, arguments)
         valid, handle, size, _, atime_s, mtime_s, _, atime_ns, mtime_ns = arguments[:9]
         mode, uid, gid = arguments[10:]
         atime_now, mtime_now = bool(valid & _ATIME_NOW), bool(valid & _MTIME_NOW)
@@ -120,6 +142,8 @@ class AttributeHandlers:
         return after(self._vfs.listxattr(header[NODEID]), _sized_names, header[UID], arguments[0])
 
     def setxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
+            return _without_listing(self._coherence, self.setxattr, header, arguments)
         _, flags, more_flags, name, value = arguments
         kills = bool(more_flags & o.SETXATTR_ACL_KILL_SGID)
         return self._vfs.setxattr(
@@ -127,7 +151,30 @@ class AttributeHandlers:
         )
 
     def removexattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
+        if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
+            return _without_listing(self._coherence, self.removexattr, header, arguments)
         return self._vfs.removexattr(header[NODEID], arguments[0], uid=header[UID])
+
+
+async def _without_listing(
+    coherence: KernelCoherence,
+    change: Callable[[Header, Arguments], MaybeAwaitable[T]],
+    header: Header,
+    arguments: Arguments,
+) -> T:
+    """Invalidate the listing of a directory before its ctime changes: the next read must reach the
+    vfs, which updates the atime. The caller holds the directory, so no reader intervenes."""
+    await coherence.wait_pages_invalidated(header[NODEID])
+    coherence.invalidate_pages(header[NODEID])
+    await coherence.wait_pages_invalidated(header[NODEID])
+    return await settled(change(header, arguments))
+
+
+def _if_open(thread: int, before: Attributes, error: TideError) -> Known | None:
+    """Report a removed directory as having no links, if the thread has it open."""
+    if error.code is Code.STALE_HANDLE and (uses_descriptor(thread) or makes_no_lookup(thread)):
+        return Known(replace(before, links=0), 0, 0)
+    return None
 
 
 def _uncached(known: Known) -> Known:

@@ -50,53 +50,59 @@ class DirectoryHandlers:
     def readdir(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Listing]:
         """Read one part of a listing from the vfs. Entries that do not fit are dropped: if retained
         for the next request they might be stale, and the kernel would cache them."""
-        handle, cookie, wanted_bytes = arguments[:3]
-        listing = Listing(
+        offset, wanted_bytes = arguments[1:3]
+        reply = Listing(
             min(wanted_bytes, MESSAGE_MAX_BYTES),
             plus=header[OPCODE] == Opcode.READDIRPLUS,
             mode=self._served.number,
             numbering=self._served.numbering,
         )
-        if cookie >= PARENT_COOKIE:
-            return self._read(header, listing, handle, cookie - PARENT_COOKIE)
-        if cookie < SELF_COOKIE and not listing.add_dot(b".", header[NODEID], SELF_COOKIE):
-            return listing
+        reply.marks_end = self._served.opens_directories
+        if offset >= PARENT_COOKIE:
+            return self._read(header, arguments, reply)
+        if offset < SELF_COOKIE and not reply.add_dot(b".", header[NODEID], SELF_COOKIE):
+            return reply
         try:
             parent = self._vfs.lookup(header[NODEID], b"..")
         except TideError as error:
-            if _if_removed(listing, error) is None:
+            if _if_removed(reply, error) is None:
                 raise
-            return listing
+            return reply
         if isinstance(parent, Known):
-            return self._with_parent(header, listing, handle, parent)
-        with_parent = partial(self._with_parent, header, listing, handle)
-        return then(parent, with_parent, partial(_if_removed, listing))
+            return self._with_parent(header, arguments, reply, parent)
+        with_parent = partial(self._with_parent, header, arguments, reply)
+        return then(parent, with_parent, partial(_if_removed, reply))
 
     def _with_parent(
-        self, header: Header, listing: Listing, handle: int, parent: Known
+        self, header: Header, arguments: Arguments, reply: Listing, parent: Known
     ) -> MaybeAwaitable[Listing]:
         inode = parent.attributes.inode
         self._vfs.forget([(inode, 1)])
-        if not listing.add_dot(b"..", inode, PARENT_COOKIE):
-            return listing
-        return self._read(header, listing, handle, 0)
+        if not reply.add_dot(b"..", inode, PARENT_COOKIE):
+            return reply
+        return self._read(header, arguments, reply)
 
     def _read(
-        self, header: Header, listing: Listing, handle: int, cookie: int
+        self, header: Header, arguments: Arguments, reply: Listing
     ) -> MaybeAwaitable[Listing]:
-        return after(self._vfs.readdir(handle, cookie), self._fill, header, listing)
+        """Add the entries that follow ``.`` and ``..``."""
+        entries = self._vfs.readdir(arguments[0], max(arguments[1] - PARENT_COOKIE, 0))
+        return after(entries, self._fill, header, reply)
 
     def _fill(
-        self, header: Header, listing: Listing, entries: Iterable[tuple[DirectoryEntry, Known]]
+        self, header: Header, reply: Listing, entries: Iterable[tuple[DirectoryEntry, Known]]
     ) -> MaybeAwaitable[Listing]:
-        listing.add(entries, PARENT_COOKIE)
+        reply.add(entries, PARENT_COOKIE)
+        return self._note_entries(header, reply)
+
+    def _note_entries(self, header: Header, reply: Listing) -> MaybeAwaitable[Listing]:
         coherence = self._coherence
-        if coherence is None or not listing.inodes:
-            return listing
-        coherence.listed(header[PID], header[NODEID], listing)
-        if coherence.created_files.has_any(listing.inodes):
-            return _after_creators(coherence, listing)
-        return listing
+        if coherence is None or not reply.inodes:
+            return reply
+        coherence.listed(header[PID], header[NODEID], reply)
+        if coherence.created_files.has_any(reply.inodes):
+            return _after_creators(coherence, reply)
+        return reply
 
     def undo_lookups(self, listing: Listing) -> None:
         """Undo the lookups of a listing that the kernel did not accept."""

@@ -142,14 +142,20 @@ class NameHandlers:
         removal = coherence.begin_removal(thread, names)
         removing = coherence.change(thread, remove, *arguments)
         if removing is None:
+            _removed(coherence, names, None)
             return None
         removal.answered = trio.Event()
-        removing = then(removing, _nothing, partial(_removal_failed, coherence, names))
+        removing = then(
+            removing,
+            partial(_removed, coherence, names),
+            partial(_removal_failed, coherence, names),
+        )
         return finally_(removing, removal.answered.set)
 
 
-def _nothing(_: None) -> None:
-    return None
+def _removed(coherence: KernelCoherence, names: Sequence[tuple[int, bytes]], _: None) -> None:
+    for directory, _name in names:
+        coherence.listing_changed(directory)
 
 
 def _removal_failed(

@@ -17,6 +17,8 @@ lookup."""
 
 PLUS_BYTES = s.DIRENTPLUS.size
 PLAIN_BYTES = s.DIRENT.size
+_INCOMPLETE = 8
+"""The length of a reply that is too short for an entry."""
 _put_plus = s.DIRENTPLUS.pack_into
 _put_plain = s.DIRENT.pack_into
 
@@ -26,7 +28,7 @@ class Listing:
     the number of the consistency mode.
 
     ``inodes`` lists the inodes for which the kernel counts a lookup, and ``names`` the names that
-    it may cache.
+    it may cache. ``name_lengths`` and ``last_offset`` describe all entries.
     """
 
     def __init__(
@@ -39,10 +41,14 @@ class Listing:
         self._used = 0
         self.inodes: list[int] = []
         self.names: list[bytes] = []
+        self.name_lengths: list[int] = []
+        self.last_offset = 0
+        self.marks_end = True
+        """Whether a reply without entries completes the kernel's listing (`kept_listings.py`)."""
 
     def payload(self) -> memoryview:
         """The entries so far."""
-        return memoryview(self._buffer)[: self._used]
+        return memoryview(self._buffer)[: self._used or (0 if self.marks_end else _INCOMPLETE)]
 
     def add_dot(self, name: bytes, inode: int, cookie: int) -> bool:
         """Add ``.`` or ``..``, with only the inode number. Returns whether it fitted."""
@@ -57,7 +63,7 @@ class Listing:
             if end > len(self._buffer):
                 return False
             _put_plain(self._buffer, start, d_ino, cookie, len(name), DT_DIR)
-        self._put_name(name, end - 8, end)
+        self._put_name(name, end - 8, end, cookie)
         return True
 
     def add(self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int) -> None:
@@ -96,7 +102,8 @@ class Listing:
                 FORMAT_BITS[attributes.kind] >> 12,
             )
             buffer[at : at + length] = name
-            used = end
+            used, self.last_offset = end, entry.cookie + cookies_before
+            self.name_lengths.append(length)
             if fields[0]:
                 inodes.append(inode)
                 if known.entry_ttl_ms:
@@ -118,8 +125,9 @@ class Listing:
             inode = attributes.inode
             d_ino = inode if inode < LIVE_END else self._numbering(inode)
             _put_plain(self._buffer, start, d_ino, cookie, length, kind)
-            self._put_name(entry.name, at, end)
+            self._put_name(entry.name, at, end, cookie)
 
-    def _put_name(self, name: bytes, at: int, end: int) -> None:
+    def _put_name(self, name: bytes, at: int, end: int, offset: int) -> None:
         self._buffer[at : at + len(name)] = name
-        self._used = end
+        self._used, self.last_offset = end, offset
+        self.name_lengths.append(len(name))

@@ -1,8 +1,12 @@
 """FUSE operations with unusual requests and replies."""
 
 import os
+import subprocess
+from types import SimpleNamespace
 
 import pytest
+import trio
+from tidefs.client.fuse.callers import uptime_s
 from tidefs.client.fuse.notifications import KernelNotifier
 from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol.opcodes import OPEN_KILL_SUIDGID, Opcode
@@ -57,3 +61,34 @@ async def test_the_file_is_closed_if_setuid_cannot_be_cleared() -> None:
     with pytest.raises(TideError, match="full"):
         await settled(create(file_system, b"there", OTHER, 0o100644))
     assert not file_system.handles
+
+
+@pytest.mark.parametrize("is_unreported", [True, False])
+def test_each_older_process_is_told_once_of_a_lost_change(is_unreported, wait_until) -> None:
+    """Without OPENDIR, any process that existed at the loss may have had the directory open."""
+    lost = TideError(Code.DEVICE_ERROR, "lost")
+    unreported = [lost] * is_unreported
+
+    def sync_directory(inode):
+        if unreported:
+            raise unreported.pop()
+
+    def fails(process):
+        header = (0, Opcode.FSYNCDIR, 0, ROOT, 0, 0, process, 0, 0)
+        try:
+            trio.run(settled, fsyncdir(header, (0, 0)))
+        except TideError:
+            return True
+        return False
+
+    vfs = SimpleNamespace(sync_directory=sync_directory)
+    served = ServedMode(vfs, KernelNotifier(-1), leases=True, opens_directories=False)
+    fsyncdir = table_of(served)[Opcode.FSYNCDIR].call
+    served.coherence.cached.inodes[ROOT].lookups = 1
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as older:
+        served.coherence.lost([ROOT], lost)
+        lost_s = uptime_s()
+        wait_until(lambda: uptime_s() > lost_s + 0.02)
+        with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as newer:
+            processes = [os.getpid(), os.getpid(), older.pid, older.pid, newer.pid]
+            assert [fails(one) for one in processes] == [True, False, True, False, False]

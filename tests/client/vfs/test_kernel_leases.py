@@ -4,6 +4,7 @@ import os
 
 import pytest
 from tidefs.client.vfs.interface import Caller, NewAttributes
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KERNEL_ENTRY_TTL_MS, KERNEL_LEASE_MARGIN_MS, SESSION_LEASE_MS
 
 ME = Caller(1000, 1000, 1, 0o022)
@@ -16,6 +17,7 @@ class Leased:
     def __init__(self, calls):
         self.told = calls
         self.closed = set()
+        self.losses = []
         self.bytes = {}
 
     def may_cache_attributes(self, inode, version):
@@ -33,6 +35,12 @@ class Leased:
 
     async def wait_pages_invalidated(self, inode):
         assert inode not in self.bytes
+
+    def invalidate_listing(self, directory):
+        pass
+
+    def lost(self, inodes, error):
+        self.losses.append((*inodes, error.code))
 
     def may_cache_names(self, directory, *, listed=False):
         return directory not in self.closed
@@ -63,6 +71,14 @@ async def mount(autojump_clock, cluster, on):
 
 def lease_ms(mount):
     return (mount.meta.lease_until_ns - mount.vfs.clock.monotonic_ns()) // 10**6
+
+
+async def test_the_driver_learns_of_a_lost_change(mount):
+    mount.vfs.core.metadata.mispredicted([ROOT], TideError(Code.EXISTS, "refused"))
+    assert mount.kernel.leases.losses == [(ROOT, Code.EXISTS)]
+    with pytest.raises(TideError, match="refused"):
+        await mount.sync_directory(ROOT)
+    await mount.sync_directory(ROOT)
 
 
 async def test_kernel_timeouts_end_within_the_session_lease(mount):
