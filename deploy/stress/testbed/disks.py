@@ -7,6 +7,7 @@ import shutil
 import struct
 import subprocess
 import uuid
+from contextlib import suppress
 from pathlib import Path
 
 import trio
@@ -21,6 +22,8 @@ from ...exits import Exit, Failure
 
 SIZE_BYTES = 4 * GIB
 """The images are sparse. Mounts buffer no writes below WRITE_BACK_FREE_MIN_BYTES."""
+RELEASE_MAX_S = 60
+RELEASE_POLL_S = 0.05
 LOOP_CONTROL = "/dev/loop-control"
 PROGRAMS = ("mkfs.ext4", "mount", "umount")
 FORMAT = ("-q", "-m0", "-Jsize=16", "-i65536", "-Elazy_itable_init=1,lazy_journal_init=1,nodiscard")
@@ -128,15 +131,38 @@ class Disk:
 
     async def reboot(self) -> None:
         """Mount the disk again after ``cut_power``, once its server has exited. Failure."""
-        await _run("umount", self._point)
+        # Clients that read replicas directly close a file when its path is gone
+        # (client/servers/local_chunks.py).
+        await _run("umount", "--lazy", self._point)
         # A mount namespace that another program has created meanwhile holds a copy of the mount,
         # and mount(8) would reuse its failed file system. Removing the mount point detaches such
         # copies (mount_namespaces(7), "Restrictions on mount namespaces").
         self._point.rmdir()
         self._point.mkdir(mode=0o700)
+        await self._wait_until_released()
         await self._mount()
         self._age_boot_ids()
         await trio.to_thread.run_sync(self._sync)
+
+    async def _wait_until_released(self) -> None:
+        """Wait until the failed file system has lost its last user, and with it its loop device."""
+        with trio.move_on_after(RELEASE_MAX_S):
+            while self._has_loop_device():  # noqa: ASYNC110
+                await trio.sleep(RELEASE_POLL_S)
+            return
+        raise Failure(
+            Exit.FAILURE,
+            f"a process has kept a file on {self._point} open for {RELEASE_MAX_S} s; end the"
+            " programs that use the temporary directory, and repeat the test",
+        )
+
+    def _has_loop_device(self) -> bool:
+        """See Documentation/ABI/testing/sysfs-block-loop."""
+        for path in Path("/sys/block").glob("loop*/loop/backing_file"):
+            with suppress(OSError):  # the device was just released
+                if path.read_bytes().rstrip(b"\n") == os.fsencode(self._image):
+                    return True
+        return False
 
     def _age_boot_ids(self) -> None:
         """A server detects a reboot by comparing the kernel's boot id with the one that it has

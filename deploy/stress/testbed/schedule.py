@@ -78,7 +78,8 @@ class Schedule:
                 break
             if (first := await self._draw(rng, Part(0))) is not None:
                 await self._inject_with_another(first, log, rng, until)
-                await self._recover()
+                if not self._failures:
+                    await self._recover()
         return self._failures
 
     async def _inject_with_another(

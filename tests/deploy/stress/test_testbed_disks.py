@@ -1,0 +1,30 @@
+"""The disks of a testbed lose power like real ones."""
+
+import os
+import subprocess
+
+import pytest
+import trio
+from tidefs.deploy.stress.testbed import disks
+
+from ...metaserver.live import until
+
+
+@pytest.mark.full
+async def test_a_disk_reboots_once_a_reader_has_closed_its_file(tmp_path):
+    if reason := disks.obstacle():
+        pytest.skip(reason)
+    point, data = tmp_path / "disk", tmp_path / "data"
+    disk = disks.Disk(point, data)
+    await disk.create()
+    try:
+        async with trio.open_nursery() as nursery:
+            with (data / "synced").open("wb") as held:
+                os.fsync(held.fileno())
+                (data / "unsynced").touch()
+                disk.cut_power()
+                nursery.start_soon(disk.reboot)
+                await until(lambda: not data.exists())
+        assert [path.name for path in data.iterdir()] == ["synced"]
+    finally:
+        await trio.to_thread.run_sync(lambda: subprocess.run(["umount", point], check=False))
