@@ -8,7 +8,6 @@ import subprocess
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import islice
-from mmap import PAGESIZE
 
 import pytest
 from tidefs.client.fuse.callers import can_inspect_all
@@ -128,13 +127,14 @@ def test_an_open_directory_that_another_mount_removes_is_empty(in_mode):
 def test_a_reader_does_not_continue_with_the_entries_of_an_earlier_reader(in_mode):
     here, there = in_mode
     names = make_files(there, 300)
+    last = os.listdir(there)[-1]
     with stream(here) as early:
         seen = [read(early)]
-        (there / "file-299").rename(there / "new")
-        assert listed(here) == names - {"file-299"} | {"new"}
+        (there / last).rename(there / "new")
+        assert listed(here) == names - {last} | {"new"}
         seen += iter(lambda: read(early), None)
     assert len(seen) == len(set(seen))
-    assert names - {"file-299"} <= set(seen)
+    assert names - {last} <= set(seen)
 
 
 def test_a_listing_ends_although_it_grows_and_is_read_by_others(pair):
@@ -152,19 +152,21 @@ def test_a_listing_ends_although_it_grows_and_is_read_by_others(pair):
         assert len(list(iter(lambda: read(opened), None))) == 2 * count
 
 
-def test_a_reader_misses_nothing_if_a_new_listing_fills_its_last_page(pair):
+def test_a_reader_misses_nothing_if_a_new_listing_fills_its_last_page(pair, wait_until):
     here, _ = pair
-    count = 3 * PAGESIZE // 32 - 2  # with "." and "..", in entries of 32 bytes
-    names = make_files(here, count + 1)
+    count = (64 << 10) // 32 - 2  # with "." and "..", whole pages of entries of 32 bytes
+    names = {f"{number}" for number in range(count + 1)}
+    for name in names:
+        (here / name).touch()
+    wait_until(lambda: is_kept(here))
+    last = os.listdir(here)[-1]
     with stream(here) as early:
         seen = [read(early)]
-        (here / seen[0]).unlink()
-        (here / f"file-{count}").rename(here / "last")
-        (here / "last").rename(here / f"file-{count}")
+        (here / last).unlink()  # all offsets change
         for _ in range(4):
             listed(here)
         seen += iter(lambda: read(early), None)
-    assert names - {f"file-{count}"} <= set(seen)
+    assert set(seen) == names - {last}
 
 
 def test_a_kept_listing_shows_the_new_parent_and_updates_the_atime(pair, wait_until):
