@@ -104,6 +104,11 @@ class ChecksumCheck:
         for replica, offsets in self.damaged.items():
             self.earlier.get(replica, set()).difference_update(offsets)
 
+    def forget(self, handle: int) -> None:
+        """Discard the damage of a chunk that belongs to no file."""
+        for server in self.complete | self.failed.keys():
+            self.damaged.pop(Replica(server, handle), None)
+
     def is_lost(self, found: ChunkReplicas) -> bool:
         """Whether the same block is damaged in all replicas of a chunk."""
         if found.good or found.away or not found.useless:

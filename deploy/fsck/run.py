@@ -126,7 +126,6 @@ class Run:
         up = [one.server for one in servers if one.state == "up"]
         self._echo(f"{count(len(up), 'chunkserver')} read all their chunks")
         await reading.read(up, self._echo)
-        self._damaged = list(reading.damaged)
         self._report.read_bytes = reading.read_bytes
         for server, error in reading.failed.items():
             self._skip(f"the data on {messages.chunkserver(server)}", why_not_read(error))
@@ -142,10 +141,14 @@ class Run:
                 f"the replicas of {count(max(0, chunks - replica_check.chunks), 'chunk')}",
                 "too many other chunks have errors: repair those, and check again",
             )
-        for handle in {replica.handle for replica in self._damaged} & replica_check.suspects.keys():
+        damaged = {replica.handle for replica in self._checksums.damaged}
+        for handle in damaged & replica_check.suspects.keys():
+            if not replica_check.suspects[handle].inode:  # garbage, whose content is irrelevant
+                self._checksums.forget(handle)
             # The damage is reported as a separate finding.
-            if self._checksums.is_lost(replica_check.suspects.pop(handle)):
+            elif self._checksums.is_lost(replica_check.suspects.pop(handle)):
                 self._lost.add(handle)
+        self._damaged = list(self._checksums.damaged)
         await replica_check.confirm()
         self._report.chunks = replica_check.chunks
         self._wrong = dict(replica_check.suspects)

@@ -317,6 +317,30 @@ def test_a_block_damaged_in_all_replicas_is_reported_as_lost(make_cluster):
 
 
 @pytest.mark.slow
+def test_a_damaged_replica_of_a_deleted_chunk_is_no_data_loss(make_cluster, wait_until):
+    """The replica is garbage, as on a chunkserver that was down during the deletion."""
+    cluster = make_cluster(chunkservers=1, replicas=1)
+    point = cluster.mount()
+    (point / "file").write_bytes(random.Random(6).randbytes(MIB))
+    cluster.umount(point)
+    restart(cluster)
+    [path] = cluster.directory.glob("chunk-*/data/chunks/*/*")
+    replica = path.read_bytes()
+    point = cluster.mount()
+    os.truncate(point / "file", 0)
+    cluster.umount(point)
+    wait_until(lambda: not path.exists())
+    cluster.down()
+    path.write_bytes(replica)
+    flip(path, 3 * BLOCK_BYTES)
+    cluster.up()
+    code, report = fsck(cluster, "--read", "--repair")
+    assert (code, report["findings"]) == (Exit.OK, [])
+    assert report["read_bytes"] >= MIB
+    assert not path.exists()
+
+
+@pytest.mark.slow
 def test_the_leader_changes_during_the_check(make_cluster):
     """The check restarts where necessary, and reports no findings."""
     cluster = make_cluster(metaservers=3, chunkservers=3, replicas=3)
