@@ -25,7 +25,6 @@ from ..modlog.reintegrate import Reintegrator
 from ..options import AccessTimes
 from ..servers.interface import ChunkServers, MetaServers
 from .attributes import InodeAttributes
-from .content_prefetch import ContentPrefetch
 from .directories import Directories
 from .directory_modes import DirectoryModes
 from .directory_pages import DirectoryPages
@@ -38,13 +37,14 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
-from .prefetch import Prefetch
+from .prefetch.contents import ContentPrefetch
+from .prefetch.listings import Prefetch
+from .prefetch.tree_walks import TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
-from .tree_walks import TreeWalks
 from .write_leases import WriteLeases
 from .xattrs import ExtendedAttributes
 

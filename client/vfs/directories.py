@@ -25,7 +25,7 @@ from .kernel import Kernel
 from .local_servers import LocalServers
 from .metadata import Metadata
 from .open_files import OpenDirectory, OpenFiles
-from .prefetch import Prefetch
+from .prefetch.listings import Prefetch
 
 
 class Directories:

@@ -46,7 +46,7 @@ from .kernel import Kernel
 from .local_changes import LocalChanges
 from .metadata import Metadata
 from .open_files import OpenFiles
-from .prefetch import Prefetch
+from .prefetch.listings import Prefetch
 from .restoring import Restoring
 
 DOTS = (b".", b"..")

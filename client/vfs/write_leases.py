@@ -24,7 +24,7 @@ from ..servers.future import then
 from ..servers.interface import MetaServers
 from .leases import Leases
 from .metadata import Metadata
-from .removal_leases import RemovalLeases
+from .prefetch.removal_leases import RemovalLeases
 
 REACQUIRE_NS = WRITE_LEASE_BACKOFF_MS * 10**6
 WANTED_MAX = 1_024

@@ -1,7 +1,7 @@
 """Listings are prefetched for programs that walk a tree, also from servers of release 0.2."""
 
 from tidefs.client.vfs.interface import Caller
-from tidefs.client.vfs.tree_walks import SINGLE_LISTINGS_MAX
+from tidefs.client.vfs.prefetch.tree_walks import SINGLE_LISTINGS_MAX
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages.meta import ReadDirectory
 

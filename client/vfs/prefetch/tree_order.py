@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from ...fs.attributes import Attributes, Kind
-from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import is_hidden
-from .metadata import Metadata
-from .prefetch_window import PrefetchWindow
+from ....fs.attributes import Attributes, Kind
+from ....fs.ports.clock import Clock
+from ....fs.snapshot_inodes import is_hidden
+from ..metadata import Metadata
+from .window import PrefetchWindow
 
 DEPTH_MAX = 256
 EXAMINED_MAX = 2_048

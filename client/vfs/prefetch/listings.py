@@ -11,14 +11,14 @@ from contextlib import suppress
 
 import trio
 
-from ...fs.errors import TideError
-from ...fs.limits import READDIR_ENTRIES_MAX
-from ..cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups
-from ..modes import Mode
-from ..servers.interface import MetaServers
-from .directory_pages import DirectoryPages
-from .directory_streams import PageAhead
-from .metadata import Metadata
+from ....fs.errors import TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ...cache.listings import SMALL_DIRECTORY_ENTRIES, Lookups
+from ...modes import Mode
+from ...servers.interface import MetaServers
+from ..directory_pages import DirectoryPages
+from ..directory_streams import PageAhead
+from ..metadata import Metadata
 from .tree_walks import TreeWalks
 
 

@@ -7,9 +7,9 @@ program stops, prefetching stops too. Nothing here waits.
 
 from collections import OrderedDict
 
-from ...fs.limits import PREFETCH_GROWTH, PREFETCH_PAUSE_MS
-from ...fs.ports.clock import Clock
-from ..cache.attributes import NS_PER_MS
+from ....fs.limits import PREFETCH_GROWTH, PREFETCH_PAUSE_MS
+from ....fs.ports.clock import Clock
+from ...cache.attributes import NS_PER_MS
 
 UNUSED_MAX = 8_192
 DOUBT_MAX = 12

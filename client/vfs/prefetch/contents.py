@@ -13,9 +13,9 @@ from functools import partial
 
 import trio
 
-from ...fs.attributes import Attributes, Kind
-from ...fs.errors import Code, TideError
-from ...fs.limits import (
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import (
     CHUNK_BYTES,
     GET_CONTENTS_FILES_MAX,
     INLINE_MAX_BYTES,
@@ -23,15 +23,15 @@ from ...fs.limits import (
     PREFETCHED_BYTES_MAX,
     PREFETCHED_FILE_MAX_BYTES,
 )
-from ...fs.messages.leases import GetContents
-from ...fs.messages.meta import Layout
-from ...fs.messages.prefetch import GetLayouts
-from ...fs.snapshot_inodes import is_in_trash
-from ..file_io.backend import Backend
-from ..file_io.file_table import FileTable
-from ..servers.future import then
-from ..servers.pace import Pace
-from .metadata import FileCache, Metadata
+from ....fs.messages.leases import GetContents
+from ....fs.messages.meta import Layout
+from ....fs.messages.prefetch import GetLayouts
+from ....fs.snapshot_inodes import is_in_trash
+from ...file_io.backend import Backend
+from ...file_io.file_table import FileTable
+from ...servers.future import then
+from ...servers.pace import Pace
+from ..metadata import FileCache, Metadata
 from .tree_order import TreeOrder
 
 MISSES_MIN = 3

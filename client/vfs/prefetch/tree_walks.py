@@ -13,28 +13,28 @@ from contextlib import suppress
 
 import trio
 
-from ...fs.attributes import Kind
-from ...fs.errors import Code, TideError
-from ...fs.limits import (
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import (
     PREFETCH_PAUSE_MS,
     PREFETCHED_TREE_SIZE_MAX,
     TREE_DIRECTORY_SIZE,
     TREE_ROOTS_MAX,
     TREE_SIZE_MAX,
 )
-from ...fs.messages.prefetch import Listings, ReadTree
-from ...fs.ports.clock import Clock
-from ...fs.snapshot_inodes import is_hidden
-from ..cache.attributes import NS_PER_MS
-from ..modlog.reintegrate import Reintegrator
-from ..servers.future import then
-from ..servers.interface import MetaServers
-from ..servers.pace import Pace
-from .directory_pages import DirectoryPages
-from .directory_streams import NewPage, PageAhead
-from .metadata import Metadata
-from .prefetch_window import PrefetchWindow
+from ....fs.messages.prefetch import Listings, ReadTree
+from ....fs.ports.clock import Clock
+from ....fs.snapshot_inodes import is_hidden
+from ...cache.attributes import NS_PER_MS
+from ...modlog.reintegrate import Reintegrator
+from ...servers.future import then
+from ...servers.interface import MetaServers
+from ...servers.pace import Pace
+from ..directory_pages import DirectoryPages
+from ..directory_streams import NewPage, PageAhead
+from ..metadata import Metadata
 from .tree_order import entries_of
+from .window import PrefetchWindow
 
 FIRST_SIZE = 64
 """The least size of a request for a directory that a program waits for."""

@@ -12,13 +12,13 @@ from contextlib import suppress
 
 import trio
 
-from ...fs.attributes import Attributes
-from ...fs.errors import TideError
-from ...fs.limits import PREFETCH_PAUSE_MS, PREFETCHED_WRITE_LEASES_MAX
-from ...fs.messages.meta import RemoveDirectory, Unlink
-from ...fs.ports.clock import Clock
-from ..cache.attributes import NS_PER_MS
-from .metadata import Metadata
+from ....fs.attributes import Attributes
+from ....fs.errors import TideError
+from ....fs.limits import PREFETCH_PAUSE_MS, PREFETCHED_WRITE_LEASES_MAX
+from ....fs.messages.meta import RemoveDirectory, Unlink
+from ....fs.ports.clock import Clock
+from ...cache.attributes import NS_PER_MS
+from ..metadata import Metadata
 from .tree_order import TreeOrder
 
 FIRST_COUNT = 64

@@ -1,0 +1,1 @@
+"""Fetches listings, small files and write leases before a program needs them."""
