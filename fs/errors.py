@@ -58,6 +58,7 @@ class Code(IntEnum):
     MALFORMED = 49
     UNKNOWN_METHOD = 50
     WRONG_ROLE = 51
+    CURSOR_EXPIRED = 52
 
     # Chunks: the client requests a new layout and tries again.
     STALE_VERSION = 60
@@ -129,6 +130,7 @@ TABLE: dict[Code, Row] = {
     Code.MALFORMED: Row(errno.EBADMSG, False, "malformed data"),
     Code.UNKNOWN_METHOD: Row(errno.ENOSYS, False, "the server does not know this request"),
     Code.WRONG_ROLE: Row(errno.EIO, False, "that server has another role"),
+    Code.CURSOR_EXPIRED: Row(errno.ESTALE, False, "the cursor has expired"),
     Code.STALE_VERSION: Row(errno.EIO, True, "the chunk has another version"),
     Code.NO_CHUNK: Row(errno.EIO, True, "the server does not have this chunk"),
     Code.BAD_CHECKSUM: Row(errno.EIO, True, "the stored bytes do not match their checksum"),

@@ -4,6 +4,7 @@ values."""
 
 from .replicated_limits import ATIME_UPDATES_MAX as ATIME_UPDATES_MAX
 from .replicated_limits import CHUNK_BYTES as CHUNK_BYTES
+from .replicated_limits import FEED_CLOSES_MAX as FEED_CLOSES_MAX
 from .replicated_limits import FILE_MAX_BYTES as FILE_MAX_BYTES
 from .replicated_limits import INLINE_MAX_BYTES as INLINE_MAX_BYTES
 from .replicated_limits import LINKS_MAX as LINKS_MAX
@@ -492,6 +493,33 @@ NFS_TTL_MAX_MS = 60_000
 """The longest time for which mode ``nfs`` caches names and attributes. It applies to an inode that
 has been unchanged for at least this time."""
 
+# --- Change feed ---
+
+FEED_RETENTION_MS = 36 * 3_600_000
+"""How long a change feed retains an event, and how long it records without a watcher."""
+FEED_EVENTS_MAX = 500_000
+"""The maximum number of events in the feed of one volume. A further event displaces the oldest."""
+FEED_TRIMMED_AT_ONCE = 256
+"""The maximum number of events that one log entry trims from a feed."""
+FEED_PAGE_STEPS_MAX = 512
+"""The number of events and directories that the leader examines for one reply to a watcher."""
+FEED_PAGE_BYTES = 128 * KIB
+"""The total length of paths after which a reply to a watcher ends."""
+FEED_PATH_MAX_BYTES = 64 * KIB
+"""The maximum length of a directory's path in its volume. Watchers see nothing in directories with
+longer paths, or below 2,048 levels."""
+FEED_PAUSE_MS = 10
+"""The shortest interval between the requests of a watcher that has read all events."""
+FEED_POLL_MS = 2_000
+"""The interval at which a watcher reads the feed although the leader has announced no event."""
+FEED_ANNOUNCE_TIMEOUT_MS = 2_000
+"""How long the first watcher of a volume waits until all clients have learned of the feed."""
+FEED_WRITE_BACK_MS = 50
+"""The longest time for which a write-back log delays a change in a volume that has a feed."""
+FEED_CLOSES_PENDING_MAX = 65_536
+"""The maximum number of closed files that a client has yet to report. Above it, as after long
+offline work, the oldest get no ``close-write`` event."""
+
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
 assert LARGE_FRAME_BYTES * 2 <= RECEIVE_BUFFER_BYTES, "a small frame always fits"
 assert FRAME_PAYLOAD_MAX_BYTES < NOTICE_BACKLOG_MAX_BYTES < SEND_BACKLOG_BUSY_BYTES
@@ -523,6 +551,7 @@ assert READDIR_ENTRIES_MAX < LEASES_RECALLED_AT_ONCE < LEASES_MAX, (
 )
 assert LEASES_RECALLED_AT_ONCE * 9 < FRAME_HEADER_MAX_BYTES, "a batch fits into one Recall"
 assert REINTEGRATED_BYTES_MAX + INLINE_MAX_BYTES <= ENTRY_PAYLOAD_MAX_BYTES, "a batch fits"
+assert 2 * (FEED_PAGE_BYTES + 2 * FEED_PATH_MAX_BYTES) < FRAME_HEADER_MAX_BYTES, "a page fits"
 assert HEARTBEAT_MS * 3 < CHUNKSERVER_DEAD_MS
 assert NFS_TTL_MIN_MS <= NFS_TTL_MAX_MS
 assert REPLICAS_MIN_DURING_REPAIR <= REPLICAS_DEFAULT <= REPLICAS_MAX

@@ -142,3 +142,10 @@ changes to the leader."""
 WRITE_BACK_LOG_RETENTION_MS = 24 * 3_600_000
 """How long the metaservers retain the record of a write-back log after its session has ended, if
 the client does not return."""
+
+# --- Change feed ---
+
+FEED_CLOSES_MAX = 256
+"""The maximum number of closed files that one log entry reports."""
+FEED_LINKS_MAX = 64
+"""The maximum number of a file's hard links for which a change of the file gives an event."""

@@ -33,6 +33,7 @@ from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from .counters import Counters
+from .feed_signals import FeedSignals
 from .inflight import Failure, InflightRequests
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
@@ -75,6 +76,7 @@ class MetaClient:
         self._closed = False
         self.counters = counters or Counters()
         self.transfer_meter = TransferMeter(ports.clock, self.counters)
+        self.feeds = FeedSignals()
         self.session = 0
         """The id of the latest session; 0 before the first one."""
         self.recalls = 0
@@ -286,6 +288,7 @@ class MetaClient:
         self.session = session
         self.recalls += 1
         self._slots.session_changed()
+        self.feeds.linked()
         if self._events is not None:
             self._events.linked()
 
@@ -319,7 +322,7 @@ class MetaClient:
             self.counters.recalls += len(request.inodes)
             if self._events is not None:
                 return self._events.recalled(request.inodes)
-        elif not isinstance(request, Notice):
+        elif not self.feeds.received(request) and not isinstance(request, Notice):
             raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
         return None
 
