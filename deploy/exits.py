@@ -59,10 +59,18 @@ _OF_CODE = {
 
 
 class Failure(click.ClickException):
-    """An error message that names the thing, the reason and the remedy."""
+    """An error message that names the thing, the reason and the remedy.
 
-    def __init__(self, exit_code: Exit, message: str) -> None:
+    For the library, ``code`` selects the exception, and ``in_python`` replaces a message whose
+    remedy is an option of a command.
+    """
+
+    def __init__(
+        self, exit_code: Exit, message: str, *, code: Code | None = None, in_python: str = ""
+    ) -> None:
         super().__init__(message)
+        self.code = code
+        self.in_python = in_python or message
         self.exit_code = exit_code  # type: ignore[misc]  # click reads it from either
 
     def show(self, file: IO[Any] | None = None) -> None:

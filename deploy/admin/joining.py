@@ -34,12 +34,17 @@ def split_token(text: str) -> tuple[Token | None, str]:
         raise Failure(Exit.USAGE, error.detail) from None
 
 
-def join(token: Token, source: Source) -> None:
-    """Exchange a token for an identity, which gives this user access to the cluster."""
+def check_takes_token(source: Source) -> None:
+    """Failure(USAGE) if the source is a cluster directory."""
     if source.directory is not None:
         raise Failure(
             Exit.USAGE, f"{source.directory} is a directory, which needs no token: omit the token"
         )
+
+
+def join(token: Token, source: Source) -> None:
+    """Exchange a token for an identity, which gives this user access to the cluster."""
+    check_takes_token(source)
     directory = keyring_directory()
     _enrol(source.addresses, token, directory)
     echo(f"this machine has access now; its identity is stored in {directory}")

@@ -15,6 +15,7 @@ from ...fs.messages.locations import ServerAddress
 from ...fs.messages.meta import Status
 from ...fs.messages.raft import Configuration
 from ...fs.ports.disk_real import RealDisk
+from ..exits import Exit, Failure
 from ..local_cluster.cluster import Cluster, open_cluster
 from .group_view import GroupObserver
 from .rpc_client import ConnectionSettings, RpcClient
@@ -47,6 +48,13 @@ class Target:
         assert self.cluster is not None
         self.cluster = open_cluster(self.cluster.directory)
         return self.cluster
+
+    def check_running(self) -> None:
+        """Failure(UNREACHABLE) when the cluster in a directory does not run."""
+        if self.cluster is not None and not (self.cluster.running() or self.cluster.has_remote()):
+            raise Failure(
+                Exit.UNREACHABLE, f"{self.name} does not run: `tidefs up {self.name}` starts it"
+            )
 
     @property
     def source(self) -> str:
@@ -94,9 +102,9 @@ class Target:
 
     def learn(self, role: str, server_addresses: Iterable[ServerAddress]) -> None:
         """Record the hosts and addresses of servers with one role."""
-        self._server_addresses[role] |= {
-            server_address.server: server_address for server_address in server_addresses
-        }
+        learned = {server_address.server: server_address for server_address in server_addresses}
+        # A new dictionary, because another thread may be reading the names.
+        self._server_addresses[role] = self._server_addresses[role] | learned
 
     def servers(self, role: str) -> ServerNames:
         """Return the names of the known servers with one role."""

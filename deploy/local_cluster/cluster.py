@@ -15,6 +15,7 @@ import msgspec
 from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.members_file import read_known_members
+from ...fs.errors import Code
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.known_members import KnownMembers
 from ...fs.messages.locations import ServerAddress
@@ -423,6 +424,7 @@ def open_cluster(directory: Path) -> Cluster:
             Exit.FOREIGN,
             f"there is no cluster in {directory}; create one with `tidefs up {directory}` or"
             f" `tidefs mount {directory} MOUNTPOINT`",
+            code=Code.NO_ENTRY,
         )
     return Cluster(directory, read(directory))
 

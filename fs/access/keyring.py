@@ -8,6 +8,7 @@
     CLUSTER/addresses         the addresses at which the cluster was reached, one per line
     CLUSTER/members           the metaservers that this machine has discovered
     CLUSTER/limits            the restrictions on this machine's access; missing: none
+    CLUSTER/token             the SHA-256 of the token's secret, if the library redeemed the token
 """
 
 from __future__ import annotations
