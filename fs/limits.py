@@ -520,6 +520,26 @@ FEED_CLOSES_PENDING_MAX = 65_536
 """The maximum number of closed files that a client has yet to report. Above it, as after long
 offline work, the oldest get no ``close-write`` event."""
 
+# --- Python API ---
+
+API_CACHE_BYTES = 64 * MIB
+"""The capacity of the memory cache of file data of one connection of the Python API, for each
+consistency mode in use."""
+API_REQUEST_MAX_BYTES = 1 * MIB
+"""The Python API splits larger reads and writes, as the kernel does for a mount."""
+API_READ_BUFFER_BYTES = 256 * KIB
+"""The default buffer size of a file that the Python API opens for reading."""
+API_CONNECT_TIMEOUT_MS = 5_000
+"""The default time within which ``tidefs.connect`` must reach the leader."""
+API_CLOSE_UNREACHABLE_MS = 5_000
+"""How long a closing connection of the Python API, or an exiting process, waits for unreachable
+servers to accept the data of files that are still open."""
+PATH_MAX_BYTES = 4_095
+"""The maximum length of a path in the Python API, as in Linux."""
+SYMLINKS_FOLLOWED_MAX = 40
+"""The maximum number of symbolic links that the Python API follows in one path, as in Linux."""
+
+assert API_REQUEST_MAX_BYTES * 4 <= API_CACHE_BYTES, "a read fits beside the dirty data"
 assert SESSION_KEEPALIVE_MS * 2 < SESSION_LEASE_MS, "one lost keep-alive must not end a session"
 assert LARGE_FRAME_BYTES * 2 <= RECEIVE_BUFFER_BYTES, "a small frame always fits"
 assert FRAME_PAYLOAD_MAX_BYTES < NOTICE_BACKLOG_MAX_BYTES < SEND_BACKLOG_BUSY_BYTES

@@ -1,12 +1,16 @@
 """Resolves the SOURCE of a command to a cluster, and names the servers of that cluster."""
 
+import logging
 import os
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
+import trio
+
 from ...client.fuse import mountinfo
 from ...fs.access.keyring import Keyring, keyring_directory
+from ...fs.discovery.members import Readdress
 from ...fs.discovery.members_file import MembersFile, read_known_members
 from ...fs.ids import ServerId, server_name
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -21,6 +25,8 @@ from .group_view import GroupObserver
 from .rpc_client import ConnectionSettings, RpcClient
 from .server_names import ServerNames
 from .sources import parse_source
+
+log = logging.getLogger(__name__)
 
 HOST = re.escape(os.uname().nodename)
 
@@ -135,6 +141,22 @@ class Target:
         Failure(USAGE) if it is unknown or ambiguous.
         """
         return self.servers(METASERVER).find(selector, known, "is not a metaserver of this group")
+
+
+def readdressed(directory: Path) -> Readdress:
+    """A function that reads the current addresses of the metaservers from the directory."""
+
+    def read() -> list[str]:
+        try:
+            return open_cluster(directory).metaserver_addresses()
+        except (Failure, OSError) as error:
+            log.debug("%s: %s", directory, error)
+            return []
+
+    async def readdress() -> list[str]:
+        return await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # a disk may hang
+
+    return readdress
 
 
 def _source_of_mount(point: str) -> str:

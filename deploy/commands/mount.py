@@ -5,7 +5,6 @@ mounted the file system. Each of the two processes holds a reference to the clus
 (``mount_refs.py``) while it needs the cluster.
 """
 
-import logging
 import os
 import select
 import shutil
@@ -27,7 +26,6 @@ from ...client.mount.process import MountRequest, run_mount
 from ...client.mount.status_file import runtime_directory
 from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
-from ...fs.discovery.members import Readdress
 from ...fs.errors import TideError
 from ...fs.log import set_up
 from ..admin.connection_format import describe_backlog, unresolved
@@ -36,19 +34,17 @@ from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.remount import REMOUNT, remount
 from ..admin.sources import HELP, Source, parse_source
-from ..admin.target import Target
+from ..admin.target import Target, readdressed
 from ..admin.unsent_work import caches, notices
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
-from ..local_cluster.cluster import open_cluster, resolved
+from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import is_cluster, os_failures
 from ..local_cluster.metrics_ports import unusable_warning
 from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
 from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
 
 PROGRESS_AFTER_MS = 3_000
-
-log = logging.getLogger(__name__)
 
 
 @click.command(
@@ -136,7 +132,7 @@ def mount(
             chosen = VolumeRoot(root, options.mode)
         options = options._replace(mode=chosen.mode)
         if foreground:
-            readdress = None if source.directory is None else _readdressed(source.directory)
+            readdress = None if source.directory is None else readdressed(source.directory)
             memory = Target(name).memory()
             request = MountRequest(
                 addresses, point, name, options, readdress, chosen.root, identity, memory
@@ -273,22 +269,6 @@ def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Pa
         return
     with use_cluster(source.directory, Path(point), echo) as cluster:
         yield cluster.metaserver_addresses(), str(cluster.directory), cluster.identity
-
-
-def _readdressed(directory: Path) -> Readdress:
-    """A function that reads the current addresses of the metaservers from the directory."""
-
-    def read() -> list[str]:
-        try:
-            return open_cluster(directory).metaserver_addresses()
-        except (Failure, OSError) as error:
-            log.debug("%s: %s", directory, error)
-            return []
-
-    async def readdress() -> list[str]:
-        return await trio.to_thread.run_sync(read, abandon_on_cancel=True)  # a disk may hang
-
-    return readdress
 
 
 def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int | None) -> None:

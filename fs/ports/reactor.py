@@ -140,6 +140,18 @@ def _installed() -> _Reactor | None:
     return reactor
 
 
+def install() -> Callable[[], list[int]]:
+    """Install the reactor in the current run. Returns a function that lists the watched
+    descriptors."""
+    reactor = _installed()
+    return list if reactor is None else lambda: list(reactor._watches)
+
+
+def decline() -> None:
+    """Leave the current run unchanged, unless it has a reactor: it belongs to an application."""
+    _reactor.set(_reactor.get(None))
+
+
 async def wait_readable(descriptor: int, ready: Callable[[], bool]) -> None:
     """Call ``ready`` in a round (`rounds.py`) whenever the descriptor is readable, until it returns
     False or raises. ``ready`` may find nothing to read.

@@ -21,9 +21,11 @@ from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
 from ...fs.messages.meta import Change, Publish
 from ...fs.messages.modlog import BatchedChange, Reintegrate
+from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
+from ..state.operations.replace import check_available
 from ..state.versions import UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
@@ -50,6 +52,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     """The form in which a valid request is logged. A batch of a correct client may write to a file
     that was deleted meanwhile. Where ``apply`` would write to the trash, the change gets inode 0
     instead, so that only that change is refused."""
+    if isinstance(request, Replace):
+        check_available(state.tables)  # even if the precheck was not conclusive
     if not isinstance(request, Reintegrate) or state.totals.version >= UNCHANGED_IN_TRASH:
         return request
 

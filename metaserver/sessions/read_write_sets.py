@@ -14,6 +14,7 @@ from ...fs.limits import NAME_MAX_BYTES
 from ...fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, trash, volumes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.prefetch import Listings
+from ...fs.messages.replace import Replace
 from ...fs.snapshot_inodes import DIRECTORY, inode_in
 from ..state import entries, keys
 from ..state.machine import State
@@ -83,6 +84,10 @@ def _named(state: State, parent: int, name: bytes) -> Inodes:
 
 def _link(state: State, request: meta.Link) -> Inodes:
     return (request.inode, request.parent)
+
+
+def _replacement(state: State, request: Replace) -> Inodes:
+    return (request.inode, request.parent, *_named(state, request.parent, request.name))
 
 
 def _publication(state: State, request: meta.Publish) -> Inodes:
@@ -194,6 +199,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.MakeSymlink: _parent,
     meta.CreateUnnamed: _nothing,
     meta.Link: _link,
+    Replace: _replacement,
     meta.Unlink: _removal,
     meta.RemoveDirectory: _removal,
     meta.Rename: _rename,
@@ -253,6 +259,7 @@ CHANGED_NAMES: dict[type[meta.Change[Any]], Callable[[Any], Names]] = {
     meta.MakeDirectory: _own_name,
     meta.MakeSymlink: _own_name,
     meta.Link: _own_name,
+    Replace: _own_name,
     meta.Unlink: _own_name,
     meta.RemoveDirectory: _own_name,
     meta.Rename: _both_names,
@@ -262,7 +269,14 @@ CHANGED_NAMES: dict[type[meta.Change[Any]], Callable[[Any], Names]] = {
     volumes.MountVolume: _own_entry,
 }
 
-_RESOLVING = (meta.Unlink, meta.RemoveDirectory, meta.Rename, modlog.Reintegrate, trash.Restore)
+_RESOLVING = (
+    meta.Unlink,
+    meta.RemoveDirectory,
+    meta.Rename,
+    modlog.Reintegrate,
+    trash.Restore,
+    Replace,
+)
 
 
 # --- reads, including those that are part of a change --------------------------------------------

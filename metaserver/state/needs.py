@@ -17,6 +17,7 @@ from ...fs.messages import (
     own_snapshots,
     prefetch,
     raft,
+    replace,
     trash,
     tree_size,
     volumes,
@@ -82,6 +83,10 @@ def _rename(request: meta.Rename | trash.Restore) -> Needs:
 def _link(request: meta.Link) -> Needs:
     """Require what the kernel requires with fs.protected_hardlinks (proc(5))."""
     return [Needed(request.inode, Need.WRITE_DATA), Needed(request.parent, Need.WRITE)]
+
+
+def _replacement(request: replace.Replace) -> Needs:
+    return [Needed(request.inode, Need.OWN), Needed(request.parent, Need.WRITE, request.name)]
 
 
 def _set_attributes(request: meta.SetAttributes) -> Needs:
@@ -153,6 +158,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.MakeSymlink: _of_parent(Need.WRITE),
     meta.CreateUnnamed: _of_parent(Need.WRITE),
     meta.Link: _link,
+    replace.Replace: _replacement,
     meta.Unlink: _removal,
     meta.RemoveDirectory: _removal,
     meta.Rename: _rename,

@@ -47,6 +47,8 @@ CLUSTER_SETTINGS = 3
 """The cluster's replica count can be changed, and servers can be in maintenance."""
 AUTHORITY_REPLACEMENT = 3
 """The keys of identities are recorded, and the certificate authority can be replaced."""
+REPLACEMENT = 3
+"""A file without a name can replace another file (``Replace``)."""
 WRITE_ONLY_FILES = 3
 """A limited client can lock a file that it may write but not read."""
 UNCHANGED_IN_TRASH = 3

@@ -10,6 +10,7 @@ def test_the_wheel_contains_every_module(tmp_path):
     data = [
         f"deploy/monitoring/{name}" for name in ("alerts.yml", "alerts_test.yml", "dashboard.json")
     ]
+    data.append("py.typed")
     wheel = build_wheel(copy_product(tmp_path / "tree", *data), tmp_path)
     with zipfile.ZipFile(wheel) as archive:
         inside = {name for name in archive.namelist() if name.startswith("tidefs/")}

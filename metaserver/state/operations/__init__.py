@@ -23,6 +23,7 @@ from . import (  # noqa: F401
     recovery,
     reintegrate,
     rename,
+    replace,
     restore,
     rmdir,
     sessions,

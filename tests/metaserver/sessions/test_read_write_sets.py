@@ -20,6 +20,7 @@ from tidefs.fs.messages import (
     volumes,
 )
 from tidefs.fs.messages.base import METHODS
+from tidefs.fs.messages.replace import Replace
 from tidefs.fs.messages.trash import Restore, RestoreEntries
 from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
 from tidefs.metaserver.sessions.read_write_sets import (
@@ -175,6 +176,7 @@ BUILDERS = {
     # The trash is empty here: see test_a_restoration_touches_what_it_links.
     Restore: st.builds(Restore, DIRECTORIES, NAMES, DIRECTORIES, NAMES, st.just(0)),
     RestoreEntries: st.builds(RestoreEntries, DIRECTORIES, st.just(0)),
+    Replace: st.builds(Replace, INODES, DIRECTORIES, NAMES, st.just(0), st.just(0)),
     RaiseNumbers: st.just(RaiseNumbers(1, 1)),
 }
 

@@ -1,0 +1,1 @@
+"""The Python API without FUSE: paths, permissions and file objects on top of the vfs."""

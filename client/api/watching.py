@@ -1,0 +1,106 @@
+"""Watches a directory through the change feed (`client/feed/reader.py`)."""
+
+from __future__ import annotations
+
+import math
+import os
+from typing import NamedTuple, Self
+
+import trio
+
+from ...fs.attributes import Kind
+from ...fs.errors import Code, TideError
+from ...fs.messages import feed
+from ...fs.permissions import READ
+from ..feed.reader import FeedReader, open_feed
+from .errors import closed_error, os_errors
+from .paths import AnyPath
+from .permissions import current_user
+from .tree import Tree
+
+
+class Event(NamedTuple):
+    """One change. Its paths are those at the time of the change, and begin with the watched path.
+
+    ``kind``: create, modify, close-write, attrib, delete, move or exchange. ``old_path`` belongs to
+    the last two. ``cursor``: the ``since`` of a watch that continues after this event.
+    """
+
+    kind: str
+    path: str
+    old_path: str | None
+    is_dir: bool
+    time_ns: int
+    cursor: str
+
+
+class AsyncWatch:
+    """An async iterator over the changes in a directory, for one task at a time. It needs no
+    closing, and fetches events only while they are consumed."""
+
+    def __init__(self, tree: Tree, path: str, reader: FeedReader) -> None:
+        self.path = path
+        self._tree = tree
+        self._reader = reader
+
+    @property
+    def cursor(self) -> str:
+        """The position after all delivered events."""
+        return self._reader.cursor
+
+    async def read(self, timeout: float | None = None) -> list[Event]:
+        """Wait for at least one event, and return those that are available. Returns no events after
+        ``timeout`` seconds; 0 asks the leader once."""
+        if self._tree.is_closed:
+            raise closed_error()
+        with os_errors(self.path):
+            events = [] if timeout is None else await self._reader.poll()
+            if not events and timeout != 0:
+                with trio.move_on_after(math.inf if timeout is None else timeout):
+                    events = await self._reader.read()
+        return [self._event_of(one) for one in events]
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Event:
+        if self._tree.is_closed:
+            raise closed_error()
+        with os_errors(self.path):
+            return self._event_of(await anext(self._reader))
+
+    def _event_of(self, event: feed.Event) -> Event:
+        has_moved = event.kind in (feed.EventKind.MOVE, feed.EventKind.EXCHANGE)
+        return Event(
+            event.kind.label,
+            self._below(event.path),
+            self._below(event.old_path) if has_moved else None,
+            event.file_kind is Kind.DIRECTORY,
+            event.time_ns,
+            event.cursor,
+        )
+
+    def _below(self, path: bytes) -> str:
+        return os.path.join(self.path, os.fsdecode(path)) if path else self.path
+
+
+async def watch(
+    tree: Tree, path: AnyPath = "/", *, recursive: bool = False, since: str | None = None
+) -> AsyncWatch:
+    """An iterator over every change in a directory after this call, or after the cursor ``since``,
+    in order. A cursor that is too old raises CursorExpiredError."""
+    directory = (await tree.walk(path)).existing_directory()
+    await tree.permissions.check(READ, directory)
+    try:
+        reader = await open_feed(
+            tree.clients.own.meta,
+            directory.inode,
+            recursive=recursive,
+            since=since,
+            user=current_user(),
+        )
+    except TideError as error:
+        if error.code is Code.INVALID and since is not None:
+            raise ValueError(error.detail) from None
+        raise
+    return AsyncWatch(tree, os.fsdecode(path), reader)

@@ -1,0 +1,186 @@
+"""``tidefs.connect`` and ``tidefs.connect_async``: real ports, the identity, the root."""
+
+import errno
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from functools import partial
+from typing import NamedTuple
+
+import trio
+
+from ...client.api.async_file_system import AsyncFileSystem
+from ...client.api.clients import CLOSE_TO_OPEN, Clients, options_for
+from ...client.api.connection import Connection
+from ...client.api.errors import os_error, os_errors
+from ...client.api.file_system import FileSystem
+from ...client.api.tree import Tree, View
+from ...client.client import Client, Identity, open_client
+from ...client.modes import Mode
+from ...fs.access.keyring import Keyring, Limits, client_network, keyring_directory
+from ...fs.errors import Code, TideError
+from ...fs.ids import ROOT
+from ...fs.limits import API_CONNECT_TIMEOUT_MS, SOFT_TIMEOUT_MS
+from ...fs.messages.volumes import ListVolumes
+from ...fs.ports import reactor
+from ...fs.ports.disk_real import RealDisk
+from ..admin.library_errors import library_errors
+from ..admin.opening import open_target
+from ..admin.target import Target, readdressed
+from ..local_cluster.access import real_ports
+from .file_cache import file_cache
+from .settings import Settings, text_of
+
+TIMEOUT_S = SOFT_TIMEOUT_MS / 1000
+CONNECT_TIMEOUT_S = API_CONNECT_TIMEOUT_MS / 1000
+
+
+def connect(
+    source: str | os.PathLike[str],
+    *,
+    root: str | os.PathLike[str] = "/",
+    volume: str | None = None,
+    mode: str | None = None,
+    read_only: bool = False,
+    timeout: float | None = TIMEOUT_S,
+    connect_timeout: float = CONNECT_TIMEOUT_S,
+    token: str | None = None,
+    host: str | None = None,
+) -> FileSystem:
+    """Connect to a running cluster.
+
+    ``source`` is a SOURCE of ``tidefs mount``, a mount point, or ``tidefs://host:port/root``. Paths
+    start at the directory ``root`` of ``volume``, and cannot leave it. ``mode`` is the consistency
+    mode of open files; by default that of their directory, or else close-to-open. A call that waits
+    ``timeout`` seconds for the servers raises TimeoutError; None waits for ever. ``token`` enrols
+    this user in a secured cluster. Reads prefer the replicas on ``host``, by default this machine.
+
+    Raises ValueError for a bad argument, ConnectionError if no leader answers within
+    ``connect_timeout`` seconds, and PermissionError if the cluster refuses this machine.
+    """
+    settings = Settings(
+        text_of(source), os.fsdecode(root), volume, mode, read_only, timeout, connect_timeout, host
+    ).checked()
+    connection = Connection(partial(_connected, settings, token))
+    return FileSystem(_Reconnect(settings._replace(source=connection.fs.source)), connection)
+
+
+def connect_async(
+    source: str | os.PathLike[str],
+    *,
+    root: str | os.PathLike[str] = "/",
+    volume: str | None = None,
+    mode: str | None = None,
+    read_only: bool = False,
+    timeout: float | None = TIMEOUT_S,
+    connect_timeout: float = CONNECT_TIMEOUT_S,
+    token: str | None = None,
+    host: str | None = None,
+) -> AbstractAsyncContextManager[AsyncFileSystem]:
+    """Like ``connect``, for ``async with`` in a trio program."""
+    settings = Settings(
+        text_of(source), os.fsdecode(root), volume, mode, read_only, timeout, connect_timeout, host
+    ).checked()
+    return _connected(settings, token)
+
+
+class _Reconnect(NamedTuple):
+    """Opens a further connection. This is what a pickle of a ``FileSystem`` contains."""
+
+    settings: Settings
+
+    def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]:
+        return _connected(self.settings, None)
+
+    def __repr__(self) -> str:
+        return f"{self.settings.source!r} root={self.settings.root!r}"
+
+
+@asynccontextmanager
+async def _connected(settings: Settings, token: str | None) -> AsyncIterator[AsyncFileSystem]:
+    """The tasks of the clients are shielded, so that a cancelled application still closes its
+    files. An error is raised outside the nursery, to avoid an exception group."""
+    reactor.decline()
+    target = await _target_of(settings, token)
+    failure: BaseException | None = None
+    with ExitStack() as caches:
+        async with trio.open_nursery() as nursery:
+            tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
+            try:
+                async with _tree_of(target, settings, tasks, caches) as tree:
+                    yield AsyncFileSystem(tree, target.source)
+            except BaseException as error:
+                failure = error
+            tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
+
+
+async def _hold_shielded_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+    async with trio.open_nursery() as nursery:
+        nursery.cancel_scope.shield = True
+        task_status.started(nursery)
+        await trio.sleep_forever()
+
+
+async def _target_of(settings: Settings, token: str | None) -> Target:
+    with library_errors():
+        target = await open_target(settings.source, token)
+        target.check_running()
+    return target
+
+
+@asynccontextmanager
+async def _tree_of(
+    target: Target, settings: Settings, tasks: trio.Nursery, caches: ExitStack
+) -> AsyncIterator[Tree]:
+    addresses, limits = target.metaserver_addresses(), Limits()
+    if target.cluster is None:
+        limits = Keyring(keyring_directory()).limits(addresses)
+    read_only = settings.read_only or limits.read_only
+    readdress = None if target.cluster is None else readdressed(target.cluster.directory)
+    host = settings.host or socket.gethostname()
+    identity = Identity(addresses, host, os.getpid(), readdress, target.memory())
+    ports = real_ports()
+    network = client_network(ports, target.connection_settings.identity)
+    tasks.start_soon(network.keep_renewed, addresses)
+
+    async def open_in(mode: Mode) -> Client:
+        disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
+        options = options_for(mode, settings.timeout_ms, read_only=read_only)
+        timeout_ms = round(settings.connect_timeout * 1000)
+        own_ports = ports._replace(network=network, disk=disk)
+        return await open_client(own_ports, identity, options, tasks, timeout_ms=timeout_ms)
+
+    try:
+        clients = Clients(await open_in(CLOSE_TO_OPEN), open_in)
+    except TideError as error:
+        raise os_error(error) from error
+    tree = Tree(
+        clients, View(limits.volume or ROOT, settings.mode, read_only), tasks, ports.randomness
+    )
+    try:
+        await _choose_root(tree, settings)
+        yield tree
+    finally:
+        with trio.CancelScope(shield=True):
+            await tree.close()
+
+
+async def _choose_root(tree: Tree, settings: Settings) -> None:
+    with os_errors(settings.root):
+        if settings.volume is not None:
+            listed = (await tree.vfs.core.meta.call(ListVolumes())).volumes
+            roots = {one.name: one.root for one in listed if not one.removed}
+            if settings.volume not in roots:
+                reason = f"there is no such volume; there are: {', '.join(roots)}"
+                raise FileNotFoundError(errno.ENOENT, reason, settings.volume)
+            tree.walker.root = roots[settings.volume]
+        try:
+            await tree.change_root(settings.root)
+        except TideError as error:
+            if error.code is not Code.STALE_HANDLE:
+                raise
+            reason = "the volume or directory was removed, or this machine has no access to it"
+            raise FileNotFoundError(errno.ENOENT, reason, settings.volume or "/") from None
