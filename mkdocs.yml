@@ -76,6 +76,7 @@ nav:
       - reference/snapshots.md
       - reference/trash.md
   - "Reference: interfaces":
+      - reference/python-api.md
       - reference/commands.md
       - reference/mount-options.md
       - reference/configuration.md

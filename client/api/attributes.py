@@ -18,6 +18,7 @@ from .results import NS_PER_S, Stat, stat_of
 from .tree import Tree
 
 UNCHANGED = -1
+ID_END = (1 << 32) - 1
 _MISSING = (Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.SYMLINK_LOOP)
 
 
@@ -81,6 +82,8 @@ async def chown(
     tree: Tree, path: AnyPath, uid: int, gid: int, *, follow_symlinks: bool = True
 ) -> None:
     """Change the owner and the group, as ``os.chown`` does; -1 leaves one unchanged."""
+    if not all(UNCHANGED <= operator.index(one) < ID_END for one in (uid, gid)):
+        raise TideError(Code.INVALID, "an id is -1 or a 32-bit number")
     found = await _changeable(tree, path, follow_symlinks=follow_symlinks)
     has_privileges = acl.without_privileges(found.mode) != found.mode
     if (uid, gid) != (UNCHANGED, UNCHANGED) or (has_privileges and found.kind is Kind.FILE):
@@ -89,7 +92,7 @@ async def chown(
         raise TideError(Code.NOT_PERMITTED)
     if gid not in (UNCHANGED, found.gid) and not is_in_group(gid):
         raise TideError(Code.NOT_PERMITTED)
-    owner, group = (None if one == UNCHANGED else operator.index(one) for one in (uid, gid))
+    owner, group = (None if one == UNCHANGED else int(one) for one in (uid, gid))
     await _change(tree, found, NewAttributes(uid=owner, gid=group))
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import io
+import operator
 import os
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, cast
@@ -106,6 +107,7 @@ def check_layers(
     mode: str, buffering: int, encoding: str | None, errors: str | None, newline: str | None
 ) -> None:
     """Refuse the arguments that Python's ``open`` refuses, before a file is created or emptied."""
+    operator.index(buffering)
     if "b" in mode:
         if (encoding, errors, newline) != (None, None, None):
             raise ValueError("binary mode takes no encoding, errors or newline argument")

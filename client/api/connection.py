@@ -9,7 +9,7 @@ import logging
 import os
 import weakref
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, NamedTuple, TypeAlias
 
 from ...fs.errors import Code, TideError
@@ -32,6 +32,10 @@ class _Layers(NamedTuple):
     connection: weakref.ref[Connection]
     outer: weakref.ref[io.IOBase]
     inner: tuple[io.IOBase, ...]
+
+    def all(self) -> list[io.IOBase]:
+        """The layers that exist, the outermost first."""
+        return [layer for layer in (self.outer(), *self.inner) if layer is not None]
 
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()
@@ -76,12 +80,13 @@ class Connection:
         failures: list[Exception] = []
         try:
             self.loop.start(_stop_when_unreachable, self.loop)
-            own = [one.outer() for one in list(_files.values()) if one.connection() is self]
-            files = [file for file in own if file is not None]
+            own = [one for one in list(_files.values()) if one.connection() is self]
+            files = [file for one in own for file in one.all()]
             for file in [*(_wrappers_of(files) if with_wrappers else ()), *files]:
                 try:
-                    file.close()
-                except (OSError, ValueError) as error:
+                    with suppress(ValueError):  # the application has detached this layer
+                        file.close()
+                except OSError as error:
                     failures.append(error)
         finally:
             self.loop.close()
@@ -97,12 +102,16 @@ async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
 
 def _wrappers_of(files: list[io.IOBase]) -> list[io.IOBase]:
     """The file objects that refer to these files, the outermost first."""
-    if not files:
-        return []
-    holders: list[Any] = gc.get_referrers(*files)
-    if attributes := [one for one in holders if type(one) is dict]:
-        holders += gc.get_referrers(*attributes)
-    return [one for one in holders if issubclass(type(one), io.IOBase) and one not in files]
+    known, found = {id(one) for one in files}, list[io.IOBase]()
+    while files:
+        holders: list[Any] = gc.get_referrers(*files)
+        if attributes := [one for one in holders if type(one) is dict]:
+            holders += gc.get_referrers(*attributes)
+        files = [one for one in holders if issubclass(type(one), io.IOBase)]
+        files = [one for one in files if id(one) not in known]
+        known.update(map(id, files))
+        found = files + found
+    return found
 
 
 def _close_all() -> None:
@@ -117,8 +126,7 @@ def _close_inherited_files() -> None:
     """Mark the parent's files as closed, so that the child never flushes its copies of their
     buffers."""
     for layers in list(_files.values()):
-        raw = layers.inner[-1] if layers.inner else layers.outer()
-        if raw is not None:
+        for raw in layers.all()[-1:]:
             io.RawIOBase.close(raw)  # type: ignore[arg-type]
     _files.clear()
 

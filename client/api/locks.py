@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import math
+import operator
 import os
 
 import trio
@@ -64,7 +65,7 @@ async def lock(
     """
     if timeout is not None and not timeout >= 0:
         raise ValueError(f"timeout must be None or at least 0 seconds, not {timeout!r}")
-    start, length = byte_range or (0, 0)
+    start, length = map(operator.index, byte_range or (0, 0))
     if not (0 <= start < LOCK_END and 0 <= length <= LOCK_END - start):
         raise ValueError(f"byte_range must be (offset, length) within a file, not {byte_range!r}")
     wanted = LockRange(not shared, start, start + length if length else LOCK_END, os.getpid())

@@ -1,0 +1,294 @@
+"""The API beside other processes: exit, kill, stop, fork, Ctrl-C, mounts and failing servers."""
+
+import fcntl
+import gzip
+import os
+import signal
+import subprocess
+import sys
+import textwrap
+from contextlib import contextmanager
+
+import pytest
+import tidefs
+from tidefs.fs.limits import MIB
+from tidefs.tests.mount.posix import failed
+from tidefs.tests.waiting import wait_until
+
+CLUSTER = {"session_lease": "3s"}
+PRELUDE = """
+import os, signal, sys, tidefs
+def say(*words): print(*words, flush=True)
+fs = tidefs.connect(sys.argv[1], root=sys.argv[2], timeout=TIMEOUT)
+"""
+
+
+@pytest.fixture
+def start(live, root):
+    """Run a program that has ``fs``, and return its process."""
+    children = []
+
+    def start_one(program, timeout=60):
+        text = PRELUDE.replace("TIMEOUT", str(timeout)) + textwrap.dedent(program)
+        command = [sys.executable, "-c", text, live.directory, root]
+        pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
+        children.append(subprocess.Popen(command, text=True, **pipes))
+        return children[-1]
+
+    yield start_one
+    for child in children:
+        with child:
+            child.kill()
+
+
+def said(child):
+    line = child.stdout.readline()
+    assert line, child.stderr.read()
+    return line.strip()
+
+
+@contextmanager
+def stopped(*pids):
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+def test_import_is_lazy_and_connect_changes_no_setting(live):
+    program = """
+        import gc, logging, os, resource, signal, sys, tidefs
+        assert not [name for name in sys.modules if name.startswith(("tidefs.", "trio"))]
+        def settings():
+            handlers = [signal.getsignal(one) for one in signal.valid_signals()]
+            loggers = [(one.level, one.handlers[:]) for one in map(logging.getLogger, ("", "tidefs"))]
+            limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+            return handlers, loggers, limit, gc.get_threshold(), signal.set_wakeup_fd(-1)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (256, 512))
+        before, descriptors = settings(), os.listdir("/proc/self/fd")
+        with tidefs.connect(sys.argv[1]) as fs:
+            fs.put("/settings", bytes(100_000))
+            assert settings() == before
+        assert os.listdir("/proc/self/fd") == descriptors
+    """
+    subprocess.run([sys.executable, "-c", textwrap.dedent(program), live.directory], check=True)
+
+
+def test_an_exit_flushes_open_files(fs, start):
+    child = start("""
+        import gzip, io
+        text, wrapped = fs.open("text", "w"), io.TextIOWrapper(fs.open("wrapped", "wb"))
+        packed = gzip.open(fs.open("packed", "wb"), "wt")
+        staged, lock = fs.stage("staged"), fs.lock("text")
+        for file in (text, wrapped, packed):
+            file.write("last words")
+        staged.write(b"never")
+    """)
+    assert (*child.communicate(), child.returncode) == ("", "", 0)
+    assert fs.read_bytes("text") == fs.read_bytes("wrapped") == b"last words"
+    assert gzip.decompress(fs.read_bytes("packed")) == b"last words"
+    assert not fs.exists("staged")
+    fs.lock("text", timeout=0).release()
+
+
+def test_a_kill_loses_no_closed_file_and_leaves_no_partial_one(fs, start):
+    fs.put("replaced", b"old")
+    child = start("""
+        for mode in ("nfs", "strict", "afs"):
+            other = tidefs.connect(sys.argv[1], root=sys.argv[2], mode=mode)
+            for size in (10, 100_000):
+                with other.open(f"{mode}-{size}", "wb") as file:
+                    file.write(b"x" * size)
+        def pieces():
+            yield bytes(20 << 20)
+            os.kill(os.getpid(), signal.SIGKILL)
+        fs.put("replaced", pieces())
+    """)
+    assert child.wait() == -signal.SIGKILL
+    names = fs.listdir()
+    assert (len(names), fs.read_bytes("replaced")) == (7, b"old")
+    for name in names[1:]:
+        assert fs.read_bytes(name) == b"x" * int(name.partition("-")[2])
+
+
+def test_a_stopped_process_delays_nobody_and_continues(fs, connect, start):
+    child = start(
+        """
+        fs.makedirs("d")
+        with fs.open("d/file", "ab") as file:
+            file.write(b"one")
+        fs.read_bytes("d/file")
+        file, lock = fs.open("dirty", "wb", 0), fs.lock("lock")
+        file.write(bytes(100_000))
+        say("ready")
+        fs.lock("taken").release()
+    """,
+        timeout=None,
+    )
+    with fs.lock("taken"):
+        assert said(child) == "ready"
+        with stopped(child.pid):
+            impatient = connect(timeout=2)  # less than a session lease
+            with impatient.open("d/file", "ab") as file:
+                file.write(b"two")
+            impatient.rename("d", "e")
+            impatient.truncate("e/file", 4)
+            assert failed(fs.lock, "lock", timeout=0) == "EAGAIN", "the session still exists"
+    assert child.wait() == 0
+
+
+def test_a_process_continues_after_its_session_has_expired(fs, start):
+    child = start(
+        """
+        file, lock = fs.open("dirty", "wb", 0), fs.lock("lock")
+        file.write(b"x" * 100_000)
+        say(lock.token)
+        input()
+        try:
+            lock.check()
+        except OSError as error:
+            say(error.errno)
+        file.close()
+        say(fs.read_bytes("news").decode())
+    """,
+        timeout=3,
+    )
+    token = int(said(child))
+    with stopped(child.pid), fs.lock("lock") as lock:
+        assert lock.token > token
+        fs.put("news", b"fresh")
+    assert child.communicate("\n")[0].split() == ["5", "fresh"]
+    assert fs.read_bytes("dirty") == b"x" * 100_000
+
+
+def test_a_forked_child_leaves_the_parent_alone(fs, start):
+    child = start("""
+        import gc
+        file, lock = fs.open("file", "a"), fs.lock("lock")
+        file.write("once")
+        session = fs._connected().fs._tree.vfs.core.meta.session
+        if not (pid := os.fork()):
+            assert file.closed
+            lock.release()
+            try:
+                fs.lock("lock", timeout=0)
+            except BlockingIOError:
+                fs.put("child", bytes(100_000))
+            left = fs.open("left", "w")
+            left.write("flushed")
+            del file, lock
+            gc.collect()
+            sys.exit()
+        assert os.waitpid(pid, 0)[1] == 0
+        lock.check()
+        meta = fs._connected().fs._tree.vfs.core.meta
+        assert (meta.session, meta.recalls) == (session, 1), "the connection never broke"
+        file.close()
+    """)
+    assert (child.communicate()[1].count("Traceback"), child.returncode) == (0, 0)
+    assert (fs.read_bytes("file"), fs.read_bytes("left")) == (b"once", b"flushed")
+    assert fs.stat("child").st_size == 100_000
+
+
+def test_ctrl_c_interrupts_a_wait(fs, live, start):
+    with fs.lock("lock"):
+        child = start("""
+            try:
+                fs.lock("lock")
+            except KeyboardInterrupt:
+                say(fs.listdir())
+            input()
+        """)
+        wait_until(lambda: live.status()["locks_waiting"])
+        child.send_signal(signal.SIGINT)
+        assert said(child) == "['lock']"
+    fs.lock("lock", timeout=0).release()
+
+
+def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, start):
+    fs = connect(timeout=1)
+    child = start(
+        """
+        file = fs.open("file", "w")
+        file.write("lost")
+        say("ready")
+        input()
+    """,
+        timeout=None,
+    )
+    assert said(child) == "ready"
+    with stopped(*live.pids().values()):
+        with pytest.raises(TimeoutError, match="tidefs status"):
+            fs.exists("file")
+        assert "are lost" in child.communicate("\n")[1]
+    wait_until(lambda: not failed(fs.exists, "file"))
+
+
+def test_streaming_takes_bounded_memory(start):
+    child = start("""
+        import resource
+        piece = os.urandom(1 << 20)
+        fs.put("large", (piece for _ in range(400)))
+        with fs.open("large", "rb") as file:
+            assert all(one == piece for one in iter(lambda: file.read(1 << 20), b""))
+        fs.truncate("large", 0)
+        say(open("/proc/self/status").read().partition("VmHWM:")[2].split()[0])
+    """)
+    assert int(said(child)) * 1024 < 250 * MIB
+
+
+def test_put_honours_volumes_quotas_and_the_trash(live):
+    live.call("volume", "create", live.directory, "small", "--quota", "1MiB", "--mode", "uncached")
+    with tidefs.connect(live.directory, volume="small") as fs:
+        assert fs.getxattr("/", "user.tidefs.mode") == b"uncached"
+        fs.put("file", b"old")
+        fs.put("file", b"new")
+        assert failed(fs.put, "file", bytes(3 * MIB)) == "EDQUOT"
+        assert (fs.listdir("/.."), fs.read_bytes("file")) == (["file"], b"new")
+        (hour,) = fs.scandir(".trash")
+        assert fs.listdir(hour) == ["file"]
+        fs.rename(f"{hour.path}/file", "restored")
+        assert fs.read_bytes("restored") == b"old"
+        wait_until(lambda: not failed(fs.put, "other", bytes(MIB // 2)))
+
+
+@pytest.mark.mount
+def test_beside_a_mount(fs, live, root):
+    point = live.mount()
+    try:
+        path = point / root[1:] / "file"
+        path.write_bytes(b"buffered by the mount")
+        version = fs.stat("file").version
+        assert path.read_bytes() == fs.read_bytes("file")
+        path.write_bytes(b"changed")
+        assert failed(fs.put, "file", b"", if_version=version) == "ESTALE"
+        found = fs.put("file", b"replaced")
+        assert (path.read_bytes(), path.stat().st_ino) == (b"replaced", found.st_ino)
+        with path.open("r+b") as file:
+            with fs.lock("file") as lock, fs.lock("file", byte_range=(0, 4)):
+                assert failed(fcntl.flock, file, fcntl.LOCK_SH | fcntl.LOCK_NB) == "EAGAIN"
+                assert failed(fcntl.lockf, file, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, 3) == "EAGAIN"
+            fcntl.flock(file, fcntl.LOCK_EX)
+            assert int(os.getxattr(path, "user.tidefs.fence")) > lock.token
+            assert failed(fs.lock, "file", timeout=0) == "EAGAIN"
+        with tidefs.connect(point) as by_point:
+            assert by_point.cluster_id == fs.cluster_id
+    finally:
+        live.umount(point)
+
+
+def test_a_staged_file_and_a_lock_survive_a_failover(make_cluster):
+    group = make_cluster(metaservers=3)
+    with tidefs.connect(group.directory) as fs:
+        version = fs.put("file", b"old").version
+        with fs.lock("lock") as lock, fs.stage("file", if_version=version) as staged:
+            staged.write(b"x" * (3 * MIB))
+            os.kill(group.leader(), signal.SIGKILL)
+            lock.check()
+        assert fs.read_bytes("file") == b"x" * (3 * MIB)
+    group.down()
+    with pytest.raises(ConnectionError, match="tidefs up"):
+        tidefs.connect(group.directory)

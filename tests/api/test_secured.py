@@ -1,0 +1,72 @@
+"""The API on a secured cluster: tokens, limited access, revocation."""
+
+import os
+import pickle
+import re
+
+import pytest
+import tidefs
+from tidefs.tests.api.random_calls import acting_as
+from tidefs.tests.mount.posix import failed
+from tidefs.tests.waiting import wait_until
+
+LARGE = bytes(range(256)) * 1_000
+
+
+@pytest.fixture(scope="module")
+def secured(live):
+    live.call("access", "enable", live.directory, "--address", "127.0.0.1")
+    return live
+
+
+@pytest.fixture
+def invite(secured, tmp_path, monkeypatch):
+    """Add a machine with an empty keyring, and return its TOKEN@host:port."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+
+    def add(name, *limits):
+        said = secured.call("access", "add", secured.directory, name, *limits).stdout
+        return re.search(r"tidefs mount (\S+)", said)[1]
+
+    return add
+
+
+def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secured, fs, root):
+    source = invite("notebook", "--path", root)
+    token, _, address = source.partition("@")
+    with pytest.raises(PermissionError, match="token"):
+        tidefs.connect(address)
+    with tidefs.connect(f"tidefs://{source}/") as limited:
+        version = limited.put("file", b"old").version
+        limited.put("/../file", LARGE, if_version=version)
+        assert fs.read_bytes("file") == limited.read_bytes("file") == LARGE
+        assert limited.locations("file")[0].hosts
+        assert limited.create_snapshot("/", "one") in limited.snapshots("/")
+        pickled = pickle.dumps(limited)
+        assert token.encode() not in pickled + repr(limited).encode()
+        with pickle.loads(pickled) as copy, tidefs.connect(address, token=token) as again:
+            assert copy.listdir() == again.listdir() == ["file"]
+        assert failed(tidefs.connect, address, volume="root") == "ENOENT"
+        secured.call("access", "remove", secured.directory, "notebook")
+        assert wait_until(lambda: failed(limited.listdir)) == "EACCES"
+    with pytest.raises(PermissionError, match="no access any more"):
+        tidefs.connect(address)
+
+
+def test_read_only_access(invite, fs, root):
+    fs.put("file", LARGE)
+    with tidefs.connect(invite("reader", "--read-only"), root=root) as reader:
+        assert reader.read_bytes("file") == LARGE
+        assert failed(reader.put, "file", b"") == "EROFS"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="changes its user")
+def test_the_servers_restrain_a_machine_of_one_user(invite, fs, root):
+    fs.put("secret", b"root's", permissions=0o600)
+    with tidefs.connect(invite("laptop", "--user", "1001:1001"), root=root) as limited:
+        assert failed(limited.read_bytes, "secret") == "EACCES", "root passes the local checks"
+        with acting_as(1001, 1001):
+            limited.put("own", b"one")
+            assert limited.put("own", b"two").st_uid == 1001
+            with limited.lock("own"):
+                assert limited.read_bytes("own") == b"two"
