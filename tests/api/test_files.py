@@ -254,7 +254,7 @@ def test_a_waiter_locks_the_file_that_has_replaced_its_own(fs):
     with ThreadPoolExecutor(1) as pool:
         with fs.lock("file"):
             waiter = pool.submit(fs.lock, "file")
-            wait_until(lambda: core_of(fs).locks.manager.wanted())
+            wait_until(core_of(fs).locks.manager.wanted)
             fs.put("file", b"")
         with waiter.result():
             assert failed(fs.lock, "file", timeout=0) == "EAGAIN"

@@ -64,7 +64,7 @@ def test_import_is_lazy_and_connect_changes_no_setting(live):
         assert not [name for name in sys.modules if name.startswith(("tidefs.", "trio"))]
         def settings():
             handlers = [signal.getsignal(one) for one in signal.valid_signals()]
-            loggers = [(one.level, one.handlers[:]) for one in map(logging.getLogger, ("", "tidefs"))]
+            loggers = [(at.level, at.handlers[:]) for at in map(logging.getLogger, ("", "tidefs"))]
             limit = resource.getrlimit(resource.RLIMIT_NOFILE)
             return handlers, loggers, limit, gc.get_threshold(), signal.set_wakeup_fd(-1)
         resource.setrlimit(resource.RLIMIT_NOFILE, (256, 512))
