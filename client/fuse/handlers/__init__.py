@@ -26,6 +26,6 @@ def after(
 ) -> MaybeAwaitable[T]:
     """Call ``step`` with ``arguments`` and the result of ``answer``, as soon as that is known."""
     if hasattr(answer, "__await__"):
-        later: Callable[[Any], MaybeAwaitable[T]] = partial(step, *arguments)
-        return then(answer, later)
+        later: MaybeAwaitable[T] = then(answer, partial(step, *arguments))
+        return later
     return step(*arguments, answer)
