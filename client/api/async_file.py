@@ -7,7 +7,7 @@ import io
 import logging
 import operator
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -89,7 +89,8 @@ class AsyncFile(trio.abc.AsyncResource):
                 await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
                 self._check()
                 wanted = min(size - done, API_REQUEST_MAX_BYTES)
-                piece = await settled(self._vfs.read(self._handle, offset + done, wanted))
+                reading = self._vfs.read(self._handle, offset + done, wanted)
+                piece = await reading if isinstance(reading, Awaitable) else reading
                 take(done, piece)
                 done += len(piece)
                 if len(piece) < wanted:

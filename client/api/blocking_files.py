@@ -181,16 +181,22 @@ class StagedFile(io.BufferedRandom):
             self.close()
             if self._is_incomplete:
                 raise OSError(errno.EIO, "close() could not write all data", self.name)
-            return self._connection.loop.run(self._staged.commit)
+            named = self._connection.loop.run(self._staged.commit)
+            self._is_ended = True
+            return named
         finally:
             self.discard()
 
     def discard(self) -> None:
         """Delete the file, unless it was committed."""
-        if not self._is_ended:
-            self._is_ended = True
-            self._raw.close()  # drops the buffer
-            self._connection.loop.start(self._staged.aclose)
+        if self._end() and self._connection.is_usable:
+            self._connection.loop.run(self._staged.aclose)
+
+    def _end(self) -> bool:
+        """Drop the buffer. Returns whether the file was still staged."""
+        was_staged, self._is_ended = not self._is_ended, True
+        self._raw.close()
+        return was_staged
 
     def __exit__(
         self,
@@ -203,4 +209,5 @@ class StagedFile(io.BufferedRandom):
         self.discard()
 
     def __del__(self) -> None:
-        self.discard()
+        if self._end():
+            self._connection.loop.start(self._staged.aclose)

@@ -51,7 +51,7 @@ class Connection:
         self.loop = Loop(opener)
         self.fs = self.loop.resource
         self.is_closed = False
-        weakref.finalize(self, self.loop.stop).atexit = False  # type: ignore[misc]
+        weakref.finalize(self, self.loop.stop).atexit = False
         _connections.add(self)
 
     @property
@@ -127,7 +127,7 @@ def _close_inherited_files() -> None:
     buffers."""
     for layers in list(_files.values()):
         for raw in layers.all()[-1:]:
-            io.RawIOBase.close(raw)  # type: ignore[arg-type]
+            io.RawIOBase.close(raw)
     _files.clear()
 
 

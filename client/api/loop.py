@@ -134,13 +134,10 @@ class Loop(Generic[R]):
             raise failure
 
     def _interrupt(self, call: _Call, *, waits: bool) -> None:
-        """Cancel a call. Wait until it has ended, because it may use the caller's buffer. If it has
-        succeeded nevertheless, nobody receives the file or lock that it returns."""
-        self.call_soon(call.scope.cancel)
+        """Cancel a call. Wait until it has ended, because it may use the caller's buffer."""
+        self.call_soon(self._abandon, call)
         if waits and not call.is_done:
             call.done.acquire()
-        if isinstance(call.result, trio.abc.AsyncResource):
-            self.start(call.result.aclose)
 
     def call_soon(self, function: Callable[..., object], *arguments: object) -> bool:
         """Call a function in the loop. Returns False if the loop does not run; the interpreter
@@ -195,10 +192,18 @@ class Loop(Generic[R]):
         else:
             self._calls.start_soon(self._serve, call, name="call")
 
+    def _abandon(self, call: _Call) -> None:
+        """Cancel a call. If it succeeds nevertheless, close the file or lock that it returns."""
+        call.scope.cancel()
+        if isinstance(call.result, trio.abc.AsyncResource):
+            self.start(call.result.aclose)
+
     async def _serve(self, call: _Call) -> None:
         try:
             with call.scope:
                 call.result = await call.function()
+            if call.scope.cancel_called:
+                self._abandon(call)
         except Exception as error:
             call.error = error
         except BaseException:

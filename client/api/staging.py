@@ -17,6 +17,8 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeAlias
 
+import trio
+
 from ...fs import acl
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
@@ -36,6 +38,7 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 _VERSION = re.compile(r"[0-9a-f]{1,16}-[0-9a-f]{1,16}")
+DISCARD_TIMEOUT_S = 2.0
 _RACES = (Code.EXISTS, Code.LAYOUT_CHANGED)
 """Another client has changed the name since it was looked up."""
 
@@ -92,26 +95,38 @@ class AsyncStagedFile(AsyncFile):
         super().__init__(tree, tree.vfs, attributes.inode, handle, os.O_RDWR, goal.path)
         self._attributes = attributes
         self._goal = goal
+        self._may_have_name = False
 
     async def commit(self) -> Stat:
         """Make the data durable, give the file its name, and close it. Returns its attributes.
         After an error the file is discarded."""
         try:
             await self.fsync()
+            self._may_have_name = True
             with os_errors(self.name):
                 named = await self._name_when_unchanged()
         except BaseException:
-            self.discard()
+            await self.aclose()
             raise
         self._start_closing()
         return stat_of(named)
 
-    def discard(self) -> None:
-        """Delete the file in the background, unless it was committed."""
-        self._start_closing()
+    async def aclose(self) -> None:
+        """Delete the file, unless it was committed. After a brief wait, that continues in the
+        background."""
+        if not self.closed:
+            self._start_closing()
+            with trio.move_on_after(DISCARD_TIMEOUT_S):
+                await self._has_ended.wait()
 
     async def _flush(self, writes: Sequence[tuple[int, bytes]]) -> None:
-        """Do nothing: the data is committed, or unwanted."""
+        """Empty a discarded file. The servers would free its space only later, and a write that
+        follows an exceeded quota needs the space now."""
+        if self._file.size and not self._may_have_name:
+            with suppress(TideError), trio.move_on_after(DISCARD_TIMEOUT_S):
+                async with self._tree.changing(self._inode):
+                    emptying = self._vfs.setattr(self._inode, NewAttributes(size=0), self._handle)
+                    await settled(emptying)
 
     async def __aexit__(
         self,
@@ -121,7 +136,8 @@ class AsyncStagedFile(AsyncFile):
     ) -> None:
         if kind is None and not self.closed:
             await self.commit()
-        self.discard()
+        else:
+            await self.aclose()
 
     async def _name_when_unchanged(self) -> Attributes:
         while True:

@@ -5,8 +5,8 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager
+from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple
 
 import trio
 
@@ -85,7 +85,8 @@ def connect_async(
     return _connected(settings, token)
 
 
-class _Reconnect(NamedTuple):
+@dataclass(frozen=True)
+class _Reconnect:
     """Opens a further connection. This is what a pickle of a ``FileSystem`` contains."""
 
     settings: Settings

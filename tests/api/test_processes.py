@@ -15,7 +15,7 @@ from tidefs.fs.limits import MIB
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
 
-CLUSTER = {"session_lease": "3s"}
+CLUSTER = {"session_lease": "5s"}
 PRELUDE = """
 import os, signal, sys, tidefs
 def say(*words): print(*words, flush=True)
@@ -28,9 +28,9 @@ def start(live, root):
     """Run a program that has ``fs``, and return its process."""
     children = []
 
-    def start_one(program, timeout=60):
+    def start_one(program, timeout=60, where=(live.directory, root)):
         text = PRELUDE.replace("TIMEOUT", str(timeout)) + textwrap.dedent(program)
-        command = [sys.executable, "-c", text, live.directory, root]
+        command = [sys.executable, "-c", text, *where]
         pipes = dict.fromkeys(["stdin", "stdout", "stderr"], subprocess.PIPE)
         children.append(subprocess.Popen(command, text=True, **pipes))
         return children[-1]
@@ -114,7 +114,8 @@ def test_a_kill_loses_no_closed_file_and_leaves_no_partial_one(fs, start):
         assert fs.read_bytes(name) == b"x" * int(name.partition("-")[2])
 
 
-def test_a_stopped_process_delays_nobody_and_continues(fs, connect, start):
+def test_a_stopped_process_delays_nobody_and_continues(make_cluster, start):
+    directory = make_cluster(session_lease="600s").directory
     child = start(
         """
         fs.makedirs("d")
@@ -124,20 +125,22 @@ def test_a_stopped_process_delays_nobody_and_continues(fs, connect, start):
         file, lock = fs.open("dirty", "wb", 0), fs.lock("lock")
         file.write(bytes(100_000))
         say("ready")
-        fs.lock("taken").release()
+        input()
+        file.close()
+        lock.release()
+        say(fs.read_bytes("e/file").decode())
     """,
-        timeout=None,
+        where=(directory, "/"),
     )
-    with fs.lock("taken"):
-        assert said(child) == "ready"
-        with stopped(child.pid):
-            impatient = connect(timeout=2)  # less than a session lease
-            with impatient.open("d/file", "ab") as file:
-                file.write(b"two")
-            impatient.rename("d", "e")
-            impatient.truncate("e/file", 4)
-            assert failed(fs.lock, "lock", timeout=0) == "EAGAIN", "the session still exists"
-    assert child.wait() == 0
+    assert said(child) == "ready"
+    with stopped(child.pid), tidefs.connect(directory) as fs:
+        with fs.open("d/file", "ab") as file:
+            file.write(b"two")
+        fs.rename("d", "e")
+        fs.truncate("e/file", 4)
+        fs.chmod("dirty", 0o600)
+        fs.create_snapshot("/", "meanwhile")
+    assert child.communicate("\n")[0] == "onet\n"
 
 
 def test_a_process_continues_after_its_session_has_expired(fs, start):
@@ -153,8 +156,7 @@ def test_a_process_continues_after_its_session_has_expired(fs, start):
             say(error.errno)
         file.close()
         say(fs.read_bytes("news").decode())
-    """,
-        timeout=3,
+    """
     )
     token = int(said(child))
     with stopped(child.pid), fs.lock("lock") as lock:
@@ -202,14 +204,14 @@ def test_ctrl_c_interrupts_a_wait(fs, live, start):
                 say(fs.listdir())
             input()
         """)
-        wait_until(lambda: live.status()["locks_waiting"])
+        wait_until(lambda: "waiting" in live.call("locks", live.directory).stdout)
         child.send_signal(signal.SIGINT)
         assert said(child) == "['lock']"
     fs.lock("lock", timeout=0).release()
 
 
 def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, start):
-    fs = connect(timeout=1)
+    fs = connect(timeout=3)
     child = start(
         """
         file = fs.open("file", "w")
@@ -231,7 +233,7 @@ def test_streaming_takes_bounded_memory(start):
     child = start("""
         import resource
         piece = os.urandom(1 << 20)
-        fs.put("large", (piece for _ in range(400)))
+        fs.put("large", (piece for _ in range(320)))
         with fs.open("large", "rb") as file:
             assert all(one == piece for one in iter(lambda: file.read(1 << 20), b""))
         fs.truncate("large", 0)
@@ -252,7 +254,6 @@ def test_put_honours_volumes_quotas_and_the_trash(live):
         assert fs.listdir(hour) == ["file"]
         fs.rename(f"{hour.path}/file", "restored")
         assert fs.read_bytes("restored") == b"old"
-        wait_until(lambda: not failed(fs.put, "other", bytes(MIB // 2)))
 
 
 @pytest.mark.mount

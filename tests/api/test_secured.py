@@ -46,7 +46,8 @@ def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secure
         assert token.encode() not in pickled + repr(limited).encode()
         with pickle.loads(pickled) as copy, tidefs.connect(address, token=token) as again:
             assert copy.listdir() == again.listdir() == ["file"]
-        assert failed(tidefs.connect, address, volume="root") == "ENOENT"
+        with tidefs.connect(address, volume="root") as confined:
+            assert confined.listdir() == ["file"]
         secured.call("access", "remove", secured.directory, "notebook")
         assert wait_until(lambda: failed(limited.listdir)) == "EACCES"
     with pytest.raises(PermissionError, match="no access any more"):
