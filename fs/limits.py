@@ -527,8 +527,16 @@ API_CACHE_BYTES = 64 * MIB
 consistency mode in use."""
 API_REQUEST_MAX_BYTES = 1 * MIB
 """The Python API splits larger reads and writes, as the kernel does for a mount."""
+API_STREAM_MIN_BYTES = 16 * MIB
+"""The Python API reads a file of at least this size past its cache, if the reads are sequential."""
+API_STREAMS_MAX = 8
+"""The maximum number of files that one connection of the Python API reads past its cache at a time.
+Further files use the cache."""
 API_READ_BUFFER_BYTES = 256 * KIB
 """The default buffer size of a file that the Python API opens for reading."""
+API_WRITE_BUFFER_BYTES = 512 * KIB
+"""The default buffer size of a file that the Python API opens only for writing. A larger write is
+not copied into the buffer."""
 API_CONNECT_TIMEOUT_MS = 5_000
 """The default time within which ``tidefs.connect`` must reach the leader."""
 API_CLOSE_UNREACHABLE_MS = 5_000

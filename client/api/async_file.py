@@ -21,6 +21,7 @@ from ..vfs.interface import NewAttributes
 from ..vfs.vfs import Vfs
 from .errors import os_error, os_errors
 from .permissions import is_superuser
+from .read_stream import ReadStream
 from .results import Stat, stat_of
 from .tree import Tree
 
@@ -61,7 +62,10 @@ class AsyncFile(trio.abc.AsyncResource):
         self._vfs = vfs
         self._inode = inode
         self._handle = handle
-        self._file = vfs.core.open_files.handles.get(handle).file
+        opened = vfs.core.open_files.handles.get(handle)
+        self._file = opened.file
+        self._stream = ReadStream(tree, opened)
+        self._may_stream = vfs is tree.vfs
         self._appends = bool(flags & os.O_APPEND)
         self._position = self._file.size if self._appends else 0
         self._has_ended = trio.Event()
@@ -88,13 +92,16 @@ class AsyncFile(trio.abc.AsyncResource):
             while done < size:
                 await trio.lowlevel.checkpoint()  # lets the read-ahead proceed
                 self._check()
-                wanted = min(size - done, API_REQUEST_MAX_BYTES)
-                reading = self._vfs.read(self._handle, offset + done, wanted)
-                piece = await reading if isinstance(reading, Awaitable) else reading
+                at, wanted = offset + done, min(size - done, API_REQUEST_MAX_BYTES)
+                piece = await self._stream.read(at, wanted) if self._may_stream else None
+                if piece is None:
+                    self._check()
+                    reading = self._vfs.read(self._handle, at, wanted)
+                    piece = await reading if isinstance(reading, Awaitable) else reading
+                    self._stream.follow(at, len(piece))
+                    size = size if len(piece) == wanted else 0
                 take(done, piece)
                 done += len(piece)
-                if len(piece) < wanted:
-                    break
         return done
 
     async def read_at(self, offset: int, size: int = -1) -> bytes:
@@ -195,6 +202,7 @@ class AsyncFile(trio.abc.AsyncResource):
         """Close in the background, after these last ``writes`` (offset, data)."""
         if not self.closed:
             self.closed = True
+            self._stream.stop()
             self._tree.nursery.start_soon(self._close, writes)
 
     async def _close(self, writes: Sequence[tuple[int, bytes]]) -> None:

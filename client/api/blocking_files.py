@@ -9,7 +9,7 @@ import os
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, cast
 
-from ...fs.limits import API_READ_BUFFER_BYTES, API_REQUEST_MAX_BYTES
+from ...fs.limits import API_READ_BUFFER_BYTES, API_WRITE_BUFFER_BYTES
 from .async_file import AsyncFile, seek_target
 from .connection import Connection
 from .results import Stat
@@ -123,7 +123,7 @@ def with_layers(
     """Add a buffer and a text layer as Python's ``open`` does."""
     layers: list[Any] = [raw]
     if buffering:
-        default = API_READ_BUFFER_BYTES if raw.readable() else API_REQUEST_MAX_BYTES
+        default = API_READ_BUFFER_BYTES if raw.readable() else API_WRITE_BUFFER_BYTES
         kind: Any = io.BufferedWriter
         if raw.readable():
             kind = io.BufferedRandom if raw.writable() else io.BufferedReader
@@ -162,7 +162,7 @@ class StagedFile(io.BufferedRandom):
         self._is_ended = False
         self._is_incomplete = False
         self._raw = RawFile(connection, file, "rb+")
-        super().__init__(self._raw, API_REQUEST_MAX_BYTES)
+        super().__init__(self._raw, API_WRITE_BUFFER_BYTES)
 
     def close(self) -> None:
         """Send the buffer. If that fails, the file cannot be committed."""

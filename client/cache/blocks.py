@@ -81,7 +81,8 @@ class BlockCache:
         while data:
             part = data[: CACHE_BLOCK_BYTES - start]
             end = start + len(part)
-            self._writable(self._block((inode, index), pinned), end)[start:end] = part
+            # A bytearray would copy ``part`` twice (bytearray_ass_subscript in CPython).
+            memoryview(self._writable(self._block((inode, index), pinned), end))[start:end] = part
             data, index, start = data[len(part) :], index + 1, 0
 
     def get(self, inode: int, start: int, end: int) -> Buffer:

@@ -11,6 +11,7 @@ import random
 import re
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 import tidefs
@@ -71,6 +72,32 @@ def test_random_reads_and_writes_agree_with_memory(connect, mode):
     with fs.open("file", "a") as file:
         file.write("é")
     assert connect().read_bytes("file") == model.getvalue() + "é".encode()
+
+
+def test_a_stream_shows_own_writes_and_new_versions(fs, connect):
+    model = bytearray(DATA * 6)
+    fs.put("large", model)
+
+    def write(connection, at, data, *, closes):
+        writer = connection.open("large", "r+b", 0)
+        writer.seek(at)
+        writer.write(data)
+        model[at : at + len(data)] = data
+        if closes:
+            writer.close()
+        return writer
+
+    with fs.open("large", "rb", 0) as file:
+        for connection, closes in [(fs, True), (connect(), True), (fs, False)]:
+            at = file.tell()
+            assert file.read(3 * MIB + 1) + file.read(7) == model[at : at + 3 * MIB + 8]
+            assert fs._connected().fs._tree.streams
+            with closing(write(connection, file.tell() + 5, b"changed", closes=closes)):
+                fs.open("large").close()  # an open finds the new version
+                assert file.read(12)[5:] == b"changed"
+        at = file.tell()
+        assert file.read() == model[at:]
+        assert not fs._connected().fs._tree.streams
 
 
 def test_a_handle_allows_only_its_own_access(fs, connect):
