@@ -78,6 +78,7 @@ nav:
   - "Reference: interfaces":
       - reference/python-api.md
       - reference/commands.md
+      - reference/admin-api.md
       - reference/mount-options.md
       - reference/configuration.md
       - reference/health-checks.md

@@ -18,7 +18,7 @@ import msgspec
 import pytest
 from hypothesis import HealthCheck, settings
 from tidefs.deploy.admin.target import Target
-from tidefs.deploy.commands.status import build_report
+from tidefs.deploy.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.tests import patient_clock, tiers, waiting
@@ -193,7 +193,7 @@ class LiveCluster:
             return json.loads(self.call("status", self.directory, "--json", check=False).stdout)
         with ThreadPoolExecutor(1) as thread:  # the caller may be within trio.run
             report, _ = thread.submit(build_report, Target(str(self.directory))).result()
-        return json.loads(json.dumps(report.as_builtins()))
+        return json.loads(json.dumps(json_of(report)))
 
     def healthy(self):
         """The status, as soon as it reports no problem."""

@@ -6,13 +6,12 @@ an error or a crash each file is either restored or still in the trash.
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
-from ...fs.messages.meta import RemoveDirectory, Rename
+from ...fs.messages.meta import Rename
 from ...fs.messages.trash import Restore, Restored, RestoredEntries, RestoreEntries
 from ..servers.interface import MetaServers
+from ..servers.trash_fill import fill_directory
 from .kernel import Kernel
 from .metadata import Metadata
 
@@ -33,7 +32,8 @@ class Restoring:
         try:
             restored = await self._restore(request)
             if restored.attributes.kind is Kind.DIRECTORY:
-                await self._fill(request.parent, request.name, restored)
+                source = request.parent, request.name, restored.source
+                await fill_directory(*source, self._restore_entries, self._meta.call)
         finally:
             # The kernel moves its dentry, which leads into the trash. After an error it caches the
             # new name as absent.
@@ -59,21 +59,8 @@ class Restoring:
                 raise TideError(Code.CROSS_DEVICE, error.detail) from None
             raise
 
-    async def _fill(self, parent: int, name: bytes, restored: Restored) -> None:
-        """Restore the entries of a directory recursively, then remove the emptied directories from
-        the trash."""
-        directories = [(parent, name, restored.source)]
-        for _, _, source in directories:  # the list grows
-            cookie, is_complete = 0, False
-            while not is_complete:
-                reply = await self._metadata.send(
-                    source, RestoreEntries(source, cookie), self._learn
-                )
-                directories += [(source, *below) for below in reply.subdirectories]
-                cookie, is_complete = reply.cookie, reply.end
-        for above, own_name, _ in reversed(directories):
-            with suppress(TideError):  # it has earlier versions, or is purged
-                await self._meta.call(RemoveDirectory(above, own_name))
+    async def _restore_entries(self, request: RestoreEntries) -> RestoredEntries:
+        return await self._metadata.send(request.inode, request, self._learn)
 
     def _learn(self, reply: RestoredEntries) -> RestoredEntries:
         for attributes in (reply.directory, *reply.restored):

@@ -2,29 +2,39 @@
 
 from collections.abc import Callable, Sequence
 
+import msgspec
 import trio
 
-from ...fs.messages.clients import CLIENTS_LISTED_MAX, ClientSession, EvictClient, ListClients
+from ...fs.errors import Code
+from ...fs.messages import clients
+from ...fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients
 from ..exits import Exit, Failure
-from .leader_client import LeaderClient
+from .batching import RequestSender
+from .results import ClientSession
 
 POLL_MS = 100
 PROGRESS_AFTER_MS = 1_000
+LOSS = "Programs on an evicted mount lose their locks, and may lose writes that are not synced."
 
 
-async def list_sessions(leader: LeaderClient) -> list[ClientSession]:
+async def list_sessions(leader: RequestSender) -> list[ClientSession]:
     """All sessions, the oldest first."""
     found: list[ClientSession] = []
     while True:
         page = await leader.call(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
-        found += page.sessions
+        found += map(_session, page.sessions)
         if page.end or not page.sessions:
             return found
 
 
+def _session(one: clients.ClientSession) -> ClientSession:
+    state = "ending" if one.ending else "connected" if one.address else "disconnected"
+    return ClientSession(**msgspec.structs.asdict(one), state=state)
+
+
 def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[ClientSession]:
     """Return the session with this id, or all sessions of this access name, address or host.
-    Failure(WRONG) if none matches.
+    Failure if none matches.
 
     A client reports its own host name, so the other forms take precedence.
     """
@@ -39,6 +49,7 @@ def sessions_named(sessions: Sequence[ClientSession], selector: str) -> list[Cli
             Exit.FAILURE,
             f"{selector!r} is not the session, the access name or the host of a client: see `tidefs"
             " clients list`",
+            code=Code.NO_ENTRY,
         )
     return found
 
@@ -50,9 +61,12 @@ def _address_forms(address: str) -> set[str]:
 
 
 async def evict_sessions(
-    leader: LeaderClient, sessions: Sequence[int], echo: Callable[[str], None]
+    leader: RequestSender, sessions: Sequence[int], on_wait: Callable[[int], None] | None
 ) -> None:
-    """Evict sessions and wait until they have ended. The request is repeated to a new leader."""
+    """Evict sessions and wait until they have ended. The request is repeated to a new leader.
+
+    ``on_wait`` is called once if a client does not confirm, with the longest wait in seconds.
+    """
     began, has_reported = trio.current_time(), False
     while True:
         left = [one for one in await list_sessions(leader) if one.session in sessions]
@@ -61,11 +75,7 @@ async def evict_sessions(
         for one in left:
             if not one.ending:
                 await leader.call(EvictClient(one.session))
-        if not has_reported and trio.current_time() - began > PROGRESS_AFTER_MS / 1000:
+        if on_wait and not has_reported and trio.current_time() - began > PROGRESS_AFTER_MS / 1000:
             has_reported = True
-            left_s = -(-max(one.lease_left_ms for one in left) // 1000)
-            echo(
-                f"the client has not confirmed; waiting up to {left_s} s for its session lease to"
-                " end ..."
-            )
+            on_wait(-(-max(one.lease_left_ms for one in left) // 1000))
         await trio.sleep(POLL_MS / 1000)

@@ -1,9 +1,9 @@
 """Builds the report of ``tidefs status`` from the leader's status and the local processes."""
 
 from collections.abc import Callable
-from typing import Any
+from dataclasses import replace
 
-import msgspec
+from msgspec.structs import asdict
 
 from ...client.fuse import mountinfo
 from ...client.mount import status_file
@@ -12,80 +12,34 @@ from ...fs.ids import ServerId, server_name
 from ...fs.messages.health import ERROR, NOTICE, WARNING, Alert, from_sentence
 from ...fs.messages.hello import METASERVER
 from ...fs.messages.meta import ServerStatus, Status
-from ...fs.messages.mount import ConnectionStatus
 from ..exits import Failure, failure_of
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
 from ..local_cluster.data_directories import is_fenced, is_lost
 from ..local_cluster.mount_refs import MountRef
 from ..local_cluster.supervisor_state import crash_loops
+from . import results
 from .group_view import JOINING, LEADER, REMOVED, START_OTHERS, GroupView, full_disk
 from .mount_client import connection_of
+from .results import Mount, MountConnection, Server
 from .target import with_names
 
 
-class ServerReport(msgspec.Struct):
-    """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
-    group (leader, follower, learner, ...), or up, down, unreachable."""
+class Report:
+    """A status under construction. ``totals`` has its numbers; the lists are still growing."""
 
-    role: str
-    id: str
-    name: str
-    host: str
-    addresses: list[str]
-    pid: int
-    state: str
-    total_bytes: int
-    free_bytes: int
-    chunks: int
-
-
-class MountReport(msgspec.Struct):
-    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
-    or if another user owns the mount. ``connection`` is set only for this user's mounts that can
-    work offline."""
-
-    mount_point: str
-    pid: int
-    driver: str
-    connection: ConnectionStatus | None = None
-
-
-class Report(msgspec.Struct):
-    """The report, as ``status --json`` prints it.
-
-    The cluster is healthy if ``problems`` is empty; ``notes`` need no action. Each of the
-    ``alerts`` also appears as a sentence in ``problems`` or, if it is a notice, in ``notes``.
-    ``stored_bytes`` counts live files only, not snapshots or the trash.
-    """
-
-    source: str
-    cluster: str
-    reachable: bool
-    healthy: bool
-    replicas: int
-    inodes: int
-    stored_bytes: int
-    chunks: int
-    chunks_missing_copies: int
-    sessions: int
-    total_bytes: int
-    free_bytes: int
-    servers: list[ServerReport]
-    mounts: list[MountReport]
-    problems: list[str]
-    notes: list[str] = msgspec.field(default_factory=list)
-    snapshot_bytes: int = 0
-    trash_bytes: int = 0
-    alerts: list[Alert] = msgspec.field(default_factory=list)
-    in_maintenance: list[str] = msgspec.field(default_factory=list)
-    """The ids of the servers in maintenance."""
+    def __init__(self, totals: results.Status) -> None:
+        self.totals = totals
+        self.servers: list[Server] = []
+        self.mounts: list[Mount] = []
+        self.problems: list[str] = []
+        self.notes: list[str] = []
+        self.alerts: list[Alert] = []
 
     def add(self, alert: Alert) -> None:
         """Add an alert, and its sentence to the problems or notes."""
         self.alerts.append(alert)
         (self.notes if alert.severity == NOTICE else self.problems).append(alert.sentence())
-        self.healthy = not self.problems
 
     def rename(self, with_names: Callable[[str], str]) -> None:
         """Replace server ids by names in all alerts and sentences, so that both stay consistent."""
@@ -96,54 +50,43 @@ class Report(msgspec.Struct):
             for one in self.alerts
         ]
 
-    def as_builtins(self) -> Any:
-        """Convert to JSON-compatible values."""
-        built = msgspec.to_builtins(self)
-        for mount, fields in zip(self.mounts, built["mounts"], strict=True):
-            fields["connection"] = mount.connection and msgspec.structs.asdict(mount.connection)
-        built["alerts"] = [msgspec.structs.asdict(alert) for alert in self.alerts]
-        return built
+    def status(self) -> results.Status:
+        """The finished status."""
+        return replace(
+            self.totals,
+            healthy=not self.problems,
+            servers=tuple(self.servers),
+            mounts=tuple(self.mounts),
+            problems=tuple(self.problems),
+            notes=tuple(self.notes),
+            alerts=tuple(results.Alert(**asdict(alert)) for alert in self.alerts),
+        )
 
 
-def report_of(source: str, status: Status | Alert) -> Report:
-    """Build the report from the leader's status, or from the alert that explains its absence."""
-    report = Report(
+def report_of(source: str, status: Status) -> Report:
+    """Build the report from the leader's status."""
+    up = [one for one in status.servers if one.role != METASERVER and one.state == "up"]
+    totals = results.Status(
         source=source,
-        cluster="",
-        reachable=not isinstance(status, Alert),
-        healthy=False,
-        replicas=0,
-        inodes=0,
-        stored_bytes=0,
-        chunks=0,
-        chunks_missing_copies=0,
-        sessions=0,
-        total_bytes=0,
-        free_bytes=0,
-        servers=[],
-        mounts=[],
-        problems=[],
+        cluster=status.cluster,
+        reachable=True,
+        healthy=True,
+        replicas=status.replicas_wanted,
+        inodes=status.inodes,
+        stored_bytes=status.stored_bytes,
+        chunks=status.chunks,
+        under_replicated_chunks=status.chunks_missing_copies,
+        sessions=status.sessions,
+        total_bytes=sum(server.total_bytes for server in up),
+        free_bytes=sum(server.free_bytes for server in up),
+        snapshot_bytes=status.snapshot_bytes,
+        trash_bytes=status.trash_bytes,
+        in_maintenance=tuple(server_name(ServerId(server)) for server in status.in_maintenance),
     )
-    if isinstance(status, Alert):
-        report.add(status)
-        return report
-    report.cluster = status.cluster
-    report.replicas = status.replicas_wanted
-    report.inodes = status.inodes
-    report.stored_bytes = status.stored_bytes
-    report.snapshot_bytes = status.snapshot_bytes
-    report.trash_bytes = status.trash_bytes
-    report.chunks = status.chunks
-    report.chunks_missing_copies = status.chunks_missing_copies
-    report.sessions = status.sessions
+    report = Report(totals)
     report.servers = [_of_server(server) for server in status.servers]
-    up = [server for server in status.servers if server.role != METASERVER]
-    report.total_bytes = sum(server.total_bytes for server in up if server.state == "up")
-    report.free_bytes = sum(server.free_bytes for server in up if server.state == "up")
-    report.in_maintenance = [server_name(ServerId(server)) for server in status.in_maintenance]
     named = {alert.sentence() for alert in status.alerts}
     report.notes = [sentence for sentence in status.notes if sentence not in named]
-    report.healthy = True
     for alert in status.alerts:
         report.add(alert)
     for sentence in status.problems:
@@ -155,7 +98,8 @@ def report_of(source: str, status: Status | Alert) -> Report:
 def report_without_leader(source: str, error: TideError, view: GroupView) -> Report:
     """Build the report for a cluster without a reachable leader, listing the members that
     answered."""
-    report = report_of(source, _no_status_alert(error, view))
+    report = Report(results.Status(source, cluster="", reachable=False, healthy=False))
+    report.add(_no_status_alert(error, view))
     _add_seen(report, view)
     return report
 
@@ -189,13 +133,13 @@ def _no_status_alert(error: TideError, view: GroupView) -> Alert:
     return Alert("NO_LEADER", ERROR, why, remedy)
 
 
-def _of_server(server: ServerStatus) -> ServerReport:
-    return ServerReport(
+def _of_server(server: ServerStatus) -> Server:
+    return Server(
         role=server.role,
         id=server_name(ServerId(server.server)),
         name="",
         host=server.host,
-        addresses=server.addresses,
+        addresses=tuple(server.addresses),
         pid=server.pid,
         state=server.state,
         total_bytes=server.total_bytes,
@@ -209,17 +153,14 @@ def _add_seen(report: Report, view: GroupView) -> None:
     for one in view.members:
         if one.status is not None:
             report.servers.append(
-                ServerReport(
+                Server(
                     role=METASERVER,
                     id=one.id,
                     name="",
                     host=one.status.host,
-                    addresses=one.addresses,
+                    addresses=tuple(one.addresses),
                     pid=one.status.pid,
                     state=one.status.role,
-                    total_bytes=0,
-                    free_bytes=0,
-                    chunks=0,
                 )
             )
 
@@ -241,33 +182,29 @@ def add_local(
 ) -> None:
     """Add the servers and mounts of the cluster directory, and alerts for servers that do not
     work."""
-    report.cluster = cluster.file.cluster
-    report.replicas = report.replicas or cluster.file.replicas
+    replicas = report.totals.replicas or cluster.file.replicas
+    report.totals = replace(report.totals, cluster=cluster.file.cluster, replicas=replicas)
     report.mounts = [_mount_report(ref) for ref in users]
     known = {server.id: server for server in report.servers}
     members = []
     for member in cluster.file.members:
         identity = server_name(ServerId(member.server))
-        server = known.pop(identity, None) or ServerReport(
+        server = known.pop(identity, None) or Server(
             role=member.role,
             id=identity,
             name="",
             host="",
-            addresses=cluster.addresses(member),
+            addresses=tuple(cluster.addresses(member)),
             pid=0,
             state="unreachable",
-            total_bytes=0,
-            free_bytes=0,
-            chunks=0,
         )
-        server.name = member.name
-        server.pid = running.get(member.name, 0)
+        server = replace(server, name=member.name, pid=running.get(member.name, 0))
         if alert := membership_alert(cluster, member, view):
-            server.state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
+            state = REMOVED if alert.name == "METASERVER_REMOVED" else JOINING
             report.add(alert)
         else:
-            _assess_server(report, cluster, member, server)
-        members.append(server)
+            state = _assess_server(report, cluster, member, server)
+        members.append(replace(server, state=state))
     report.servers = [*members, *known.values()]
     try:
         cluster.check_address()
@@ -278,12 +215,17 @@ def add_local(
     report.rename(lambda text: with_names(cluster, text))
 
 
-def _mount_report(ref: MountRef) -> MountReport:
+def _mount_report(ref: MountRef) -> Mount:
     mount = mountinfo.mount_at(ref.mount_point)
     note = None if mount is None else status_file.status_of(mount)
     if mount is None or note is None:
-        return MountReport(ref.mount_point, ref.pid, "")
-    return MountReport(ref.mount_point, ref.pid, note.driver, connection_of(mount))
+        return Mount(ref.mount_point, ref.pid, "")
+    return Mount(ref.mount_point, ref.pid, note.driver, _connection(mount))
+
+
+def _connection(mount: mountinfo.Mount) -> MountConnection | None:
+    found = connection_of(mount)
+    return None if found is None else MountConnection(**asdict(found))
 
 
 def add_mounts(report: Report, addresses: list[str]) -> None:
@@ -293,8 +235,7 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
         if mount.is_tidefs and set(name.split(",")).intersection(addresses):
             note = status_file.status_of(mount)
             if note is not None:
-                connection = connection_of(mount)
-                report.mounts.append(MountReport(mount.point, note.pid, note.driver, connection))
+                report.mounts.append(Mount(mount.point, note.pid, note.driver, _connection(mount)))
 
 
 def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
@@ -324,12 +265,13 @@ def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert
     return Alert("METASERVER_WAITING", WARNING, f"{member.name} waits to join the group", remedy)
 
 
-def _assess_server(report: Report, cluster: Cluster, member: Member, server: ServerReport) -> None:
-    """Set the state of a server from the leader's view and the local process, and add its
+def _assess_server(report: Report, cluster: Cluster, member: Member, server: Server) -> str:
+    """Return the state of a server from the leader's view and the local process, and add its
     alerts."""
-    severity = NOTICE if server.id in report.in_maintenance else WARNING
+    state = server.state
+    severity = NOTICE if server.id in report.totals.in_maintenance else WARNING
     if not server.pid:
-        server.state = "down"
+        state = "down"
         if member.role == METASERVER and is_lost(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
         elif is_fenced(cluster.member_directory(member)):
@@ -340,11 +282,12 @@ def _assess_server(report: Report, cluster: Cluster, member: Member, server: Ser
                 f"`tidefs up {cluster.directory}` starts it",
             )
             report.add(Alert("SERVER_NOT_RUNNING", severity, cause, remedy))
-    elif server.state == "down":
-        server.state = "unreachable"
-    if server.state == "unreachable" and report.reachable:
+    elif state == "down":
+        state = "unreachable"
+    if state == "unreachable" and report.totals.reachable:
         cause = f"{server.name} runs (pid {server.pid}), but the leader has no contact with it"
         remedy = f"see {cluster.directory_of(server.name)}/log"
         report.add(Alert("SERVER_UNREACHABLE", severity, cause, remedy))
     if member.joining:
         report.add(from_sentence("MEMBER_NOT_VOTING", WARNING, cluster.joining_message(member)))
+    return state

@@ -5,6 +5,7 @@ from typing import Any
 from ...fs.messages.mount import ConnectionStatus
 from ...fs.process.quantities import format_size
 from ..console import count
+from .results import MountConnection
 
 DAY_S, HOUR_S, MINUTE_S = 86_400, 3_600, 60
 
@@ -18,7 +19,7 @@ def duration(ms: int) -> str:
     return f"{seconds} s"
 
 
-def describe_backlog(status: ConnectionStatus) -> str:
+def describe_backlog(status: ConnectionStatus | MountConnection) -> str:
     """Describe the offline log: number of changes, size, share of the limit, and age."""
     if not status.changes:
         return "no changes wait"
@@ -29,7 +30,7 @@ def describe_backlog(status: ConnectionStatus) -> str:
     )
 
 
-def describe_connection(status: ConnectionStatus) -> str:
+def describe_connection(status: ConnectionStatus | MountConnection) -> str:
     """Describe the whole connection status in one sentence."""
     ordered = ", as requested" if status.order == status.state else ""
     parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", describe_backlog(status)]

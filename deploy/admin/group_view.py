@@ -134,11 +134,13 @@ class GroupObserver:
         self.client = client
         self.on_configuration: Callable[[Configuration], Awaitable[None]] | None = None
         """Called with the configuration of each view that has one."""
+        self.on_view: Callable[[GroupView], None] = lambda view: None
+        """Called with each view."""
         self._known = {
             server_address.server: list(server_address.addresses) for server_address in known
         }
         self._addresses = list(dict.fromkeys(addresses))
-        self._remembered = list(remembered)
+        self.remembered = list(remembered)
         self._leader_only = leader_only
 
     async def observe(self) -> GroupView:
@@ -152,9 +154,7 @@ class GroupObserver:
         nameless = await self._explore(todo, found)
         if GroupView([*found.values()]).leader is None:
             tried = {address for one in (*found.values(), *nameless) for address in one.addresses}
-            todo = [
-                MemberView(0, [one], None, None) for one in self._remembered if one not in tried
-            ]
+            todo = [MemberView(0, [one], None, None) for one in self.remembered if one not in tried]
             silent = await self._explore(todo, found)
             if GroupView([*found.values()]).configuration is None:
                 nameless += silent
@@ -163,6 +163,7 @@ class GroupObserver:
         view = GroupView([*found.values(), *lost])
         if self.on_configuration is not None and view.configuration is not None:
             await self.on_configuration(view.configuration)
+        self.on_view(view)
         return view
 
     async def _explore(

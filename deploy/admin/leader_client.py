@@ -1,4 +1,4 @@
-"""Sends sequential requests to the leader of the metaserver group."""
+"""Sends requests to the leader of the metaserver group."""
 
 from typing import TypeVar
 
@@ -15,17 +15,18 @@ R = TypeVar("R", bound=Message)
 class LeaderClient:
     """Sends requests to the leader, and finds the new one when it changes."""
 
-    def __init__(self, observer: GroupObserver) -> None:
+    def __init__(self, observer: GroupObserver, leader_timeout_ms: int = LEADER_TIMEOUT_MS) -> None:
+        self._leader_timeout_ms = leader_timeout_ms
         self._observer = observer
         self._addresses: list[str] = []
 
     async def call(self, request: Request[R], *, timeout_ms: int = REQUEST_TIMEOUT_MS) -> R:
         """Send a request and return the reply. TideError if the leader refuses, or if no leader
-        answers for LEADER_TIMEOUT_MS."""
+        answers for ``leader_timeout_ms``."""
         began = trio.current_time()
         while True:
             if not self._addresses:
-                view = await self._observer.wait_leader()
+                view = await self._observer.wait_leader(self._leader_timeout_ms)
                 assert view.leader is not None
                 self._addresses = view.leader.addresses
             try:
@@ -34,7 +35,7 @@ class LeaderClient:
                 )
             except TideError as error:
                 waited_ms = (trio.current_time() - began) * 1000
-                if error.code not in RETRYABLE or waited_ms > LEADER_TIMEOUT_MS:
+                if error.code not in RETRYABLE or waited_ms > self._leader_timeout_ms:
                     raise
                 self._addresses = []
             await trio.sleep(VIEW_INTERVAL_MS / 1000)

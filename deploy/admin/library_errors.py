@@ -26,7 +26,10 @@ def library_errors() -> Iterator[None]:
     except Failure as failure:
         raise _of_failure(failure) from failure
     except TideError as error:
-        raise _exception(error, failure_of(error).message) from error
+        described = failure_of(error)
+        if described.exit_code == Exit.UNREACHABLE:  # the message of os_error has a remedy
+            raise os_error(error) from error
+        raise _exception(error, described.message) from error
 
 
 @contextmanager

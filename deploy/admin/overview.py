@@ -1,6 +1,7 @@
 """Summarises and names the servers of all machines, for ``tidefs up`` and ``tidefs status``."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from ...fs.errors import TideError
 from ...fs.messages.hello import CHUNKSERVER, METASERVER
@@ -49,11 +50,12 @@ def _several_machines(cluster: Cluster, status: Status | TideError) -> str:
 def name_servers(report: Report, target: Target) -> None:
     """Fill in the names of remote servers and the hosts of all servers in a report."""
     names = {role: target.servers(role) for role in (METASERVER, CHUNKSERVER)}
-    for server in report.servers:
+    for at, server in enumerate(report.servers):
         if server.role in names:
             number = int(server.id, 16)
-            server.name = server.name or names[server.role].label(number)
-            server.host = server.host or names[server.role].host_of(number)
+            name = server.name or names[server.role].label(number)
+            host = server.host or names[server.role].host_of(number)
+            report.servers[at] = replace(server, name=name, host=host)
     if len({server.host for server in report.servers if server.host}) > 1:
         report.servers.sort(key=lambda one: (one.role != METASERVER, one.host))
     report.rename(target.with_names)

@@ -25,10 +25,10 @@ NO_BACK_REFERENCES = frozenset({Code.UNKNOWN_METHOD, Code.NOT_SUPPORTED})
 NO_SUCH_PATH = frozenset({Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.NAME_TOO_LONG})
 
 
-async def inode_at(leader_client: RequestSender, path: str) -> int:
-    """Resolve a path without following symbolic links. Raises a code in NO_SUCH_PATH if it does not
-    exist."""
-    inode = ROOT
+async def inode_at(leader_client: RequestSender, path: str, top: int = ROOT) -> int:
+    """Resolve a path below ``top`` without following symbolic links. Raises a code in NO_SUCH_PATH
+    if it does not exist."""
+    inode = top
     for name in os.fsencode(path).split(b"/"):
         if name in (b"", b"."):
             continue

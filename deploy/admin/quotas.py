@@ -1,38 +1,16 @@
-"""The operations of ``tidefs quota``. Names of users and groups are those of this machine."""
+"""The operations on quotas. Names of users and groups are those of this machine."""
 
 import grp
 import pwd
-from typing import Any
-
-import msgspec
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.quotas import ListQuotas, OwnerKind, Quota, SetQuota
 from ..exits import Exit, Failure
-from .session import Session
+from . import results
+from .batching import RequestSender
 from .volumes import named
 
 ID_END = (1 << 32) - 1
-
-
-class QuotaReport(msgspec.Struct):
-    """One user or group, as ``list --json`` prints it.
-
-    ``kind`` is "user" or "group". ``name`` is empty if this machine has no name for the id. A limit
-    of 0 means unlimited.
-    """
-
-    kind: str
-    id: int
-    name: str
-    stored_bytes: int
-    bytes_max: int
-    inodes: int
-    inodes_max: int
-
-    def as_builtins(self) -> Any:
-        """Convert to JSON-compatible values."""
-        return msgspec.to_builtins(self)
 
 
 def id_of(kind: OwnerKind, text: str) -> int:
@@ -50,12 +28,12 @@ def id_of(kind: OwnerKind, text: str) -> int:
 
 
 async def change(
-    session: Session,
+    session: RequestSender,
     volume: str,
     owner: tuple[OwnerKind, int],
     bytes_max: int | None,
     inodes_max: int | None,
-) -> QuotaReport:
+) -> results.Quota:
     """Set the limits of a user or a group. None keeps a limit, 0 removes it."""
     root = (await named(session, volume)).root
     try:
@@ -67,10 +45,11 @@ async def change(
             Exit.UNREACHABLE,
             f"{error.detail}. A mount that does not answer delays a new quota until its session"
             " expires: check with `tidefs quota list`, and try again",
+            code=Code.TIMED_OUT,
         ) from None
 
 
-async def reports(session: Session, volume: str) -> list[QuotaReport]:
+async def reports(session: RequestSender, volume: str) -> list[results.Quota]:
     """The users, then the groups, that have files or a quota in a volume."""
     root = (await named(session, volume)).root
     page = await session.call(ListQuotas(root))
@@ -81,9 +60,9 @@ async def reports(session: Session, volume: str) -> list[QuotaReport]:
     return [_report(quota) for quota in found]
 
 
-def _report(quota: Quota) -> QuotaReport:
+def _report(quota: Quota) -> results.Quota:
     kind = OwnerKind(quota.kind)
-    return QuotaReport(
+    return results.Quota(
         kind=kind.name.lower(),
         id=quota.id,
         name=_name_of(kind, quota.id),

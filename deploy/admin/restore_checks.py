@@ -12,6 +12,7 @@ from ..console import count
 from ..exits import Exit, Failure
 from . import snapshots
 from .paths import shown
+from .snapshot_requests import some
 from .snapshot_restore import Difference, status_of
 
 
@@ -38,7 +39,7 @@ class RestoreChecks:
             raise _refusal(
                 Exit.FAILURE,
                 "the restore would remove directories that have snapshots of their own:"
-                f" {snapshots.some(self._with_snapshots)}",
+                f" {some(self._with_snapshots)}",
                 f"move these directories out of {self._target}, or remove their snapshots with"
                 " `tidefs snapshot remove DIRECTORY NAME...`",
             )
@@ -46,14 +47,14 @@ class RestoreChecks:
             raise _refusal(
                 Exit.FAILURE,
                 "the snapshot has files in place of directories that contain other volumes:"
-                f" {snapshots.some(self._with_volumes)}",
+                f" {some(self._with_volumes)}",
                 "rename these directories",
             )
         if self._forbidden:
             raise _refusal(
                 Exit.MISSING_PREREQUISITE,
                 "the restore would change files that belong to other users or groups, or are"
-                f" unreadable: {snapshots.some(self._forbidden)}",
+                f" unreadable: {some(self._forbidden)}",
                 f"ask root to restore it, or copy single files out of {self._source}",
             )
         self._check_space()
@@ -104,7 +105,7 @@ class RestoreChecks:
             self._forbidden.append(str(path))
         stays = [name for name in names if not self._examine_removal(path / name)]
         if not stays and (found := _snapshots_of(path, names)):
-            self._with_snapshots.append(f"{path} ({snapshots.some(found)})")
+            self._with_snapshots.append(f"{path} ({some(found)})")
         return not stays
 
     def _may_empty(self, directory: Path, status: os.stat_result) -> bool:

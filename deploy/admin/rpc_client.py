@@ -1,6 +1,7 @@
 """RPC requests to metaservers from a command."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
@@ -37,9 +38,11 @@ class RpcClient:
 
     def __init__(self, nursery: trio.Nursery, settings: ConnectionSettings) -> None:
         self._nursery = nursery
-        self._hello = Identity(settings.cluster, CLIENT, 0).hello()
+        self.cluster = settings.cluster
+        """The id that new connections expect."""
         ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
-        self._ports = ports._replace(network=client_network(ports, settings.identity))
+        self.network = client_network(ports, settings.identity)
+        self._ports = ports._replace(network=self.network)
         self._peers: dict[str, Peer] = {}
 
     async def call(
@@ -71,17 +74,21 @@ class RpcClient:
         raise failure
 
     async def _peer(self, address: str) -> Peer:
+        if peer := self._open_peer(address):
+            return peer
+        hello = Identity(self.cluster, CLIENT, 0).hello()
+        new = await connect(
+            self._ports, address, hello, no_requests, self._nursery, expected_role=METASERVER
+        )
+        if peer := self._open_peer(address):
+            new.close("another task has connected meanwhile")
+            return peer
+        self._peers[address] = new
+        return new
+
+    def _open_peer(self, address: str) -> Peer | None:
         peer = self._peers.get(address)
-        if peer is None or peer.closed:
-            peer = self._peers[address] = await connect(
-                self._ports,
-                address,
-                self._hello,
-                no_requests,
-                self._nursery,
-                expected_role=METASERVER,
-            )
-        return peer
+        return None if peer is None or peer.closed else peer
 
 
 def run_with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
@@ -100,13 +107,21 @@ def run_with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Aw
 
 async def with_client(settings: ConnectionSettings, work: Callable[[RpcClient], Awaitable[T]]) -> T:
     """Like ``run_with_client``, within a running event loop."""
-    outcome: T | TideError
-    async with trio.open_nursery() as nursery:
-        try:
-            outcome = await work(RpcClient(nursery, settings))
-        except TideError as error:
-            outcome = error  # re-raised outside the nursery, to avoid an exception group
-        nursery.cancel_scope.cancel()
-    if isinstance(outcome, TideError):
-        raise outcome
-    return outcome
+    async with background() as nursery:
+        return await work(RpcClient(nursery, settings))
+
+
+@asynccontextmanager
+async def background() -> AsyncIterator[trio.Nursery]:
+    """A nursery whose tasks are cancelled at the end of the block. A single error is raised as it
+    is, not in a group."""
+    try:
+        async with trio.open_nursery() as nursery:
+            yield nursery
+            nursery.cancel_scope.cancel()
+        return
+    except BaseExceptionGroup as group:
+        if len(group.exceptions) > 1:
+            raise
+        error = group.exceptions[0]
+    raise error  # outside the handler, so that the error retains its context

@@ -1,7 +1,8 @@
-"""A client session without a mount, for commands that change the file system."""
+"""A client session without a mount, for requests that change the file system."""
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from typing import TypeVar
 
 import trio
@@ -9,7 +10,6 @@ import trio
 from ...client.servers.leader_link import SessionOwner
 from ...client.servers.metaserver import MetaClient
 from ...fs.access.keyring import ClientNetwork, client_network
-from ...fs.errors import TideError
 from ...fs.log import set_up
 from ...fs.messages.base import Message, Request
 from ...fs.ports import Ports
@@ -17,8 +17,8 @@ from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
-from ..exits import Exit, Failure
 from .group_view import LEADER_TIMEOUT_MS
+from .rpc_client import background
 from .target import Target
 
 R = TypeVar("R", bound=Message)
@@ -32,45 +32,48 @@ class Session:
         self.network = network
         self._meta = meta
 
+    @property
+    def cluster(self) -> str:
+        """The id of the cluster that answered."""
+        return self._meta.cluster
+
     async def call(self, request: Request[R]) -> R:
         """Send a request and return the reply. TideError if the leader refuses, or if no leader
-        answers for LEADER_TIMEOUT_MS."""
+        answers in time."""
         return await self._meta.call(request)
 
 
 def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
-    """Run ``work`` in a new session; returns its result. Errors of ``work`` are raised as they are.
+    """Run ``work`` in a new session, for a command; returns its result. Errors of ``work`` are
+    raised as they are.
 
     Failure(UNREACHABLE) when the cluster in a directory does not run.
     """
-    if target.cluster is not None and not (target.cluster.running() or target.cluster.has_remote()):
-        raise Failure(
-            Exit.UNREACHABLE, f"{target.name} does not run: `tidefs up {target.name}` starts it"
-        )
+
+    async def run() -> T:
+        async with open_session(target, target.metaserver_addresses()) as session:
+            return await work(session)
+
+    target.check_running()
     set_up("error")
-    outcome = trio.run(_in_session, target, work)
-    if isinstance(outcome, TideError | Failure):
-        raise outcome
-    return outcome
+    return trio.run(run)
 
 
-async def _in_session(
-    target: Target, work: Callable[[Session], Awaitable[T]]
-) -> T | TideError | Failure:
+@asynccontextmanager
+async def open_session(
+    target: Target, addresses: Sequence[str], timeout_ms: int = LEADER_TIMEOUT_MS
+) -> AsyncIterator[Session]:
+    """Open a session with the leader, and close it at the end of the block."""
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
     network = client_network(ports, target.connection_settings.identity)
     ports = ports._replace(network=network)
-    who = SessionOwner(os.uname().nodename, os.getpid(), LEADER_TIMEOUT_MS)
-    meta = MetaClient(ports, target.metaserver_addresses(), who, memory=target.memory())
-    outcome: T | TideError | Failure
-    async with trio.open_nursery() as nursery:
+    who = SessionOwner(os.uname().nodename, os.getpid(), timeout_ms)
+    meta = MetaClient(ports, addresses, who, memory=target.memory())
+    async with background() as nursery:
         nursery.start_soon(meta.run)
         try:
-            await meta.wait_linked(LEADER_TIMEOUT_MS)
-            outcome = await work(Session(meta, network))
-        except (TideError, Failure) as error:
-            outcome = error  # re-raised outside the nursery, to avoid an exception group
-        with trio.CancelScope(shield=True):
-            await meta.close()
-        nursery.cancel_scope.cancel()
-    return outcome
+            await meta.wait_linked(timeout_ms)
+            yield Session(meta, network)
+        finally:
+            with trio.CancelScope(shield=True):
+                await meta.close()

@@ -3,9 +3,10 @@
 from typing import NamedTuple
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.own_snapshots import ListedSnapshot, ListSchedules, ScheduleState
+from ...fs.messages.own_snapshots import ListedSnapshot, ListSchedules, ScheduleSet, ScheduleState
 from ...fs.messages.snapshot_usage import ListSnapshotUsage
 from ...fs.messages.snapshots import ListSnapshots, Schedule
+from . import results
 from .batching import RequestSender
 from .paths import ROOT, Directories, shown
 
@@ -17,19 +18,52 @@ class Listing(NamedTuple):
     schedules: list[ScheduleState]
 
 
-async def of_cluster(leader: RequestSender) -> tuple[Listing, dict[int, str]]:
-    """Return all snapshots and schedules, and the paths of their directories that are reachable
-    from the root."""
-    try:
-        found = Listing(await _snapshots(leader), await _schedules(leader))
-    except TideError as error:
-        if error.code is not Code.UNKNOWN_METHOD:
-            raise
-        found = await without_space(leader, 0)
-    directories = {one.snapshot.directory for one in found.snapshots}
-    directories |= {one.directory for one in found.schedules}
+class IfKnown:
+    """A block that ends without an error if the metaservers do not know one of its requests."""
+
+    def __enter__(self) -> None:
+        return None
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> bool:
+        return isinstance(error, TideError) and error.code is Code.UNKNOWN_METHOD
+
+
+async def all_snapshots(leader: RequestSender) -> list[results.Snapshot]:
+    """All snapshots, the oldest first."""
+    found = await _snapshots(leader)
+    paths = await _paths(leader, {one.snapshot.directory for one in found})
+    return [snapshot_of(one, paths.get(one.snapshot.directory, "")) for one in found]
+
+
+async def all_schedules(leader: RequestSender) -> list[results.Schedule]:
+    """All schedules."""
+    found = await _schedules(leader)
+    paths = await _paths(leader, {one.directory for one in found})
+    return [schedule_of(one, paths.get(one.directory, "")) for one in found]
+
+
+def snapshot_of(listed: ListedSnapshot, path: str) -> results.Snapshot:
+    """Describe a snapshot of the directory at ``path``."""
+    one = listed.snapshot
+    return results.Snapshot(path, one.directory, shown(one.name), one.made_ns, listed.held_bytes)
+
+
+def schedule_of(state: ScheduleState, path: str) -> results.Schedule:
+    """Describe the schedule of the directory at ``path``."""
+    return results.Schedule(path, state.directory, state.hourly, state.daily, state.problem)
+
+
+def change_of(reply: ScheduleSet, path: str) -> results.ScheduleChange:
+    """Describe a change of the schedule of the directory at ``path``."""
+    return results.ScheduleChange(
+        schedule_of(reply.schedule, path), reply.deleted, reply.is_pending
+    )
+
+
+async def _paths(leader: RequestSender, directories: set[int]) -> dict[int, str]:
+    """The paths of the directories that are reachable from the root."""
     paths = await Directories(leader, ROOT).paths(directories)
-    return found, {directory: shown(path or b"/") for directory, path in paths.items()}
+    return {directory: shown(path or b"/") for directory, path in paths.items()}
 
 
 async def without_space(leader: RequestSender, directory: int) -> Listing:
@@ -49,15 +83,21 @@ def without_problem(schedule: Schedule) -> ScheduleState:
 async def _snapshots(leader: RequestSender) -> list[ListedSnapshot]:
     found: list[ListedSnapshot] = []
     after, end = 0, False
-    while not end:
-        page = await leader.call(ListSnapshotUsage(after))
-        found += [ListedSnapshot(one.snapshot, one.held_bytes) for one in page.snapshots]
-        after, end = page.next, page.end
-    return found
+    with IfKnown():
+        while not end:
+            page = await leader.call(ListSnapshotUsage(after))
+            found += [ListedSnapshot(one.snapshot, one.held_bytes) for one in page.snapshots]
+            after, end = page.next, page.end
+        return found
+    return (await without_space(leader, 0)).snapshots
 
 
 async def _schedules(leader: RequestSender) -> list[ScheduleState]:
     found: list[ScheduleState] = []
-    while page := (await leader.call(ListSchedules(found[-1].directory if found else 0))).schedules:
-        found += page
-    return found
+    with IfKnown():
+        while page := (
+            await leader.call(ListSchedules(found[-1].directory if found else 0))
+        ).schedules:
+            found += page
+        return found
+    return (await without_space(leader, 0)).schedules

@@ -23,7 +23,8 @@ from .mount_call import is_in_tidefs, is_offline, mount_of
 from .paths import ROOT
 from .session import Session
 from .snapshots import directory_at
-from .trash import is_trash, sync_directory
+from .trash import is_trash
+from .trash_files import sync_directory
 
 SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""

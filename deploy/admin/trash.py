@@ -1,4 +1,4 @@
-"""Searches and purges the trash below a path, through a mount and with the user's permissions."""
+"""Searches the trash below a path, and purges it through a mount."""
 
 import errno
 import os
@@ -13,7 +13,9 @@ from ...fs.errors import TideError
 from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ..exits import Failure
-from .mount_call import check_connected, is_in_tidefs, mount_of
+from .mount_call import is_in_tidefs
+from .results import TrashEntry, TrashListing
+from .trash_files import MOUNT, TrashFiles, exists, is_directory
 
 _GONE = (errno.ENOENT, errno.ESTALE)
 """The errors for a directory that was purged or restored meanwhile."""
@@ -51,28 +53,30 @@ def resolved(path: Path) -> Path:
     return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
 
 
-def search(path: Path, progress: Callable[[int], None]) -> Found:
+def search(path: Path, progress: Callable[[int], None], files: TrashFiles = MOUNT) -> Found:
     """Find all trash entries at and below a resolved path. Failure if the path is not in a
     mount."""
     found = Found([], [], [])
-    top = _top_above(path)
+    top = _top_above(files, path)
     if top is None:
         return found
     parts = path.relative_to(top.parent).parts
-    hours = [Item(top / os.fsdecode(one.name), top.parent, one, None) for one in _index(top)]
-    for name in sorted({*os.listdir(top)} - {hour.path.name for hour in hours}):
-        if os.path.lexists(older := top.joinpath(name, *parts)):
+    hours = [Item(top / os.fsdecode(one.name), top.parent, one, None) for one in _index(files, top)]
+    for name in sorted({*files.listdir(top)} - {hour.path.name for hour in hours}):
+        if exists(files, older := top.joinpath(name, *parts)):
             found.unindexed.append(older)
     level = hours
     for name in parts:
-        level = [one for item in level if item.entry.is_directory for one in _named(item, name)]
+        level = [
+            one for item in level if item.entry.is_directory for one in _named(files, item, name)
+        ]
     pending = level[::-1]
     while pending:
         item = pending.pop()
         found.items.append(item)
         progress(len(found.items))
         try:
-            pending += [*_entries_of(item)][::-1] if item.entry.is_directory else []
+            pending += [*_entries_of(files, item)][::-1] if item.entry.is_directory else []
         except PermissionError:
             found.denied.append(item.path)
     return found
@@ -104,35 +108,45 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
         return False
 
 
-def _top_above(path: Path) -> Path | None:
+def listing(files: TrashFiles, found: Found) -> TrashListing:
+    """Describe the deleted items of a search."""
+    entries = []
+    deleted = [item for item in found.items if item.entry.is_deleted]
+    for item in sorted(deleted, key=lambda one: one.entry.deleted_ns):
+        try:
+            status = files.lstat(item.path)
+        except (FileNotFoundError, PermissionError):
+            continue  # it was purged, or its directory is not searchable
+        entries.append(
+            TrashEntry(
+                path=str(item.original),
+                in_trash=str(item.path),
+                deleted_ns=status.ctime_ns,
+                directory=status.is_directory,
+                replaced=item.entry.is_replaced,
+                size_bytes=0 if status.is_directory else status.size,
+            )
+        )
+    return TrashListing(tuple(entries), (*map(str, found.denied),), (*map(str, found.unindexed),))
+
+
+def _top_above(files: TrashFiles, path: Path) -> Path | None:
     """Return the trash root of the volume that contains a path; None if the trash is empty."""
-    existing = next(one for one in (path, *path.parents) if one.is_dir() and not one.is_symlink())
-    point = Path(mount_of(str(existing))[0])
-    check_connected(existing)
-    sync_directory(existing)
+    existing = next(one for one in (path, *path.parents) if is_directory(files, one))
+    root = files.prepare(existing)
     for directory in (existing, *existing.parents):
         for name in (TRASH_NAME, TRASH_ALIAS):
-            if is_trash(top := directory / os.fsdecode(name)):
+            if is_trash(top := directory / os.fsdecode(name), files):
                 return top
-        if directory == point:
+        if directory == root:
             break
     return None
 
 
-def sync_directory(directory: Path) -> None:
-    """Sync a directory, so that the mount flushes its write-back log."""
-    with suppress(PermissionError):
-        descriptor = os.open(directory, os.O_DIRECTORY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-
-
-def is_trash(directory: Path) -> bool:
+def is_trash(directory: Path, files: TrashFiles = MOUNT) -> bool:
     """Whether a directory is the trash root or lies below it."""
     try:
-        os.getxattr(directory, INDEX_XATTR + b"0", follow_symlinks=False)
+        files.getxattr(directory, INDEX_XATTR + b"0")
     except OSError as error:
         if error.errno not in (errno.ENODATA, errno.EACCES, errno.ENOTSUP, *_GONE):
             raise
@@ -140,11 +154,11 @@ def is_trash(directory: Path) -> bool:
     return True
 
 
-def _index(directory: Path) -> Iterator[IndexEntry]:
+def _index(files: TrashFiles, directory: Path) -> Iterator[IndexEntry]:
     page, cookie = TrashIndex([], end=False), 0
     while not page.end:
         try:
-            page = decode(TrashIndex, os.getxattr(directory, INDEX_XATTR + b"%d" % cookie))
+            page = decode(TrashIndex, files.getxattr(directory, INDEX_XATTR + b"%d" % cookie))
         except OSError as error:
             if error.errno not in _GONE:
                 raise
@@ -153,8 +167,8 @@ def _index(directory: Path) -> Iterator[IndexEntry]:
         cookie = page.entries[-1].cookie if page.entries else cookie
 
 
-def _entries_of(directory: Item) -> Iterator[Item]:
-    return (_item(directory, entry) for entry in _index(directory.path))
+def _entries_of(files: TrashFiles, directory: Item) -> Iterator[Item]:
+    return (_item(directory, entry) for entry in _index(files, directory.path))
 
 
 def _item(directory: Item, entry: IndexEntry) -> Item:
@@ -164,23 +178,33 @@ def _item(directory: Item, entry: IndexEntry) -> Item:
     )
 
 
-def _named(directory: Item, name: str) -> list[Item]:
+def _named(files: TrashFiles, directory: Item, name: str) -> list[Item]:
     """All versions of a name in a directory, the oldest first."""
     original = os.fsencode(name)
     try:
-        return [_item(directory, one) for one in _index(directory.path) if one.original == original]
+        return [
+            _item(directory, one)
+            for one in _index(files, directory.path)
+            if one.original == original
+        ]
     except PermissionError:
-        return [*_directories_named(directory, name)]
+        return [*_directories_named(files, directory, name)]
 
 
-def _directories_named(directory: Item, name: str) -> Iterator[Item]:
+def _directories_named(files: TrashFiles, directory: Item, name: str) -> Iterator[Item]:
     """Probe for the versions of a subdirectory in a directory that is searchable but not readable,
     such as /home with mode 711."""
+
+    def is_found(version: str) -> bool:
+        with suppress(OSError):
+            return is_directory(files, directory.path / version)
+        return False
+
     names = []
     for number in count(1):
-        if not os.path.isdir(directory.path / f"{name}.~{number}~"):
+        if not is_found(f"{name}.~{number}~"):
             break
         names.append(f"{name}.~{number}~")
-    for one in [*names, name] if os.path.isdir(directory.path / name) else names:
+    for one in [*names, name] if is_found(name) else names:
         entry = IndexEntry(os.fsencode(one), os.fsencode(name), 0, True, False, False, 0)
         yield _item(directory, entry)

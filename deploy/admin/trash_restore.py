@@ -1,4 +1,4 @@
-"""Moves a deleted tree back from the trash, with rename(2) on the mount.
+"""Moves a deleted tree back from the trash, by renaming.
 
 One ``rm -r`` may span several hourly directories, and several versions of a directory whose
 permissions changed meanwhile. The tree to restore is the last *series* of deletions: those of one
@@ -8,22 +8,49 @@ before stay in the trash, because an old journal would roll a database back.
 
 import errno
 import os
-import shutil
-import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from ...fs import linux
-from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
-from .snapshot_restore import UNFINISHED
-from .trash import Item, is_trash, sync_directory
+from ...fs.errors import Code
+from ...fs.snapshot_inodes import TRASH_NAME
+from ..console import count, on_one_line
+from ..exits import Exit, Failure
+from .trash import Found, Item, is_trash
+from .trash_files import TrashFiles, exists, is_directory
 
+PATHS_SHOWN = 10
 PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` blocks."""
 
 
-def select(items: Sequence[Item], path: Path, *, within_s: float | None) -> list[Item]:
+def plan(
+    files: TrashFiles,
+    search: Callable[[Path], Found],
+    path: Path,
+    target: Path,
+    within_s: float | None,
+) -> "TreeRestore":
+    """Prepare the restore of ``path`` as ``target``. Failure if there is nothing to restore."""
+    found = search(path)
+    chosen = _select(files, found.items, path, within_s)
+    if target == path and _create_real_trash(files, chosen):
+        found = search(path)
+        chosen = _select(files, found.items, path, within_s)
+    if not chosen:
+        message = f"the trash has nothing to restore at {path}: give the original path of the files"
+        raise Failure(
+            Exit.FAILURE,
+            f"{message}, as `tidefs trash list` shows it",
+            code=Code.NO_ENTRY,
+            in_python=f"{message}, as list_trash() shows it",
+        )
+    return TreeRestore(files, found, chosen, path, target)
+
+
+def _select(
+    files: TrashFiles, items: Sequence[Item], path: Path, within_s: float | None
+) -> list[Item]:
     """Select the deleted entries to restore at and below ``path``, each directory before its
     entries. ``within_s``: select all deletions within this time before the last one, instead of the
     last series."""
@@ -33,7 +60,7 @@ def select(items: Sequence[Item], path: Path, *, within_s: float | None) -> list
         if one.entry.is_deleted and (one.original == path or not one.entry.is_replaced)
     ]
     deleted.sort(key=lambda one: one.entry.deleted_ns)
-    while deleted and deleted[-1].entry.is_directory and _is_directory(deleted[-1].original):
+    while deleted and deleted[-1].entry.is_directory and _is_directory(files, deleted[-1].original):
         deleted.pop()  # it was restored, or created again
     if not deleted:
         return []
@@ -78,33 +105,29 @@ def _above(item: Item) -> Iterator[Item]:
         yield item
 
 
-def _is_directory(path: Path) -> bool:
-    return path.is_dir() and not path.is_symlink() and not _is_virtual(path)
+def _is_directory(files: TrashFiles, path: Path) -> bool:
+    return is_directory(files, path) and not _is_virtual(files, path)
 
 
-def _is_virtual(path: Path) -> bool:
-    return path.name == os.fsdecode(TRASH_NAME) and is_trash(path)
+def _is_virtual(files: TrashFiles, path: Path) -> bool:
+    return path.name == os.fsdecode(TRASH_NAME) and is_trash(path, files)
 
 
-def create_real_trash(chosen: Sequence[Item]) -> bool:
+def _create_real_trash(files: TrashFiles, chosen: Sequence[Item]) -> bool:
     """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
     name. Returns True if so: the trash then appears under its alias, and the paths of all items are
     stale."""
     for item in (above for one in chosen for above in (one, *_above(one))):
-        if item.entry.is_directory and _is_virtual(target := item.original):
-            target.chmod(0o700)
-            alias = target.with_name(os.fsdecode(TRASH_ALIAS))
-            _copy_attributes(alias / item.path.relative_to(target), target)
+        if item.entry.is_directory and _is_virtual(files, item.original):
+            files.create_real_trash(item.path, item.original)
             return True
     return False
 
 
-def _copy_attributes(source: Path, target: Path) -> None:
-    status = source.lstat()
-    for uid, gid in ((-1, status.st_gid), (status.st_uid, -1)):
-        with suppress(PermissionError):  # as with cp -p, the copy stays the user's
-            os.chown(target, uid, gid, follow_symlinks=False)
-    shutil.copystat(source, target, follow_symlinks=False)
+def some(paths: list[Path]) -> str:
+    """Format the first PATHS_SHOWN paths for a message."""
+    shown = [on_one_line(str(one)) for one in paths[:PATHS_SHOWN]]
+    return ", ".join(shown) + ", ..." * (len(paths) > len(shown))
 
 
 class TreeRestore:
@@ -112,18 +135,16 @@ class TreeRestore:
 
     ``restored``: the number of restored items. ``conflicts``: target paths that already exist,
     whose items stay in the trash. ``refused``: paths for which the user lacks permission.
-    ``copies``: the files that had to be copied, by their inode in the trash.
+    ``copies``: the files that had to be copied, by their inode in the trash. ``earlier``: the
+    number of deletions that were not selected.
     """
 
     def __init__(
-        self,
-        items: Sequence[Item],
-        chosen: Sequence[Item],
-        path: Path,
-        target: Path,
-        progress: Callable[[int], None],
+        self, files: TrashFiles, found: Found, chosen: Sequence[Item], path: Path, target: Path
     ) -> None:
-        """``items``: all trash entries at and below ``path``, which is restored as ``target``."""
+        """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
+        items = found.items
+        self.earlier = sum(one.entry.is_deleted for one in items) - len(chosen)
         self.restored = 0
         self.conflicts: list[Path] = []
         self.refused: list[Path] = []
@@ -131,7 +152,8 @@ class TreeRestore:
         self._chosen = chosen
         self._path = path
         self._target = target
-        self._progress = progress
+        self._files = files
+        self._denied = found.denied
         self._pending = {one.path for one in chosen}
         self._entries: dict[Path, list[Item]] = {}
         for one in items:
@@ -144,11 +166,13 @@ class TreeRestore:
         self._moved: set[Path] = set()
         """Directories that were restored by a rename, and whose times are therefore correct."""
 
-    def run(self) -> None:
+    def run(self, progress: Callable[[int], None]) -> None:
         """Restore the selected items. After an OSError, the remaining items stay in the trash."""
         earliest = {one.original: one for one in reversed(self._sources)}
         times = {
-            self._target_of(one): one.path.stat() for one in earliest.values() if self._is_in(one)
+            self._target_of(one): self._files.lstat(one.path)
+            for one in earliest.values()
+            if self._is_in(one)
         }
         for item in self._chosen:
             try:
@@ -156,15 +180,37 @@ class TreeRestore:
                     self._restore(item)
             except PermissionError:
                 self.refused.append(self._target_of(item))
-            self._progress(self.restored)
+            progress(self.restored)
         for directory in self._created - self._moved:
             if (status := times.get(directory)) is not None:
                 with suppress(PermissionError):  # only the owner may set times
-                    os.utime(directory, ns=(status.st_atime_ns, status.st_mtime_ns))
+                    self._files.set_times(directory, status)
         for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
             if self._is_in(source):
                 with suppress(OSError):  # it has other entries, or a rename has removed it
-                    source.path.rmdir()
+                    self._files.rmdir(source.path)
+
+    def check_complete(self) -> None:
+        """Failure if names that should have been restored stay in the trash."""
+        if self.conflicts:
+            cause = (
+                f"{count(len(self.conflicts), 'name exists', 'names exist')}, and the deleted"
+                f" versions stay in the trash: {some(self.conflicts)}; rename the existing ones"
+            )
+            raise Failure(
+                Exit.FAILURE,
+                f"{cause} and repeat the command, or restore with --to",
+                code=Code.EXISTS,
+                in_python=f"{cause} and repeat the call, or pass another path as `to`",
+            )
+        if denied := [*self.refused, *self._denied]:
+            raise Failure(
+                Exit.PARTIAL,
+                "some names stay in the trash: repeat the command as root",
+                code=Code.ACCESS_DENIED,
+                in_python=f"some names stay in the trash: {some(denied)}; repeat the call on a"
+                " machine with unlimited access",
+            )
 
     def _is_in(self, item: Item) -> bool:
         return item.original.is_relative_to(self._path)
@@ -181,7 +227,7 @@ class TreeRestore:
         for above in _above(item):
             target = self._target_of(above)
             is_needed = self._is_in(above) or self._target == self._path
-            if not is_needed or target in self._created or _is_directory(target):
+            if not is_needed or target in self._created or _is_directory(self._files, target):
                 break
             missing.append(above)
         return all(self._make_directory(above) for above in reversed(missing))
@@ -189,12 +235,11 @@ class TreeRestore:
     def _make_directory(self, item: Item) -> bool:
         target = self._target_of(item)
         try:
-            target.mkdir(mode=0o700)
+            self._files.copy_directory(item.path, target)
         except FileExistsError:
             if target not in self.conflicts:
                 self.conflicts.append(target)
             return False
-        _copy_attributes(item.path, target)
         self._created.add(target)
         self._moved.discard(target.parent)
         return True
@@ -203,47 +248,25 @@ class TreeRestore:
         target = self._target_of(item)
         if not item.entry.is_directory:
             self._move_file(item, target)
-        elif _is_directory(target) or self._move_tree(item, target) or self._make_directory(item):
+        elif (
+            _is_directory(self._files, target)
+            or self._move_tree(item, target)
+            or self._make_directory(item)
+        ):
             self.restored += 1
 
     def _move_file(self, item: Item, target: Path) -> None:
         try:
-            linux.rename_noreplace(item.path, target)
+            self._files.rename(item.path, target)
         except FileExistsError:
             self.conflicts.append(target)
             return
         except OSError as error:
             if error.errno != errno.EXDEV:
                 raise
-            self._copy_file(item.path, target)
+            self._files.copy_file(item.path, target, self.copies)
         self._moved.discard(target.parent)
         self.restored += 1
-
-    def _copy_file(self, source: Path, target: Path) -> None:
-        """Copy and then unlink a file, as mv(1) does after EXDEV. The copy is renamed when it is
-        complete."""
-        status = source.lstat()
-        copy = target.with_name(f"{UNFINISHED}{os.getpid()}")
-        try:
-            if status.st_ino in self.copies:
-                os.link(self.copies[status.st_ino], copy, follow_symlinks=False)
-            elif stat.S_ISREG(status.st_mode):
-                copy.touch(mode=0o600, exist_ok=False)
-                with source.open("rb") as old, copy.open("wb") as new:
-                    shutil.copyfileobj(old, new)
-                    new.flush()
-                    os.fsync(new.fileno())
-            elif stat.S_ISLNK(status.st_mode):
-                copy.symlink_to(os.readlink(source))
-            else:
-                os.mknod(copy, status.st_mode, status.st_rdev)
-            _copy_attributes(source, copy)
-            linux.rename_noreplace(copy, target)
-        finally:
-            copy.unlink(missing_ok=True)
-        self.copies[status.st_ino] = target
-        sync_directory(target.parent)  # until the sync, only the trash has the data durably
-        source.unlink()
 
     def _move_tree(self, item: Item, target: Path) -> bool:
         """Restore a directory with one rename, if that moves only selected items."""
@@ -256,10 +279,10 @@ class TreeRestore:
                 and not entry.entry.is_replaced
                 and entry.entry.name == entry.entry.original
             ]
-        if os.path.lexists(target) or not all(one.path in self._pending for one in below):
+        if exists(self._files, target) or not all(one.path in self._pending for one in below):
             return False
         try:
-            linux.rename_noreplace(item.path, target)
+            self._files.rename(item.path, target)
         except OSError as error:
             if error.errno not in (errno.EXDEV, errno.EACCES):
                 raise

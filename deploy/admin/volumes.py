@@ -1,9 +1,6 @@
-"""The operations of ``tidefs volume``: volumes are specified by name, their locations by path."""
+"""The operations on volumes: volumes are specified by name, their locations by path."""
 
 import os
-from typing import Any
-
-import msgspec
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
@@ -19,46 +16,33 @@ from ...fs.messages.volumes import (
 )
 from ..console import count
 from ..exits import Exit, Failure
+from . import results
+from .batching import RequestSender
 from .paths import NO_SUCH_PATH, directory_path, inode_at, shown
-from .session import Session
 
 ROOT_MODE = 0o755
 """The mode of the root directory of a new volume. Its owner is the user who creates it."""
 
 
-class VolumeReport(msgspec.Struct):
-    """One volume, as ``list --json`` prints it.
-
-    ``path`` is empty if the volume is detached, ``mode`` if it has no mode of its own. A quota of 0
-    means unlimited; ``copies`` 0 means the replica count of the cluster. ``removed``: the volume is
-    being deleted. ``path_known`` is false, and ``path`` empty, if the limited access of this
-    machine hides the location.
-    """
-
-    name: str
-    path: str
-    stored_bytes: int
-    bytes_max: int
-    inodes: int
-    inodes_max: int
-    copies: int
-    mode: str
-    removed: bool
-    path_known: bool = True
-
-    def as_builtins(self) -> Any:
-        """Convert to JSON-compatible values."""
-        return msgspec.to_builtins(self)
-
-
-async def reports(session: Session) -> list[VolumeReport]:
+async def reports(session: RequestSender) -> list[results.Volume]:
     """Report all volumes. The first one contains the root of the file system."""
     found = (await session.call(ListVolumes())).volumes
-    sees_root = any(volume.root == ROOT for volume in found)
-    return [await _report(session, volume, sees_root=sees_root) for volume in found]
+    return [await _report(session, volume, sees_root=_sees_root(found)) for volume in found]
 
 
-async def create(session: Session, name: str, path: str | None, settings: Settings) -> VolumeReport:
+async def report(session: RequestSender, name: str) -> results.Volume:
+    """Report one volume."""
+    found = (await session.call(ListVolumes())).volumes
+    return await _report(session, _find(found, name), sees_root=_sees_root(found))
+
+
+def _sees_root(volumes: list[Volume]) -> bool:
+    return any(volume.root == ROOT for volume in volumes)
+
+
+async def create(
+    session: RequestSender, name: str, path: str | None, settings: Settings
+) -> results.Volume:
     """Create a volume at ``path``, or a detached volume if ``path`` is None."""
     parent, entry = await _free_entry(session, path)
     request = CreateVolume(name, parent, entry, ROOT_MODE, os.getuid(), os.getgid(), settings)
@@ -68,29 +52,32 @@ async def create(session: Session, name: str, path: str | None, settings: Settin
         if error.code is not Code.EXISTS:
             raise
         raise Failure(
-            Exit.FAILURE, f"the volume {name} already exists: `tidefs volume set` changes it"
+            Exit.FAILURE,
+            f"the volume {name} already exists: `tidefs volume set` changes it",
+            code=Code.EXISTS,
+            in_python=f"the volume {name} already exists: set_volume() changes it",
         ) from None
 
 
-async def change(session: Session, name: str, settings: Settings) -> VolumeReport:
+async def change(session: RequestSender, name: str, settings: Settings) -> results.Volume:
     """Change the settings of a volume."""
     volume = await named(session, name)
     return await _report(session, await session.call(SetVolume(volume.root, settings)))
 
 
-async def set_trash(session: Session, name: str, seconds: int) -> None:
+async def set_trash(session: RequestSender, name: str, seconds: int) -> None:
     """Set how long the trash of a volume retains deleted files."""
     await session.call(SetTrash((await named(session, name)).root, seconds))
 
 
-async def mount(session: Session, name: str, path: str | None) -> VolumeReport:
+async def mount(session: RequestSender, name: str, path: str | None) -> results.Volume:
     """Move a volume to another path, or detach it if ``path`` is None."""
     volume = await named(session, name)
     parent, entry = await _free_entry(session, path)
     return await _report(session, await session.call(MountVolume(volume.root, parent, entry)))
 
 
-async def remove(session: Session, name: str, *, force: bool) -> None:
+async def remove(session: RequestSender, name: str, *, force: bool) -> None:
     """Delete a volume."""
     volume = await named(session, name)
     try:
@@ -98,23 +85,32 @@ async def remove(session: Session, name: str, *, force: bool) -> None:
     except TideError as error:
         if error.code is not Code.NOT_EMPTY:
             raise
+        content = count(volume.inodes - 1, "file or directory", "files and directories")
         raise Failure(
             Exit.FAILURE,
-            f"volume {name} is not empty: --force deletes its content, "
-            + count(volume.inodes - 1, "file or directory", "files and directories"),
+            f"volume {name} is not empty: --force deletes its content, {content}",
+            code=Code.NOT_EMPTY,
+            in_python=f"volume {name} is not empty: force=True deletes its content, {content}",
         ) from None
 
 
-async def named(session: Session, name: str) -> Volume:
+async def named(session: RequestSender, name: str) -> Volume:
     """The volume with this name; Failure when there is none."""
-    volumes = (await session.call(ListVolumes())).volumes
+    return _find((await session.call(ListVolumes())).volumes, name)
+
+
+def _find(volumes: list[Volume], name: str) -> Volume:
     living = {volume.name: volume for volume in volumes if not volume.removed}
     if name not in living:
-        raise Failure(Exit.FAILURE, f"there is no volume {name}; there are: {', '.join(living)}")
+        raise Failure(
+            Exit.FAILURE,
+            f"there is no volume {name}; there are: {', '.join(living)}",
+            code=Code.NO_ENTRY,
+        )
     return living[name]
 
 
-async def _free_entry(session: Session, path: str | None) -> tuple[int, bytes]:
+async def _free_entry(session: RequestSender, path: str | None) -> tuple[int, bytes]:
     """Return the parent inode and the entry name for a path, which must not exist yet."""
     if path is None:
         return 0, b""
@@ -126,14 +122,20 @@ async def _free_entry(session: Session, path: str | None) -> tuple[int, bytes]:
     parent = await _inode(session, above)
     if not parent:
         raise Failure(
-            Exit.FAILURE, f"there is no directory {above} in the file system: create it first"
+            Exit.FAILURE,
+            f"there is no directory {above} in the file system: create it first",
+            code=Code.NO_ENTRY,
         )
     if await _inode(session, path):
-        raise Failure(Exit.FAILURE, f"{path} already exists: choose another path, or move it away")
+        raise Failure(
+            Exit.FAILURE,
+            f"{path} already exists: choose another path, or move it away",
+            code=Code.EXISTS,
+        )
     return parent, os.fsencode(name)
 
 
-async def _inode(session: Session, path: str) -> int:
+async def _inode(session: RequestSender, path: str) -> int:
     """The inode at a path; 0: there is none."""
     try:
         return await inode_at(session, path)
@@ -143,23 +145,25 @@ async def _inode(session: Session, path: str) -> int:
         return 0
 
 
-async def _report(session: Session, volume: Volume, *, sees_root: bool = True) -> VolumeReport:
+async def _report(
+    session: RequestSender, volume: Volume, *, sees_root: bool = True
+) -> results.Volume:
     path = await _path(session, volume, sees_root=sees_root)
-    return VolumeReport(
+    return results.Volume(
         name=volume.name,
         path=path or "",
         stored_bytes=volume.stored_bytes,
         bytes_max=volume.bytes_max,
         inodes=volume.inodes,
         inodes_max=volume.inodes_max,
-        copies=volume.copies,
+        replicas=volume.copies,
         mode=volume.mode,
         removed=volume.removed,
         path_known=path is not None,
     )
 
 
-async def _path(session: Session, volume: Volume, *, sees_root: bool) -> str | None:
+async def _path(session: RequestSender, volume: Volume, *, sees_root: bool) -> str | None:
     """Return the path of a volume; empty if it is not reachable from the root, and None if this
     machine may not know the path."""
     if volume.root == ROOT:

@@ -11,6 +11,7 @@ from ..admin import snapshots
 from ..admin.changes import ChangeKind, PathChange, find_changes, to_copy
 from ..admin.paths import shown
 from ..admin.session import Session
+from ..admin.snapshot_requests import new_name
 from ..console import echo, on_one_line
 from ..exits import Exit, Failure
 
@@ -51,7 +52,7 @@ def changes(source: str, since: str, until: str | None, as_json: bool, files0: b
             f" `diff -r {subject.within(since)} {source}`",
         )
     _number(subject, since)  # fail before creating a temporary snapshot
-    name = until or f"changes-{snapshots.new_name()}-{os.getpid()}"
+    name = until or f"changes-{new_name()}-{os.getpid()}"
     if until is None:
         snapshots.create(subject, name)
     try:

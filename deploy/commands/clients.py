@@ -2,25 +2,19 @@
 
 import json
 import shlex
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
+from collections.abc import Sequence
 
 import click
-import msgspec
 
-from ...fs.messages.clients import ClientSession
-from ..admin.client_sessions import evict_sessions, list_sessions, sessions_named
-from ..admin.leader_client import LeaderClient
-from ..admin.rpc_client import run_with_client
+from ..admin.api.commands import as_json_fields, without_session
+from ..admin.client_sessions import LOSS
+from ..admin.results import ClientSession
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..confirmation import confirm
 from ..console import count, echo, on_one_line, table
 
-T = TypeVar("T")
-
 HEADING = "SESSION HOST PID ACCESS ADDRESS STATE AGE IDLE LEASES LOCKS OPEN"
-_LOSS = "Programs on an evicted mount lose their locks, and may lose writes that are not synced."
 _UNITS_S = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
@@ -37,9 +31,9 @@ def list_all(source: str, as_json: bool) -> None:
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
     """
-    sessions = _query(Target(source), list_sessions)
+    sessions = without_session(Target(source), lambda admin: admin.list_clients())
     if as_json:
-        rows = [{**msgspec.structs.asdict(one), "state": _state(one)} for one in sessions]
+        rows = [as_json_fields(one) for one in sessions]
         click.echo(json.dumps({"clients": rows}, indent=2))
     else:
         click.echo(_table(sessions) if sessions else "no clients")
@@ -60,11 +54,12 @@ def evict(source: str, client: str, yes: bool) -> None:
     a machine out, use `tidefs access remove`.
     """
     target = Target(source)
-    chosen = sessions_named(_query(target, list_sessions), client)
+    chosen = without_session(target, lambda admin: admin.find_clients(client))
     if not yes:
         question = f"Evict {count(len(chosen), 'session')}?"
-        confirm([_table(chosen), _LOSS], yes=False, question=question)
-    _query(target, lambda leader: evict_sessions(leader, [one.session for one in chosen], echo))
+        confirm([_table(chosen), LOSS], yes=False, question=question)
+    ids = [one.session for one in chosen]
+    without_session(target, lambda admin: admin.evict_clients(ids, force=True, on_wait=_waiting))
     for one in chosen:
         click.echo(
             f"evicted session {one.session} of {on_one_line(one.host)} (pid {one.pid}): released"
@@ -76,10 +71,8 @@ def evict(source: str, client: str, yes: bool) -> None:
     )
 
 
-def _query(target: Target, work: Callable[[LeaderClient], Awaitable[T]]) -> T:
-    return run_with_client(
-        target.connection_settings, lambda client: work(LeaderClient(target.observer(client)))
-    )
+def _waiting(left_s: int) -> None:
+    echo(f"the client has not confirmed; waiting up to {left_s} s for its session lease to end ...")
 
 
 def _table(sessions: Sequence[ClientSession]) -> str:
@@ -93,19 +86,13 @@ def _row(one: ClientSession) -> list[str]:
         str(one.pid),
         on_one_line(one.access) or "-",
         on_one_line(one.address) or "-",
-        _state(one),
+        one.state,
         _duration(one.age_ms),
         _duration(one.idle_ms),
         str(one.leases) if one.caches else "-",
         str(one.locks),
         str(one.open_files),
     ]
-
-
-def _state(one: ClientSession) -> str:
-    if one.ending:
-        return "ending"
-    return "connected" if one.address else "disconnected"
 
 
 def _duration(time_ms: int) -> str:

@@ -7,8 +7,8 @@ import click
 from ...fs.messages.quotas import OwnerKind
 from ...fs.process.quantities import format_size
 from ..admin import quotas
-from ..admin.quotas import QuotaReport
-from ..admin.session import in_session
+from ..admin.api.commands import as_json_fields, with_session
+from ..admin.results import Quota
 from ..admin.sources import HELP
 from ..admin.target import Target
 from ..console import table
@@ -79,10 +79,13 @@ def set_(
         raise Failure(Exit.USAGE, "give either --user or --group")
     if bytes_max is None and inodes_max is None:
         raise Failure(Exit.USAGE, "nothing to change: give --bytes or --files")
-    kind = OwnerKind.GROUP if user is None else OwnerKind.USER
-    owner = kind, quotas.id_of(kind, user or group or "")
-    changed = in_session(
-        Target(source), lambda session: quotas.change(session, volume, owner, bytes_max, inodes_max)
+    uid = None if user is None else quotas.id_of(OwnerKind.USER, user)
+    gid = None if group is None else quotas.id_of(OwnerKind.GROUP, group)
+    changed = with_session(
+        Target(source),
+        lambda admin: admin.set_quota(
+            volume, user=uid, group=gid, bytes_max=bytes_max, inodes_max=inodes_max
+        ),
     )
     click.echo(_sentence(changed, volume))
 
@@ -97,15 +100,15 @@ def list_(source: str, volume: str, as_json: bool) -> None:
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). VOLUME is
     a name from `tidefs volume list`.
     """
-    found = in_session(Target(source), lambda session: quotas.reports(session, volume))
+    found = with_session(Target(source), lambda admin: admin.list_quotas(volume))
     if as_json:
-        listed = {"volume": volume, "quotas": [one.as_builtins() for one in found]}
+        listed = {"volume": volume, "quotas": [as_json_fields(one) for one in found]}
         click.echo(json.dumps(listed, indent=2))
     else:
         click.echo("\n".join(table([HEADING, *map(_row, found)])))
 
 
-def _sentence(one: QuotaReport, volume: str) -> str:
+def _sentence(one: Quota, volume: str) -> str:
     who = f"{one.kind} {one.name or one.id} in volume {volume}"
     limits = [f"{format_size(one.stored_bytes)} of {format_size(one.bytes_max)}"]
     limits = limits if one.bytes_max else []
@@ -118,7 +121,7 @@ def _sentence(one: QuotaReport, volume: str) -> str:
     return f"{who} uses {' and '.join(limits)}{warning}"
 
 
-def _row(one: QuotaReport) -> list[str]:
+def _row(one: Quota) -> list[str]:
     return [
         one.kind,
         one.name or "-",

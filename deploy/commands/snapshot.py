@@ -8,14 +8,14 @@ from pathlib import Path
 
 import click
 
-from ...fs.messages.own_snapshots import ListedSnapshot, ScheduleState
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
 from ..admin import snapshots
 from ..admin.mount_call import check_connected
-from ..admin.paths import shown
 from ..admin.restore_checks import RestoreChecks
-from ..admin.snapshot_lists import Listing, of_cluster
+from ..admin.results import Schedule, Snapshot
+from ..admin.snapshot_lists import schedule_of, snapshot_of
+from ..admin.snapshot_requests import new_name
 from ..admin.snapshot_restore import SnapshotRestore, snapshot_in
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
@@ -50,7 +50,7 @@ def create(path: Path, name: str | None) -> None:
     PATH is a directory in a mount. NAME is the name of the snapshot (default: the local time, as
     YYYY-MM-DDTHH.MM.SS).
     """
-    subject, name = snapshots.directory_at(path), name or snapshots.new_name()
+    subject, name = snapshots.directory_at(path), name or new_name()
     snapshots.create(subject, name)
     click.echo(f"see {subject.within(name)}")
 
@@ -68,69 +68,79 @@ def list_(source: str, as_json: bool) -> None:
     newer snapshot.
     """
     subject = snapshots.directory_of_source(source)
-    if subject.mount is not None:
-        _list_directory(subject.path, snapshots.with_space(subject), as_json)
+    if subject.mount is None:
+        _list_cluster(*_of_cluster(subject.source), as_json)
         return
-    _list_cluster(*subject.call(of_cluster), as_json)
+    found, path = snapshots.with_space(subject), str(subject.path)
+    listed = [snapshot_of(one, path) for one in found.snapshots]
+    _list_directory(path, listed, [schedule_of(one, path) for one in found.schedules], as_json)
 
 
-def _list_directory(path: Path, found: Listing, as_json: bool) -> None:
-    schedule = next(iter(found.schedules), ScheduleState(0, 0, 0, ""))
+def _of_cluster(source: str) -> tuple[list[Snapshot], list[Schedule]]:
+    from ..admin.api.asynchronous import AsyncAdmin  # noqa: PLC0415 - slow to import
+    from ..admin.api.commands import with_session  # noqa: PLC0415
+    from ..admin.target import Target  # noqa: PLC0415
+
+    async def work(admin: AsyncAdmin) -> tuple[list[Snapshot], list[Schedule]]:
+        return await admin.list_snapshots(), await admin.list_schedules()
+
+    return with_session(Target(source), work)
+
+
+def _list_directory(
+    path: str, listed: list[Snapshot], schedules: list[Schedule], as_json: bool
+) -> None:
+    schedule = next(iter(schedules), Schedule(path, 0, 0, 0, ""))
     if as_json:
-        rows = [_snapshot_json(one) for one in found.snapshots]
+        rows = [_snapshot_json(one) for one in listed]
         click.echo(json.dumps({"snapshots": rows, **_schedule_json(schedule)}, indent=2))
         return
-    if found.snapshots:
-        click.echo("\n".join(table([_HEADING, *map(_cells, found.snapshots)])))
+    if listed:
+        click.echo("\n".join(table([_HEADING, *map(_cells, listed)])))
     else:
         click.echo(f"{path} has no snapshots; create one:  tidefs snapshot create {path}")
-    if found.schedules:
+    if schedules:
         click.echo(_schedule(schedule))
     if schedule.problem:
         click.echo(f"the schedule cannot run: {schedule.problem}")
 
 
-def _list_cluster(found: Listing, paths: dict[int, str], as_json: bool) -> None:
-    def path(directory: int) -> str:
-        return paths.get(directory, f"(inode {directory})")
-
-    listed = sorted(found.snapshots, key=lambda one: path(one.snapshot.directory))
-    schedules = sorted(found.schedules, key=lambda one: path(one.directory))
+def _list_cluster(listed: list[Snapshot], schedules: list[Schedule], as_json: bool) -> None:
+    listed, schedules = sorted(listed, key=_where), sorted(schedules, key=_where)
     if as_json:
         fields = {
-            "snapshots": [
-                {"path": path(one.snapshot.directory), **_snapshot_json(one)} for one in listed
-            ],
-            "schedules": [
-                {"path": path(one.directory), **_schedule_json(one)} for one in schedules
-            ],
+            "snapshots": [{"path": _where(one), **_snapshot_json(one)} for one in listed],
+            "schedules": [{"path": _where(one), **_schedule_json(one)} for one in schedules],
         }
         click.echo(json.dumps(fields, indent=2))
         return
     if listed:
-        rows = [[on_one_line(path(one.snapshot.directory)), *_cells(one)] for one in listed]
+        rows = [[on_one_line(_where(one)), *_cells(one)] for one in listed]
         click.echo("\n".join(table([["PATH", *_HEADING], *rows])))
     else:
         click.echo("the cluster has no snapshots; create one:  tidefs snapshot create PATH")
     if schedules:
         rows = [
-            [on_one_line(path(one.directory)), str(one.hourly), str(one.daily), one.problem]
+            [on_one_line(_where(one)), str(one.hourly), str(one.daily), one.problem]
             for one in schedules
         ]
         click.echo("\n".join(["", *table([["SCHEDULE OF", "HOURLY", "DAILY", "PROBLEM"], *rows])]))
 
 
-def _cells(one: ListedSnapshot) -> list[str]:
+def _where(one: Snapshot | Schedule) -> str:
+    return one.path or f"(inode {one.inode})"
+
+
+def _cells(one: Snapshot) -> list[str]:
     space = "-" if one.held_bytes is None else format_size(one.held_bytes)
-    return [on_one_line(shown(one.snapshot.name)), _date(one.snapshot.made_ns), space]
+    return [on_one_line(one.name), _date(one.created_ns), space]
 
 
-def _snapshot_json(one: ListedSnapshot) -> dict[str, object]:
-    made = one.snapshot.made_ns / 10**9
-    return {"name": shown(one.snapshot.name), "made": made, "held_bytes": one.held_bytes}
+def _snapshot_json(one: Snapshot) -> dict[str, object]:
+    return {"name": one.name, "made": one.created_ns / 10**9, "held_bytes": one.held_bytes}
 
 
-def _schedule_json(one: ScheduleState) -> dict[str, object]:
+def _schedule_json(one: Schedule) -> dict[str, object]:
     return {"hourly": one.hourly, "daily": one.daily, "problem": one.problem}
 
 
@@ -161,7 +171,7 @@ def keep(path: Path, hourly: int | None, daily: int | None) -> None:
     click.echo(f"{path}: {_schedule(done.schedule)}")
     if done.deleted:
         click.echo(f"this deletes {count(done.deleted, 'older scheduled snapshot')}")
-    if done.is_pending:
+    if done.pending:
         echo(f"the schedule has not run yet: `tidefs snapshot list {path}` shows the outcome")
     elif done.schedule.problem:
         raise Failure(
@@ -198,7 +208,7 @@ def restore(path: Path, name: str) -> None:
             f"{error.filename or path}: {error.strerror}; nothing was changed: repeat the command"
             " as a user who can read the whole tree",
         ) from None
-    before = _unused_name(subject, f"before-restore-{snapshots.new_name()}")
+    before = _unused_name(subject, f"before-restore-{new_name()}")
     snapshots.create(subject, before)
     try:
         work.restore(found)
@@ -237,7 +247,7 @@ def remove(path: Path, names: tuple[str, ...]) -> None:
     click.echo(f"{count(len(distinct), 'snapshot is', 'snapshots are')} removed")
 
 
-def _schedule(schedule: ScheduleState) -> str:
+def _schedule(schedule: Schedule) -> str:
     kinds = ("hourly", schedule.hourly), ("daily", schedule.daily)
     kept = " and ".join(f"{number} {kind}" for kind, number in kinds if number)
     if not kept:

@@ -1,34 +1,23 @@
 """``tidefs status``: show the servers, space, replication and health of a cluster."""
 
 import json
+from typing import Any
 
 import click
 
-from ...fs.errors import TideError
 from ...fs.messages.health import ERROR, NOTICE
-from ...fs.messages.meta import Status
 from ...fs.process.quantities import format_size
 from ..admin import metrics, unsent_work
-from ..admin.cluster_report import (
-    MountReport,
-    Report,
-    ServerReport,
-    add_full_disks,
-    add_local,
-    add_mounts,
-    report_of,
-    report_without_leader,
-)
+from ..admin.api.commands import as_json_fields
 from ..admin.connection_format import describe_connection
 from ..admin.enrolment import authority_of
-from ..admin.group_view import GroupView, leader_status
-from ..admin.overview import name_servers
-from ..admin.rpc_client import RpcClient, run_with_client
+from ..admin.results import Mount, Server, Status
+from ..admin.rpc_client import run_with_client
 from ..admin.sources import HELP
+from ..admin.status import query_status
 from ..admin.target import Target
 from ..console import count, table
 from ..exits import Exit, failure_of
-from ..local_cluster.mount_refs import live_refs
 
 
 @click.command(
@@ -54,7 +43,7 @@ def status(context: click.Context, source: str, as_json: bool, as_metrics: bool)
     report, exit_code = build_report(target)
     caches = unsent_work.caches()
     if as_json:
-        fields = {**report.as_builtins(), "caches": unsent_work.as_json(caches)}
+        fields = {**json_of(report), "caches": unsent_work.as_json(caches)}
         click.echo(json.dumps(fields, indent=2))
     else:
         access = _access(target, answers=exit_code in (Exit.OK, Exit.FAILURE))
@@ -76,29 +65,19 @@ def _print_metrics(target: Target) -> Exit:
     return Exit.OK if answered else Exit.UNREACHABLE
 
 
-def build_report(target: Target) -> tuple[Report, Exit]:
-    """Query a cluster, and return its report and the exit code."""
+def build_report(target: Target) -> tuple[Status, Exit]:
+    """Query a cluster, and return its status and the exit code."""
+    report, error = run_with_client(
+        target.connection_settings, lambda client: query_status(target, target.observer(client))
+    )
+    if error is not None:
+        return report, Exit(failure_of(error).exit_code)
+    return report, Exit.OK if report.healthy else Exit.FAILURE
 
-    async def query(client: RpcClient) -> tuple[Status | TideError, GroupView]:
-        return await leader_status(target.observer(client))
 
-    status, view = run_with_client(target.connection_settings, query)
-    if isinstance(status, TideError):
-        report = report_without_leader(target.name, status, view)
-        exit_code = Exit(failure_of(status).exit_code)
-    else:
-        report, exit_code = report_of(target.name, status), Exit.OK
-        add_full_disks(report, view)
-        target.learn_servers(status)
-    if target.cluster is not None:
-        cluster = target.cluster
-        add_local(report, cluster, cluster.running(), live_refs(cluster.directory), view)
-    else:
-        add_mounts(report, target.addresses)
-    name_servers(report, target)
-    if exit_code is Exit.OK and not report.healthy:
-        exit_code = Exit.FAILURE
-    return report, exit_code
+def json_of(report: Status) -> dict[str, Any]:
+    """The status with the keys of ``--json``."""
+    return as_json_fields(report, under_replicated_chunks="chunks_missing_copies")
 
 
 def _access(target: Target, *, answers: bool) -> str:
@@ -118,7 +97,7 @@ def _access(target: Target, *, answers: bool) -> str:
     )
 
 
-def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
+def _lines(report: Status, access: str, notices: list[str]) -> list[str]:
     """Format the report as text."""
     state = "healthy" if report.healthy else "not healthy"
     lines = [f"{report.source}: {state if report.reachable else 'cannot be reached'}"]
@@ -126,7 +105,7 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
     if report.cluster:
         lines += ["", f"cluster  {report.cluster}"]
     if report.reachable:
-        missing = report.chunks_missing_copies
+        missing = report.under_replicated_chunks
         replication = f"{missing:,} under-replicated" if missing else "all fully replicated"
         each = f", at {count(report.replicas, 'replica')} of each chunk"
         space = f"{format_size(report.free_bytes)} free of {format_size(report.total_bytes)}"
@@ -148,7 +127,7 @@ def _lines(report: Report, access: str, notices: list[str]) -> list[str]:
     return lines
 
 
-def _findings(report: Report) -> list[str]:
+def _findings(report: Status) -> list[str]:
     """The alerts, the most severe first, then the other notes."""
     order = {ERROR: 0, NOTICE: 2}
     alerts = sorted(report.alerts, key=lambda alert: order.get(alert.severity, 1))
@@ -159,13 +138,13 @@ def _findings(report: Report) -> list[str]:
     ]
 
 
-def _mount_line(mount: MountReport) -> str:
+def _mount_line(mount: Mount) -> str:
     driver = f", {mount.driver} driver" if mount.driver else ""
     connection = f": {describe_connection(mount.connection)}" if mount.connection else ""
     return f"mount    {mount.mount_point} (pid {mount.pid}{driver}){connection}"
 
 
-def _row(server: ServerReport) -> list[str]:
+def _row(server: Server) -> list[str]:
     return [
         server.role,
         server.name or "-",

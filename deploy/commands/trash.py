@@ -3,22 +3,21 @@
 import json
 import math
 import os
-import stat
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
-from ..admin.trash import Found, Item, purge, resolved, search
-from ..admin.trash_restore import TreeRestore, create_real_trash, select
+from ..admin.results import TrashEntry
+from ..admin.trash import Found, listing, purge, resolved, search
+from ..admin.trash_files import MOUNT
+from ..admin.trash_restore import plan, some
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
-
-PATHS_SHOWN = 10
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path, readable=False))
 
@@ -48,14 +47,12 @@ def list_(path: Path, as_json: bool) -> None:
     PATH is the original path in a mount; it need not exist.
     """
     with _os_errors("the trash cannot be read"):
-        found = _search(resolved(path))
-        deleted = sorted(_deleted(found), key=lambda one: one.entry.deleted_ns)
-        statuses = [(item, status) for item in deleted if (status := _status(item)) is not None]
+        entries = listing(MOUNT, _search(resolved(path))).entries
     if as_json:
-        click.echo(json.dumps({"deleted": [_row(*one) for one in statuses]}, indent=2))
-    elif statuses:
+        click.echo(json.dumps({"deleted": [_row(one) for one in entries]}, indent=2))
+    elif entries:
         heading = ["DELETED", "SIZE", "PATH", "IN THE TRASH"]
-        click.echo("\n".join(table([heading, *(_cells(*one) for one in statuses)])))
+        click.echo("\n".join(table([heading, *map(_cells, entries)])))
     else:
         echo(f"the trash has nothing from {path}")
 
@@ -95,43 +92,24 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
     with _os_errors("the trash cannot be read"):
         path = resolved(path)
         target = path if target is None else resolved(target)
-        found = _search(path)
         within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
-        chosen = select(found.items, path, within_s=within_s)
-        if target == path and create_real_trash(chosen):
-            found = _search(path)
-            chosen = select(found.items, path, within_s=within_s)
-    if not chosen:
-        raise Failure(
-            Exit.FAILURE,
-            f"the trash has nothing to restore at {path}: give the original path of the files, as"
-            " `tidefs trash list` shows it",
-        )
+        work = plan(MOUNT, _search, path, target, within_s)
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
-        work = TreeRestore(found.items, chosen, path, target, _progress("restored"))
-        work.run()
+        work.run(_progress("restored"))
     click.echo(f"restored {count(work.restored, 'name')} at {target}")
     if work.copies:
         click.echo(
             f"{count(len(work.copies), 'file was', 'files were')} copied: the target is in another"
             " volume or mode, or the mount is weakly connected"
         )
-    if others := len(_deleted(found)) - len(chosen):
+    if others := work.earlier:
         click.echo(
             f"{count(others, 'earlier deletion stays', 'earlier deletions stay')} in the trash:"
             f" see `tidefs trash list {path}`, and the option --within"
         )
     if work.refused:
-        echo(f"permission denied: {_some(work.refused)}")
-    if work.conflicts:
-        raise Failure(
-            Exit.FAILURE,
-            f"{count(len(work.conflicts), 'name exists', 'names exist')}, and the deleted versions"
-            f" stay in the trash: {_some(work.conflicts)}; rename the existing ones and repeat the"
-            " command, or restore with --to",
-        )
-    if found.denied or work.refused:
-        raise Failure(Exit.PARTIAL, "some names stay in the trash: repeat the command as root")
+        echo(f"permission denied: {some(work.refused)}")
+    work.check_complete()
 
 
 @trash.command()
@@ -163,45 +141,27 @@ def _search(path: Path) -> Found:
     return found
 
 
-def _some(paths: list[Path]) -> str:
-    shown = [on_one_line(str(one)) for one in paths[:PATHS_SHOWN]]
-    return ", ".join(shown) + ", ..." * (len(paths) > len(shown))
-
-
-def _deleted(found: Found) -> list[Item]:
-    return [item for item in found.items if item.entry.is_deleted]
-
-
-def _status(item: Item) -> os.stat_result | None:
-    """Return the status of an item; None if it was purged or its directory is not searchable."""
-    with suppress(FileNotFoundError, PermissionError):
-        return item.path.lstat()
-    return None
-
-
-def _row(item: Item, status: os.stat_result) -> dict[str, object]:
-    is_directory = stat.S_ISDIR(status.st_mode)
+def _row(one: TrashEntry) -> dict[str, object]:
     return {
-        "path": _text(item.original),
-        "in_trash": _text(item.path),
-        "deleted_ns": status.st_ctime_ns,
-        "directory": is_directory,
-        "replaced": item.entry.is_replaced,
-        "bytes": 0 if is_directory else status.st_size,
+        "path": _text(one.path),
+        "in_trash": _text(one.in_trash),
+        "deleted_ns": one.deleted_ns,
+        "directory": one.directory,
+        "replaced": one.replaced,
+        "bytes": one.size_bytes,
     }
 
 
-def _cells(item: Item, status: os.stat_result) -> list[str]:
-    is_directory = stat.S_ISDIR(status.st_mode)
+def _cells(one: TrashEntry) -> list[str]:
     return [
-        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(status.st_ctime)),
-        "-" if is_directory else format_size(status.st_size),
-        on_one_line(_text(item.original)) + "/" * is_directory,
-        on_one_line(_text(item.path)),
+        time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(one.deleted_ns // 10**9)),
+        "-" if one.directory else format_size(one.size_bytes),
+        on_one_line(_text(one.path)) + "/" * one.directory,
+        on_one_line(_text(one.in_trash)),
     ]
 
 
-def _text(path: Path) -> str:
+def _text(path: str) -> str:
     return os.fsencode(path).decode(errors="backslashreplace")
 
 

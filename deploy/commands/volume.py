@@ -8,14 +8,12 @@ import click
 
 from ...client.modes import DEFAULT_MODE, MODES
 from ...fs.errors import TideError
-from ...fs.messages.volumes import Settings
 from ...fs.process.quantities import format_size, parse_duration, parse_size
-from ..admin import volumes
+from ..admin.api.commands import as_json_fields, with_session
 from ..admin.connection_format import DAY_S, HOUR_S, MINUTE_S
-from ..admin.session import in_session
+from ..admin.results import Volume
 from ..admin.sources import HELP
 from ..admin.target import Target
-from ..admin.volumes import VolumeReport
 from ..console import count, table
 from ..exits import Exit, Failure
 
@@ -87,7 +85,7 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
         click.option(
             "--replicas",
             "--copies",
-            "copies",
+            "replicas",
             metavar="N",
             callback=number_or_none,
             help=f"The number of replicas of each chunk in the volume; {NONE}: the replica count"
@@ -113,8 +111,8 @@ def _settings(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-def _chosen(mode: str | None, **numbers: int | None) -> Settings:
-    return Settings(mode="" if mode == NONE else mode, **numbers)
+def _chosen(mode: str | None, **numbers: int | None) -> dict[str, Any]:
+    return {"mode": "" if mode == NONE else mode, **numbers}
 
 
 @click.group(
@@ -149,10 +147,12 @@ def create(source: str, name: str, path: str | None, nowhere: bool, **chosen: An
     By default, the volume has no quota, and uses the replica count of the cluster and the default
     consistency mode.
     """
-    location = _location(path, nowhere) if path is not None or nowhere else f"/{name}"
+    if nowhere:
+        _check_location(path, nowhere)
     settings = _chosen(**chosen)
-    made = in_session(
-        Target(source), lambda session: volumes.create(session, name, location, settings)
+    made = with_session(
+        Target(source),
+        lambda admin: admin.create_volume(name, path=path, detached=nowhere, **settings),
     )
     click.echo(f"created {_sentence(made)}")
 
@@ -168,9 +168,10 @@ def list_(source: str, as_json: bool) -> None:
     The column WHERE has the path of each volume. It shows `nowhere` for a detached volume, and `-`
     if the limited access of this machine hides the path.
     """
-    found = in_session(Target(source), volumes.reports)
+    found = with_session(Target(source), lambda admin: admin.list_volumes())
     if as_json:
-        click.echo(json.dumps({"volumes": [one.as_builtins() for one in found]}, indent=2))
+        rows = [as_json_fields(one, replicas="copies") for one in found]
+        click.echo(json.dumps({"volumes": rows}, indent=2))
     else:
         click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))
 
@@ -198,7 +199,7 @@ def set_(source: str, name: str, trash_ms: int | None, **chosen: Any) -> None:
     """
     if trash_ms is not None:
         target, seconds = Target(source), -(-trash_ms // 1000)  # rounded up: 0 disables the trash
-        in_session(target, lambda session: volumes.set_trash(session, name, seconds))
+        with_session(target, lambda admin: admin.set_trash_retention(name, seconds))
         how = f"for {_exact_duration(seconds)}" if seconds else "no more"
         click.echo(f"volume {name} keeps deleted files {how}")
     if any(value is not None for value in chosen.values()):
@@ -222,7 +223,7 @@ def quota(source: str, name: str, bytes_max: int) -> None:
     A quota below the current usage deletes nothing, but files cannot grow until enough data is
     deleted.
     """
-    _change(source, name, Settings(bytes_max=bytes_max))
+    _change(source, name, {"bytes_max": bytes_max})
 
 
 @volume.command("mount", short_help="Move a volume to another path, or out of the tree")
@@ -236,8 +237,8 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated). PATH
     starts at the root of the file system, and must not exist yet. Give either PATH or --detached.
     """
-    location = _location(path, nowhere)
-    moved = in_session(Target(source), lambda session: volumes.mount(session, name, location))
+    _check_location(path, nowhere)
+    moved = with_session(Target(source), lambda admin: admin.move_volume(name, path))
     click.echo(_sentence(moved))
 
 
@@ -256,7 +257,7 @@ def remove(source: str, name: str, force: bool) -> None:
     background; `tidefs volume list` shows how many remain. Volumes nested in it are preserved and
     become detached.
     """
-    in_session(Target(source), lambda session: volumes.remove(session, name, force=force))
+    with_session(Target(source), lambda admin: admin.remove_volume(name, force=force))
     click.echo(f"volume {name} is " + ("being deleted" if force else "removed"))
 
 
@@ -266,24 +267,23 @@ def _exact_duration(seconds: int) -> str:
     return next(count(seconds // unit_s, name) for unit_s, name in units if seconds % unit_s == 0)
 
 
-def _location(path: str | None, nowhere: bool) -> str | None:
+def _check_location(path: str | None, nowhere: bool) -> None:
     if nowhere == (path is not None):
         raise Failure(Exit.USAGE, "give either a PATH in the file system or --detached")
-    return path
 
 
-def _change(source: str, name: str, settings: Settings) -> None:
-    changed = in_session(Target(source), lambda session: volumes.change(session, name, settings))
+def _change(source: str, name: str, settings: dict[str, Any]) -> None:
+    changed = with_session(Target(source), lambda admin: admin.set_volume(name, **settings))
     click.echo(_sentence(changed))
 
 
-def _sentence(one: VolumeReport) -> str:
+def _sentence(one: Volume) -> str:
     where = f"at {one.path}" if one.path else "in no directory"
     quota = f", {format_size(one.bytes_max)} at most" if one.bytes_max else ""
     return f"volume {one.name} {where}{quota}"
 
 
-def _row(one: VolumeReport) -> list[str]:
+def _row(one: Volume) -> list[str]:
     where = (one.path or "nowhere") if one.path_known else "-"
     return [
         one.name,
@@ -291,7 +291,7 @@ def _row(one: VolumeReport) -> list[str]:
         format_size(one.bytes_max) if one.bytes_max else "-",
         f"{one.inodes:,}",
         f"{one.inodes_max:,}" if one.inodes_max else "-",
-        str(one.copies or "-"),
+        str(one.replicas or "-"),
         one.mode or "-",
         "being deleted" if one.removed else where,
     ]

@@ -11,7 +11,7 @@ import time
 
 import click
 import trio
-from tidefs.deploy.admin.snapshot_lists import of_cluster
+from tidefs.deploy.admin.snapshot_lists import all_schedules, all_snapshots
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.own_snapshots import SetOwnSchedule
 from tidefs.metaserver.service import snapshot_schedule
@@ -47,9 +47,9 @@ async def measure(count, directory, steps):
             click.echo(f"fifth {part + 1}: {each_ms:.2f} ms in the scheduler per schedule")
         click.echo(f"longest step of the scheduler: {steps.longest_s * 1000:.1f} ms")
         began_s = time.process_time()
-        found, paths = await of_cluster(client)
+        found, paths = await all_snapshots(client), await all_schedules(client)
         took_s = time.process_time() - began_s
-        click.echo(f"list: {len(found.snapshots)} snapshots, {len(paths)} paths, {took_s:.2f} s")
+        click.echo(f"list: {len(found)} snapshots, {len(paths)} paths, {took_s:.2f} s")
         nursery.cancel_scope.cancel()
 
 

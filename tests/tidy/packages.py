@@ -20,4 +20,6 @@ def packages() -> list[str]:
 
 if __name__ == "__main__":
     rooms = [name for name in packages() if name.count(".") == 1]
-    sys.stdout.write(" ".join(["-m tidefs", *(f"-p {space}" for space in rooms)]) + "\n")
+    sys.stdout.write(
+        " ".join(["-m tidefs", "-m tidefs.admin", *(f"-p {space}" for space in rooms)]) + "\n"
+    )

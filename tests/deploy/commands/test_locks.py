@@ -4,8 +4,8 @@ import json
 
 import pytest
 import trio
+from tidefs.deploy.admin.locks import lock_reports
 from tidefs.deploy.admin.rpc_client import ConnectionSettings, run_with_client
-from tidefs.deploy.commands.locks import lock_reports
 from tidefs.deploy.exits import Exit
 from tidefs.fs.attributes import Kind
 from tidefs.fs.limits import LOCK_END, NAMES_SCANNED_MAX
@@ -180,7 +180,7 @@ def test_waiters_are_numbered_by_file_and_kind():
         lock(6, 0, ticket=4),
     ]
     reports = lock_reports(locks, {6: ["/a"]})
-    assert [(one.inode, one.kind, one.place) for one in reports] == [
+    assert [(one.inode, one.kind, one.position) for one in reports] == [
         (6, "fcntl", 1),
         (5, "fcntl", 0),
         (5, "fcntl", 1),

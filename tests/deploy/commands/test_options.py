@@ -6,8 +6,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 from click.testing import CliRunner
+from tidefs.deploy.admin.api import commands
 from tidefs.deploy.cli import tidefs
-from tidefs.deploy.commands import stats, volume
+from tidefs.deploy.commands import stats
 from tidefs.deploy.exits import Exit
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.names import GetNames
@@ -33,7 +34,7 @@ def leader(monkeypatch):
         return Volumes(leader.volumes)
 
     leader = SimpleNamespace(call=call, requests=[], volumes=[volume_at(1, "root", 0)])
-    monkeypatch.setattr(volume, "in_session", lambda target, work: trio.run(work, leader))
+    monkeypatch.setattr(commands, "in_session", lambda target, work: trio.run(work, leader))
     return leader
 
 

@@ -1,10 +1,12 @@
 """Health checks, the replica count and duplicate ids, on a live leader."""
 
+import json
 import re
 
 import pytest
 from msgspec.structs import replace
 from tidefs.deploy.admin.cluster_report import report_of
+from tidefs.deploy.commands.status import json_of
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.health_catalog import GROUPS
 from tidefs.fs.limits import GIB, MIB
@@ -62,7 +64,7 @@ def test_the_catalog_lists_every_check_and_no_other():
 
 def test_problems_of_an_earlier_release_become_alerts():
     status = meta.Status("c", 1, 1, 0, 1, 0, 3, 0, 0, [], ["it is down"], notes=["a note"])
-    built = report_of("source", status).as_builtins()
+    built = json.loads(json.dumps(json_of(report_of("source", status).status())))
     assert (built["healthy"], built["problems"]) == (False, ["it is down"])
     assert built["notes"] == ["a note"]
     assert built["alerts"] == [

@@ -5,7 +5,7 @@ import os
 
 import pytest
 import trio
-from tidefs.deploy.admin.snapshot_lists import of_cluster
+from tidefs.deploy.admin.snapshot_lists import all_schedules, all_snapshots
 from tidefs.fs.codec import pack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import XATTR_VALUE_MAX_BYTES
@@ -289,6 +289,5 @@ async def test_new_schedules_do_not_run_the_others_again(tmp_path, nursery, monk
 
     await eventually(all_have_run)
     assert len(runs) == 50
-    found, paths = await of_cluster(client)
-    assert [paths[one.directory] for one in found.schedules] == [f"/{n}" for n in range(50)]
-    assert len(found.snapshots) == 50
+    assert [one.path for one in await all_schedules(client)] == [f"/{n}" for n in range(50)]
+    assert len(await all_snapshots(client)) == 50

@@ -1,0 +1,1 @@
+"""The library ``tidefs.admin``: administration of a cluster from Python."""

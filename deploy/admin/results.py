@@ -1,0 +1,272 @@
+"""The values that ``tidefs.admin`` returns and the commands print. Pure."""
+
+from dataclasses import dataclass
+
+from ...fs.messages import health
+
+
+@dataclass(frozen=True)
+class Alert:
+    """One finding of a health check.
+
+    ``name`` is the stable name of the check (docs/reference/health-checks.md). ``severity``: error
+    and warning make the cluster unhealthy; notice does not. ``remedy`` may be empty.
+    """
+
+    name: str
+    severity: str
+    cause: str
+    remedy: str
+
+    def sentence(self) -> str:
+        """Cause and remedy in one line."""
+        return health.Alert(self.name, self.severity, self.cause, self.remedy).sentence()
+
+
+@dataclass(frozen=True)
+class Server:
+    """One server. ``pid`` is 0 if it is not running. ``state``: the role of a metaserver in the
+    group (leader, follower, learner, ...), or up, down, unreachable."""
+
+    role: str
+    id: str
+    name: str
+    host: str
+    addresses: tuple[str, ...]
+    pid: int
+    state: str
+    total_bytes: int = 0
+    free_bytes: int = 0
+    chunks: int = 0
+
+
+@dataclass(frozen=True)
+class MountConnection:
+    """The connection state of a mount that can work offline, and a summary of its offline log.
+
+    ``order``: the state that the user has forced, or "by itself". ``changes``, ``changed_bytes``
+    and ``oldest_ms`` describe the unsent changes. ``conflicts`` includes the ``refused`` changes.
+    ``trouble`` says why no server answers, ``obstacle`` why changes cannot be sent although one
+    answers, and ``warning`` that the log is nearly full.
+    """
+
+    state: str
+    order: str
+    state_ms: int
+    round_trip_ms: int
+    changes: int
+    changed_bytes: int
+    oldest_ms: int
+    limit_percent: int
+    conflicts: int
+    sent: int
+    trouble: str
+    warning: str
+    refused: int
+    obstacle: str
+
+
+@dataclass(frozen=True)
+class Mount:
+    """One mount on this machine. ``driver``: kernel or pyfuse3; empty before the driver is chosen,
+    or if another user owns the mount. ``connection`` is set only for this user's mounts that can
+    work offline."""
+
+    mount_point: str
+    pid: int
+    driver: str
+    connection: MountConnection | None = None
+
+
+@dataclass(frozen=True)
+class Status:
+    """The servers, space and health of a cluster. The counts are 0 unless it is ``reachable``.
+
+    The cluster is healthy if ``problems`` is empty; ``notes`` need no action. Each of the
+    ``alerts`` also appears as a sentence in ``problems`` or, if it is a notice, in ``notes``.
+    ``stored_bytes`` counts live files only, not snapshots or the trash. ``in_maintenance`` has the
+    ids of the servers in maintenance.
+    """
+
+    source: str
+    cluster: str
+    reachable: bool
+    healthy: bool
+    replicas: int = 0
+    inodes: int = 0
+    stored_bytes: int = 0
+    chunks: int = 0
+    under_replicated_chunks: int = 0
+    sessions: int = 0
+    total_bytes: int = 0
+    free_bytes: int = 0
+    servers: tuple[Server, ...] = ()
+    mounts: tuple[Mount, ...] = ()
+    problems: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()
+    snapshot_bytes: int = 0
+    trash_bytes: int = 0
+    alerts: tuple[Alert, ...] = ()
+    in_maintenance: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Volume:
+    """One volume.
+
+    ``path`` is empty if the volume is detached, ``mode`` if it has no mode of its own. A quota of 0
+    means unlimited; ``replicas`` 0 means the replica count of the cluster. ``removed``: the volume
+    is being deleted. ``path_known`` is false, and ``path`` empty, if the limited access of this
+    machine hides the location.
+    """
+
+    name: str
+    path: str
+    stored_bytes: int
+    bytes_max: int
+    inodes: int
+    inodes_max: int
+    replicas: int
+    mode: str
+    removed: bool
+    path_known: bool
+
+
+@dataclass(frozen=True)
+class Quota:
+    """The usage and the limits of one user or group in a volume.
+
+    ``kind`` is "user" or "group". ``name`` is empty if this machine has no name for the id. A limit
+    of 0 means unlimited.
+    """
+
+    kind: str
+    id: int
+    name: str
+    stored_bytes: int
+    bytes_max: int
+    inodes: int
+    inodes_max: int
+
+
+@dataclass(frozen=True)
+class Snapshot:
+    """One snapshot of the directory ``inode``. ``path`` is empty if no path leads there.
+
+    ``held_bytes``: the data that it shares with neither the live files nor a newer snapshot; None:
+    not known.
+    """
+
+    path: str
+    inode: int
+    name: str
+    created_ns: int
+    held_bytes: int | None
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """The numbers of hourly and daily snapshots that are retained of the directory ``inode``.
+    ``problem``: cause and remedy if the last run failed."""
+
+    path: str
+    inode: int
+    hourly: int
+    daily: int
+    problem: str
+
+
+@dataclass(frozen=True)
+class ScheduleChange:
+    """A new schedule, and how many older snapshots it deletes. ``pending``: its first run has not
+    ended yet."""
+
+    schedule: Schedule
+    deleted: int
+    pending: bool
+
+
+@dataclass(frozen=True)
+class ClientSession:
+    """The session of a mount or a program.
+
+    ``access``: the name that `tidefs access add` gave its machine, if any. ``address`` is empty
+    while it has no connection. ``caches``: it accepts leases. ``locks``: held and waiting ones.
+    ``ending``: it is evicted, and ends within ``lease_left_ms``. ``state``: connected, disconnected
+    or ending.
+    """
+
+    session: int
+    host: str
+    pid: int
+    access: str
+    address: str
+    caches: bool
+    age_ms: int
+    idle_ms: int
+    leases: int
+    locks: int
+    open_files: int
+    ending: bool
+    lease_left_ms: int
+    state: str
+
+
+@dataclass(frozen=True)
+class Lock:
+    """One lock. ``paths``: the paths of its file; empty if the file was deleted.
+
+    ``kind``: flock, fcntl, or append (the append lock for O_APPEND). ``mode``: shared or exclusive.
+    ``end`` is exclusive; None: the lock extends to any future end of the file. ``state``: held or
+    waiting. ``pid`` is the process on ``host`` that requested the lock. ``token`` is the fencing
+    token for writes (docs/reference/locks.md). It is 0 while the request waits; ``position`` is
+    then the position in the file's wait queue, counted from 1.
+    """
+
+    paths: tuple[str, ...]
+    inode: int
+    kind: str
+    mode: str
+    start: int
+    end: int | None
+    state: str
+    position: int
+    host: str
+    pid: int
+    session: int
+    owner: int
+    token: int
+
+
+@dataclass(frozen=True)
+class TrashEntry:
+    """A deleted name. ``path`` is its original path, and ``in_trash`` the path at which it can be
+    read. ``replaced``: a rename gave the name to another file. ``size_bytes`` is 0 for a
+    directory."""
+
+    path: str
+    in_trash: str
+    deleted_ns: int
+    directory: bool
+    replaced: bool
+    size_bytes: int
+
+
+@dataclass(frozen=True)
+class TrashListing:
+    """Deleted names, the oldest first. The list omits the directories in ``denied``, which may not
+    be listed, and the trash of release 0.2 in ``unindexed``."""
+
+    entries: tuple[TrashEntry, ...]
+    denied: tuple[str, ...]
+    unindexed: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class TrashRestore:
+    """The outcome of a restore: ``restored`` names are at ``target``, and ``earlier`` deletions
+    stay in the trash."""
+
+    target: str
+    restored: int
+    earlier: int
