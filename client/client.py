@@ -25,6 +25,7 @@ from .coda.reintegration.lost_history import LostHistory
 from .coda.reintegration.reintegration import Reintegration
 from .coda.resolution.guarded import Guarded
 from .coda.restart import open_cache, verify
+from .feed.closes import FeedLink
 from .modes import Mode, mode_named
 from .options import AccessTimes, MountOptions
 from .servers.chunkserver import ChunkClient
@@ -182,8 +183,9 @@ async def open_client(
         tasks.cancel_scope.cancel()
         raise
     servers = None if local is None else local.servers(ports, meta, meta.history)
-    overview = None
+    overview, feed = None, FeedLink(meta)
     if local is not None and servers is not None:
+        feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
         overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
     chunks = ChunkClient(
@@ -207,6 +209,7 @@ async def open_client(
         write_back=options.write_back,
         local=servers,
         overview=overview,
+        feed=feed,
     )
     vfs = new_vfs(environment, containers)
     tasks.start_soon(vfs.run)
@@ -215,6 +218,7 @@ async def open_client(
         sessions = _ReintegrationSessions(ports, identity, options, tasks, meta.counters)
         metadata = vfs.core.metadata
         sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
+        sender.closes = vfs.core.closes
         lost = LostHistory(local, servers, containers, sessions.open, lambda: meta.history)
         overview.trouble = lambda: meta.trouble or lost.obstacle
         overview.obstacle = lambda: sessions.obstacle(sender.failure)

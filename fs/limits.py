@@ -499,8 +499,6 @@ FEED_RETENTION_MS = 36 * 3_600_000
 """How long a change feed retains an event, and how long it records without a watcher."""
 FEED_EVENTS_MAX = 500_000
 """The maximum number of events in the feed of one volume. A further event displaces the oldest."""
-FEED_TRIMMED_AT_ONCE = 256
-"""The maximum number of events that one log entry trims from a feed."""
 FEED_PAGE_STEPS_MAX = 512
 """The number of events and directories that the leader examines for one reply to a watcher."""
 FEED_PAGE_BYTES = 128 * KIB
@@ -514,6 +512,8 @@ FEED_POLL_MS = 2_000
 """The interval at which a watcher reads the feed although the leader has announced no event."""
 FEED_ANNOUNCE_TIMEOUT_MS = 2_000
 """How long the first watcher of a volume waits until all clients have learned of the feed."""
+FEED_UNMOUNT_TIMEOUT_MS = 2_000
+"""How long an unmount waits for the last reports of closed files to be answered."""
 FEED_WRITE_BACK_MS = 50
 """The longest time for which a write-back log delays a change in a volume that has a feed."""
 FEED_CLOSES_PENDING_MAX = 65_536

@@ -149,3 +149,5 @@ FEED_CLOSES_MAX = 256
 """The maximum number of closed files that one log entry reports."""
 FEED_LINKS_MAX = 64
 """The maximum number of a file's hard links for which a change of the file gives an event."""
+FEED_TRIMMED_AT_ONCE = 256
+"""The maximum number of events that one log entry trims from a feed."""

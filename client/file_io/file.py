@@ -47,6 +47,8 @@ class File:
         `file_table.py`."""
         self.inode = attributes.inode
         self.openings = 0
+        self.writers = 0
+        """The number of open files that are open for writing."""
         self.mappable = 0
         """The number of open files that may write back pages of a mapping."""
         self.paged = 0

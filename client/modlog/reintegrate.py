@@ -3,7 +3,7 @@
 An inode under a write lease can be changed without a request. `predict.py` computes the reply that
 the servers would send, and the change goes into the write-back log. The log is sent
 
-- within WRITE_BACK_MS;
+- within WRITE_BACK_MS, or FEED_WRITE_BACK_MS after a change that watchers wait for;
 - before fsync(2) of any file or directory returns, and before the mount ends;
 - before a ``Recall`` of an inode in it is answered;
 - before any other change is sent, and any query about an inode in it.
@@ -34,7 +34,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Any, TypeVar
 
 import trio
@@ -46,6 +46,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
+    FEED_WRITE_BACK_MS,
     WRITE_BACK_FREE_MIN_BYTES,
     WRITE_BACK_LOG_MAX_BYTES,
     WRITE_BACK_LOG_MAX_CHANGES,
@@ -76,6 +77,7 @@ from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
 from .budgets import IDLE_MS, Budgets, Charges, charges_of
+from .closes import LoggedCloses
 from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView
@@ -131,6 +133,9 @@ class Reintegrator:
         self.stage: Stage
         self.is_scoped = False
         """Whether the servers are known to report the scopes of write leases."""
+        self.watched: Container[int] = ()
+        """The volumes that have a change feed."""
+        self.closes = LoggedCloses()
         self._meta = meta
         self._clock = clock
         self._view = view
@@ -162,6 +167,9 @@ class Reintegrator:
         self._more = trio.Event()
         self._is_timed = False
         """Whether ``run`` is about to send the log, within WRITE_BACK_MS."""
+        self._timer = trio.CancelScope()
+        self._is_awaited = False
+        """Whether the log has a change or a close for a change feed."""
         self._is_urgent = False
         self._free_bytes = 0
         self._free_until_ns = 0
@@ -203,7 +211,24 @@ class Reintegrator:
                 self._more.set()
         self._log.add(record)
         self._wake_if_due()
+        if scope.volume in self.watched:
+            self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
+
+    def log_close(self, inode: int) -> None:
+        """Report a closed file with the log, which must not be empty."""
+        self.closes.add(self._log.end, inode)
+        self._send_soon()
+
+    def _send_soon(self) -> None:
+        """Shorten the delay for watchers. Buffered writes to chunks do not, because each batch
+        interrupts their transfer."""
+        if not self._is_awaited:
+            self._is_awaited = True
+            soon = trio.current_time() + FEED_WRITE_BACK_MS / 1000
+            self._timer.deadline = min(self._timer.deadline, soon)
+            if not self._is_timed:
+                self._more.set()
 
     def _charges(self, scope: Scope, record: Record) -> Charges:
         """The quota charges of a change."""
@@ -375,11 +400,12 @@ class Reintegrator:
                 if self._budgets.is_wanted or idle.cancelled_caught:
                     await self._reserve(anew=idle.cancelled_caught)
                 self._is_timed = True
-                with trio.move_on_after(WRITE_BACK_MS / 1000):
+                delay_ms = FEED_WRITE_BACK_MS if self._is_awaited else WRITE_BACK_MS
+                with trio.move_on_after(delay_ms / 1000) as self._timer:
                     while not (self._log.is_large or self._is_urgent or self._needs_servers):
                         await self._more.wait()
                         self._more = trio.Event()
-                self._is_timed = self._is_urgent = False
+                self._is_timed = self._is_urgent = self._is_awaited = False
                 await self.flush()
                 if self._needs_servers:
                     self._more.set()
@@ -460,6 +486,7 @@ class Reintegrator:
             await self._begin()
         batch, taken = self._log.next_batch(), self._log.taken
         overwritten = self._in_place.next_batch(more=len(batch) < self._log.count)
+        self.closes.begin_batch(taken, len(batch))
         staged: dict[int, Staged] = {}
         try:
             reply = await self._reply_to(batch, staged, overwritten)
@@ -481,6 +508,8 @@ class Reintegrator:
         self._check_prediction(batch, reply)
         if not self._log.count:
             self._is_exclusive = True
+        incomplete = {batch[at].after[0].inode for at in refused}
+        self.closes.end_batch(incomplete, is_last=not self._log.count)
 
     async def _reply_to(
         self, batch: Sequence[Record], staged: dict[int, Staged], overwritten: list[int]
@@ -528,7 +557,7 @@ class Reintegrator:
             else:
                 changes.append(record.refusable())
         payload = [record.payload for record in batch if record.payload]
-        request = self._sender.request(changes, overwritten)
+        request = self._sender.request(changes, overwritten, self.closes.for_request())
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
         reply = await self._meta.call(request, payload, session=session)
@@ -601,6 +630,7 @@ class Reintegrator:
         numbers = {inode: inode + shift for inode in self._log.made()}
         self._lost(self._log.touched(), None)
         self._log.renumber(numbers)
+        self.closes.renumber(numbers)
         self._renumbered(numbers)
 
     def _give_up(self, error: TideError) -> None:
@@ -611,6 +641,7 @@ class Reintegrator:
                 log.error("lost: %s, which was already applied locally: %s", record, error)
             self._log.done(batch)
         self._sender.abandon()
+        self.closes.take_all()
         self._is_new_log = False
         self._lost(inodes, error)
 

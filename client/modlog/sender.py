@@ -24,7 +24,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
-from ...fs.messages.modlog import BatchedChange, BeginLog, LogBegun, Reintegrate, Reintegrated
+from ...fs.messages.modlog import (
+    BatchedChange,
+    BatchedClose,
+    BeginLog,
+    LogBegun,
+    Reintegrate,
+    Reintegrated,
+)
 from ..servers.interface import MetaServers
 
 
@@ -87,10 +94,15 @@ class BatchSender:
 
     # --- batches
 
-    def request(self, changes: list[BatchedChange], overwritten: Sequence[int] = ()) -> Reintegrate:
+    def request(
+        self,
+        changes: list[BatchedChange],
+        overwritten: Sequence[int] = (),
+        closes: Sequence[BatchedClose] = (),
+    ) -> Reintegrate:
         """The next batch. It keeps its number until ``answered``, so it can be sent repeatedly."""
         assert self.log, "a log was begun"
-        return Reintegrate(self.log, self.batch, changes, list(overwritten))
+        return Reintegrate(self.log, self.batch, changes, list(overwritten), list(closes))
 
     def answered(self, log: int, batch: int) -> None:
         """Record that the number of a batch is consumed."""

@@ -16,6 +16,7 @@ class FeedSignals:
     def __init__(self) -> None:
         self.volumes: set[int] = set()
         """The volumes that have a feed."""
+        self._is_announced = False
         self._volume_of: dict[int, int] = {}
         self._growths: dict[int, trio.Event] = {}
 
@@ -25,6 +26,7 @@ class FeedSignals:
             if (growth := self._growths.pop(request.volume, None)) is not None:
                 growth.set()
         elif isinstance(request, AnnounceFeeds):
+            self._is_announced = True
             self.volumes.clear()
             self.volumes.update(request.volumes)
         elif isinstance(request, FileIsIn):
@@ -35,8 +37,15 @@ class FeedSignals:
             return False
         return True
 
+    def linking(self) -> None:
+        """Record that a session is about to be opened or resumed."""
+        self._is_announced = False
+
     def linked(self) -> None:
-        """Wake all readers, because a new connection has no record of them."""
+        """Handle a new link. The leader has announced any feeds before it, and has no record of the
+        readers."""
+        if not self._is_announced:
+            self.volumes.clear()
         for growth in self._growths.values():
             growth.set()
         self._growths.clear()

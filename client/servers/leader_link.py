@@ -185,6 +185,11 @@ class LinkKeeper:
         self._waiters.unpark_all()
 
     @property
+    def is_offline(self) -> bool:
+        """Whether this client was taken offline."""
+        return self._offline
+
+    @property
     def now(self) -> Link | None:
         """The current link, if there is one."""
         link = self._link

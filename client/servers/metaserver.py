@@ -34,6 +34,7 @@ from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from .counters import Counters
 from .feed_signals import FeedSignals
+from .future import Future
 from .inflight import Failure, InflightRequests
 from .interface import SessionEvents, UnsentChanges
 from .leader_link import Link, LinkKeeper, SessionOwner
@@ -116,8 +117,7 @@ class MetaClient:
         try:
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
-                if self._timeout_ms is None:  # else each request needs a task with a timeout
-                    self._inflight.nursery = nursery
+                self._inflight.nursery = nursery
                 nursery.start_soon(self._links.keep, nursery)
                 nursery.start_soon(self._keep_releasing)
         finally:
@@ -170,8 +170,11 @@ class MetaClient:
         """Register changes that must be sent before each request that they precede."""
         self._unsent = unsent
 
-    def _must_wait(self, request: Request[Any]) -> bool:
-        return self._unsent is not None and self._unsent.precedes(request)
+    def _needs_task(self, request: Request[Any]) -> bool:
+        """Whether a request needs a timeout, or must wait for unsent changes."""
+        return self._timeout_ms is not None or (
+            self._unsent is not None and self._unsent.precedes(request)
+        )
 
     async def settled(self) -> None:
         """Wait for the replies to all changes whose callers were already cancelled."""
@@ -236,16 +239,23 @@ class MetaClient:
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         """Like ``call``, but returns a Future if no task is needed."""
-        if self._must_wait(request):
+        if self._needs_task(request):
             return self._late(request, payload)
         sent = self._inflight.send(request, lambda reply, _: reply, payload)
         return sent or self._late(request, payload)
 
     def start_exchange(self, request: Request[R]) -> Awaitable[tuple[R, memoryview]]:
         """Like ``start``, but the result includes the reply's payload."""
-        if self._must_wait(request):
+        if self._needs_task(request):
             return self._late_exchange(request)
         return self._inflight.send(request, lambda *both: both) or self._late_exchange(request)
+
+    def post(self, request: Request[R]) -> Future[R] | None:
+        """Send a background request now, ahead of unsent changes and without a timeout. Returns
+        None if it would have to wait."""
+        if self._links.is_offline:
+            return None
+        return self._inflight.send(request, lambda reply, _: reply)
 
     async def _late(self, request: Request[R], payload: Sequence[Buffer]) -> R:
         reply, _ = await self._late_exchange(request, payload)
@@ -294,11 +304,13 @@ class MetaClient:
 
     def expired(self, session: int) -> None:
         """Handle the expiry of a session."""
+        self.feeds.linking()
         if self._events is not None:
             self._events.expired(session)
 
     def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""
+        self.feeds.linking()
         self.recalls += 1
         return [] if self._events is None else self._events.leases_to_reclaim()
 

@@ -12,6 +12,7 @@ from ...fs.limits import CACHE_BYTES
 from ...fs.ports.clock import Clock
 from ..cache.atimes import AtimeUpdates
 from ..coda.disconnected.overview import Overview
+from ..feed.closes import CloseReports, FeedLink
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
 from ..file_io.file_table import FileTable
@@ -75,6 +76,8 @@ class Environment(NamedTuple):
     """The emulation of the servers, in a mode that can work offline."""
     overview: Overview | None = None
     """The source of status reports for users, in a mode that can work offline."""
+    feed: FeedLink | None = None
+    """Where closed files are reported for change feeds; None: they are not."""
 
 
 class Core:
@@ -123,6 +126,15 @@ class Core:
             enabled=mode.write_back and environment.write_back,
             only_whole_files=mode.disconnects,
         )
+        self.closes = None
+        if environment.feed is not None:
+            self.closes = CloseReports(
+                environment.feed,
+                self.files,
+                self.metadata.attributes,
+                self.reintegrator,
+                lambda inode: file_cache is not None and bool(file_cache.changed(inode)),
+            )
         self.backend = Backend(
             meta,
             environment.chunks,

@@ -52,6 +52,7 @@ class FileOperations:
         self._local_changes = core.local_changes
         self._reintegrator = core.reintegrator
         self._writer = core.writer
+        self._closes = core.closes
 
     # --- open
 
@@ -254,6 +255,8 @@ class FileOperations:
         if self._errors.inodes:
             self._errors.closed(file.inode, opened)
         self._kernel_pages.closed(file)
+        if opened.writable and self._closes is not None and not opened.lost:
+            self._closes.closed(file.inode)
         holders = self._file_locks.at_release(handle, file)
         holds_unlinked = self._appender.has_append_lock(file) and self._metadata.is_unlinked(
             file.inode

@@ -7,7 +7,7 @@ directory and the data of a file together, so that they never contradict each ot
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -82,6 +82,10 @@ class FileCache(Protocol):
     def is_old_open(self, inode: int, version: int) -> bool:
         """Whether the file is open with contents other than those that the next open gets, if the
         servers have it at ``version``."""
+        ...
+
+    def changed(self, inode: int) -> Collection[object]:
+        """The copies of a file that have unpublished changes."""
         ...
 
     def version_held(self, inode: int) -> int:

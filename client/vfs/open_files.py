@@ -33,7 +33,7 @@ class OpenFile:
     have pages written back. ``paged``: the kernel caches the data read through it."""
 
     __slots__ = (
-        *("append", "file", "lost", "mappable", "paged"),
+        *("append", "file", "lost", "mappable", "paged", "writable"),
         *("read_ahead", "read_at_change", "no_atime"),
     )
 
@@ -45,8 +45,11 @@ class OpenFile:
         mappable: bool = False,
         no_atime: bool = False,
         paged: bool = False,
+        writable: bool = False,
     ) -> None:
         self.file = file
+        self.writable = writable
+        file.writers += writable
         self.append = append
         self.lost = False
         self.mappable = mappable
@@ -59,6 +62,7 @@ class OpenFile:
 
     def close(self) -> None:
         """Remove this open file from the file's counts."""
+        self.file.writers -= self.writable
         self.file.mappable -= self.mappable
         self.file.paged -= self.paged
 

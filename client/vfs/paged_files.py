@@ -99,7 +99,14 @@ class PagedFiles:
         # Other clients may append as well, so the kernel does not know the size.
         direct = (mode.direct_io and not paged) or append
         mappable = flags & os.O_ACCMODE == os.O_RDWR and not direct
-        opened = OpenFile(file, append=append, mappable=mappable, no_atime=no_atime, paged=paged)
+        opened = OpenFile(
+            file,
+            append=append,
+            mappable=mappable,
+            no_atime=no_atime,
+            paged=paged,
+            writable=bool(flags & os.O_ACCMODE),
+        )
         return Opened(self._open_files.handles.add(opened), keep_cache, direct)
 
     # --- read and write

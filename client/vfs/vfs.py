@@ -101,6 +101,8 @@ class Vfs:
         async with trio.open_nursery() as nursery:
             self.contents.start(nursery)
             nursery.start_soon(self.core.reintegrator.run)
+            if self.core.closes is not None:
+                nursery.start_soon(self.core.closes.run)
             while True:
                 await trio.sleep(ATIME_BATCH_MS / 1000)
                 await self.core.metadata.send_atime_updates()
@@ -113,6 +115,8 @@ class Vfs:
         """
         failures = await self.contents.close()
         failures = self.core.files.errors.take_unreported() + failures
+        if self.core.closes is not None:
+            await self.core.closes.finish()
         with trio.move_on_after(ATIME_UNMOUNT_TIMEOUT_MS / 1000):
             await self.core.metadata.send_atime_updates()
         for failure in failures:

@@ -24,8 +24,9 @@ class Session(OpenFile):
         emptied: bool,
         no_atime: bool,
         append: bool = False,
+        writable: bool = False,
     ) -> None:
-        super().__init__(file, append=append, no_atime=no_atime)
+        super().__init__(file, append=append, no_atime=no_atime, writable=writable)
         self.attributes: Attributes | None = None
         """The attributes of the file when it was opened, if they were cached."""
         self.container = container

@@ -289,8 +289,10 @@ class WholeFiles:
         if known is not None and is_known and not container.changed:
             container.mtime_ns = known.attributes.mtime_ns
         emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
-        append = bool(flags & os.O_APPEND)
-        session = Session(file, container, emptied=emptied, no_atime=no_atime, append=append)
+        append, writable = bool(flags & os.O_APPEND), bool(flags & os.O_ACCMODE)
+        session = Session(
+            file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
+        )
         session.attributes = None if known is None else known.attributes
         handle = self._open_files.handles.add(session)
         file.is_cached_whole = True

@@ -70,6 +70,14 @@ class BatchedChange(Message, dict=True):
         return request
 
 
+class BatchedClose(Message):
+    """A close of a file, as in ``ReportCloses``, before the change at this position of a batch. The
+    position may be the end of the batch."""
+
+    before: int
+    inode: int
+
+
 class LogBegun(Message):
     """A new log. The inode numbers ``first`` to ``first + count - 1`` are reserved for it."""
 
@@ -113,10 +121,11 @@ class Reintegrate(Change[Reintegrated]):
 
     ``overwritten``: the files whose data the client may from now on overwrite and sync in place
     before it reports the change. Each batch has the complete list. TOO_LARGE: it exceeds
-    OVERWRITTEN_MAX.
+    OVERWRITTEN_MAX. ``closes``: for change feeds; at most FEED_CLOSES_MAX.
     """
 
     log: int
     batch: int
     changes: list[BatchedChange]
     overwritten: list[int] = msgspec.field(default_factory=list)
+    closes: list[BatchedClose] = msgspec.field(default_factory=list)

@@ -27,6 +27,8 @@ from ..state.effects import (
     ChunksDropped,
     ChunkserversChanged,
     Effect,
+    FeedGrown,
+    FeedsChanged,
     GrownPastTruncation,
     LocksGranted,
     Orphaned,
@@ -36,6 +38,7 @@ from ..state.effects import (
 from ..state.entries import FormatCluster
 from ..state.machine import State
 from .corrections import Corrections
+from .feeds import FeedKeeper
 from .incidents import IncidentLog
 from .maintenance_windows import MaintenanceWindows
 from .member_status import MemberView
@@ -101,6 +104,7 @@ class Leader:
         self.snapshot_scheduler = SnapshotScheduler(
             state, driver, driver.group_clock, self.coherence, self.snapshots
         )
+        self.feeds = FeedKeeper(state, driver, self.connections)
         self.migration = Migration(state, driver)
         self.corrections = Corrections(driver, self.coherence)
         self.trash = TrashPurger(
@@ -147,6 +151,7 @@ class Leader:
             nursery.start_soon(self.snapshot_scheduler.run)
             nursery.start_soon(self.trash.run)
             nursery.start_soon(self.migration.run)
+            nursery.start_soon(self.feeds.run)
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]
@@ -173,6 +178,10 @@ class Leader:
                 self.capabilities.access_changed()
             elif isinstance(effect, ChunkserversChanged):
                 self.chunks.servers_changed()
+            elif isinstance(effect, FeedGrown):
+                self.feeds.grown(effect.volume)
+            elif isinstance(effect, FeedsChanged):
+                self.feeds.changed()
             elif isinstance(effect, LocksGranted):
                 # A client that misses the notification polls.
                 notice = locks.LocksGranted(effect.session, effect.grants)

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import LEASE_BATCH_MAX
-from ...fs.messages import leases, locks, meta, modlog, prefetch
+from ...fs.messages import feed, leases, locks, meta, modlog, prefetch
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request, to_wire
 from ...fs.replicated_limits import ATIME_UPDATES_MAX
@@ -23,6 +23,7 @@ from ..sessions.counted_marks import NO_SESSION
 from ..sessions.session_manager import SessionManager
 from ..state.ancestry import LINKED_DIRECTORIES_MAX
 from ..state.machine import State
+from ..state.operations.feeds import check_closes
 from ..state.path_rights import PathRights
 from ..state.rights import Rights, inodes_of
 from .validation import validate
@@ -83,6 +84,9 @@ class PathAuthorization:
             if len(request.readings) > ATIME_UPDATES_MAX:
                 raise TideError(Code.INVALID, f"more than {ATIME_UPDATES_MAX} atime updates")
             return replace(request, readings=[r for r in request.readings if has_path(r.inode)])
+        if isinstance(request, feed.ReportCloses):
+            check_closes(len(request.inodes))
+            return replace(request, inodes=[*filter(has_path, request.inodes)])
         if isinstance(request, meta.GetSpace) and access.directory and not has_path(request.inode):
             return replace(request, inode=access.directory)
         if isinstance(request, modlog.Reintegrate) and access.is_limited_by_path:
@@ -173,7 +177,10 @@ class PathAuthorization:
             )
 
         return replace(
-            request, changes=[*map(admitted, changes)], overwritten=[*filter(has_path, overwritten)]
+            request,
+            changes=[*map(admitted, changes)],
+            overwritten=[*filter(has_path, overwritten)],
+            closes=[one for one in request.closes if has_path(one.inode)],
         )
 
     def _refusal(

@@ -27,6 +27,7 @@ from ...fs.messages.chunkservers import (
 )
 from ...fs.messages.clients import EvictClient, ListClients
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
+from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.messages.leases import Claim, Claimed, ClaimFree, Confirm, GetContents, Nodes
 from ...fs.messages.maintenance import ListMaintenance, StartMaintenance, StopMaintenance
@@ -59,10 +60,12 @@ from .prefetch import Prefetches
 from .replica_count import set_replica_count
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
+from .watchers import Watchers
 from .write_only import WriteOnlyFiles
 
 READ_REPLICAS_TIMEOUT_MS = 60_000
 DAMAGES_AT_ONCE = 2_000
+_WRITES = (meta.Create, meta.Commit, meta.Publish, meta.Punch, meta.SetAttributes)
 
 log = logging.getLogger(__name__)
 
@@ -111,6 +114,7 @@ class Service:
         self._clients = ClientAdministration(leader)
         disks = DiskRequests(leader)
         prefetches = Prefetches(leader, self._authorization, self._layouts)
+        watchers = Watchers(leader, self._authorization)
         self._owners = owners = SnapshotOwners(leader)
         self._others: dict[type[Request[Any]], Callable[[Any, Caller], Answered]]
         self._others = {
@@ -121,6 +125,8 @@ class Service:
             own_snapshots.SetOwnSchedule: self._change_as_owner,
             own_snapshots.ListOwnSnapshots: lambda request, caller: owners.list_snapshots(request),
             own_snapshots.ListSchedules: lambda request, caller: owners.list_schedules(request),
+            OpenFeed: lambda request, caller: watchers.open(request, caller.peer),
+            ReadFeed: lambda request, caller: watchers.read(request, caller.peer),
             meta.Release: self._release,
             meta.KeepUpload: self._keep_upload,
             meta.DiscardUpload: self._discard_upload,
@@ -228,6 +234,9 @@ class Service:
             if isinstance(outcome, TideError):
                 incoming.fail(outcome)
             elif is_new:
+                if self._state.tables.feeds.records and isinstance(incoming.request, _WRITES):
+                    assert isinstance(outcome, meta.Entry | meta.Node)
+                    self._leader.feeds.wrote(incoming.peer, outcome.attributes.inode)
                 self._reply(incoming, Answer(outcome))
             else:
                 incoming.reply(outcome)
@@ -239,6 +248,7 @@ class Service:
         self._resuming.pop(peer, None)
         self._connections.drop(peer)
         self._clients.disconnected(peer)
+        self._leader.feeds.disconnected(peer)
         if peer.remote.role == CHUNKSERVER:
             self._chunks.disconnected(peer)
 
@@ -430,6 +440,7 @@ class Service:
 
     def _bind(self, peer: Peer, session: int) -> None:
         """Bind the session to this connection."""
+        self._leader.feeds.connected(peer)
         if self._connections.bind(session, peer):
             self._mutations.moved(session)
             record = self._state.session(session)

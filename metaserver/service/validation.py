@@ -25,8 +25,9 @@ from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
+from ..state.operations.feeds import check_closes
 from ..state.operations.replace import check_available
-from ..state.versions import UNCHANGED_IN_TRASH
+from ..state.versions import CHANGE_FEEDS, UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
@@ -54,7 +55,11 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
     instead, so that only that change is refused."""
     if isinstance(request, Replace):
         check_available(state.tables)  # even if the precheck was not conclusive
-    if not isinstance(request, Reintegrate) or state.totals.version >= UNCHANGED_IN_TRASH:
+    if not isinstance(request, Reintegrate):
+        return request
+    if request.closes and state.totals.version < CHANGE_FEEDS:  # members may not know the field
+        request = replace(request, closes=[])
+    if state.totals.version >= UNCHANGED_IN_TRASH:
         return request
 
     def diverted(logged: BatchedChange) -> BatchedChange:
@@ -84,6 +89,7 @@ def _check_batch(batch: Reintegrate) -> None:
             f"a batch has at most {REINTEGRATED_AT_ONCE_MAX} changes, and {OVERWRITTEN_MAX} files"
             " that are overwritten",
         )
+    check_closes(len(batch.closes))
     for logged in batch.changes:
         if not 0 <= logged.time_ns < TIME_END:
             raise TideError(

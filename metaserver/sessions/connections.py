@@ -19,6 +19,10 @@ class SessionConnections:
         """The connection of a session, or None while it is disconnected."""
         return self._peer_of.get(session)
 
+    def peers(self) -> list[Peer]:
+        """The connections of all connected sessions."""
+        return list(dict.fromkeys(self._peer_of.values()))
+
     def bind(self, session: int, peer: Peer) -> bool:
         """Bind the session to this connection. Return whether the binding is new.
 

@@ -11,7 +11,18 @@ from ...fs.attributes import MODE_XATTR
 from ...fs.codec import unpack
 from ...fs.errors import TideError
 from ...fs.limits import NAME_MAX_BYTES
-from ...fs.messages import access, leases, locks, meta, modlog, quotas, snapshots, trash, volumes
+from ...fs.messages import (
+    access,
+    feed,
+    leases,
+    locks,
+    meta,
+    modlog,
+    quotas,
+    snapshots,
+    trash,
+    volumes,
+)
 from ...fs.messages.base import Message, Request
 from ...fs.messages.prefetch import Listings
 from ...fs.messages.replace import Replace
@@ -212,6 +223,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.Punch: _inode,
     meta.Publish: _publication,
     meta.NoteReadings: _nothing,
+    feed.ReportCloses: _nothing,
     modlog.BeginLog: _nothing,
     modlog.Reintegrate: _reintegration,
     volumes.CreateVolume: _parent,

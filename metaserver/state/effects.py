@@ -61,6 +61,16 @@ class ChunkserversChanged(NamedTuple):
     """Chunkservers are to be drained, or were removed permanently."""
 
 
+class FeedGrown(NamedTuple):
+    """The change feed of this volume has new events."""
+
+    volume: int
+
+
+class FeedsChanged(NamedTuple):
+    """A change feed has started or stopped."""
+
+
 Effect: TypeAlias = (
     ChunksDropped
     | GrownPastTruncation
@@ -70,6 +80,8 @@ Effect: TypeAlias = (
     | LocksGranted
     | AccessChanged
     | ChunkserversChanged
+    | FeedGrown
+    | FeedsChanged
 )
 
 
@@ -95,3 +107,5 @@ class Context(NamedTuple):
     """The cluster time, for expiry."""
     wall_ns: int = 0
     """The cluster's wall-clock time. In a batch, ``time_ns`` is the client's."""
+    session: int = 0
+    """The session that has sent the entry; 0: the leader."""

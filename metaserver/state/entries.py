@@ -384,6 +384,23 @@ class EndHold(Request[Done]):
     """Allow the deletion of the replicas that the last recovery has put on hold."""
 
 
+@method(0x0380)
+class KeepFeed(Request[Done]):
+    """Record that a volume has a watcher. Its change feed starts, unless it is running."""
+
+    volume: int
+    events_max: int
+
+
+@method(0x0381)
+class TrimFeed(Request[Done]):
+    """Delete some of the events from before a cluster time. The feed stops if its last watcher was
+    before that time too, or if its volume is gone."""
+
+    volume: int
+    before_ns: int
+
+
 INTERNAL_METHODS = frozenset(
     request.METHOD
     for request in (
@@ -423,6 +440,8 @@ INTERNAL_METHODS = frozenset(
         ChooseReplicaCount,
         SetWindows,
         ReleaseBudgets,
+        KeepFeed,
+        TrimFeed,
     )
 )
 """Changes that a client may not request."""

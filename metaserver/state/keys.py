@@ -56,6 +56,7 @@ From cluster version 3 on:
 | 0xa9                            | wall-clock time of the last backup, in nanoseconds  |
 | 0xae                            | Rotation: see ``key_records.py``                    |
 | 0xaf role, number               | KeyRecord                                           |
+| 0xb2 to 0xb5                    | change feeds: see ``tables/feeds.py``               |
 
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
@@ -129,6 +130,11 @@ RECOVERY = b"\xa8"
 LAST_BACKUP = b"\xa9"
 ROTATION = b"\xae"
 KEY_RECORD = b"\xaf"
+
+FEED = b"\xb2"
+FEED_EVENT = b"\xb3"
+FEED_DIRECTORY = b"\xb4"
+FEED_ENTRY = b"\xb5"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -11,9 +11,11 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import NO_SESSION
 from ...fs.messages.base import METHODS, Message, Request
+from ...fs.messages.modlog import Reintegrate
 from ...fs.replicated_limits import SESSION_SLOTS
 from .effects import Applied, Context, Effect
 from .entries import INTERNAL_METHODS, Entry
+from .feed.recording import Recorder
 from .history import Past, SnapshotRecord
 from .kv import KeyValue, digest_of
 from .operations.registry import decide, logged_request
@@ -99,7 +101,13 @@ class State(Queries):
         except TideError as error:
             return error
         wall_ns = entry.wall_ns or entry.time_ns
-        return perform(Context(entry.index, wall_ns, effects, 0, entry.time_ns, wall_ns))
+        context = Context(entry.index, wall_ns, effects, 0, entry.time_ns, wall_ns, entry.session)
+        if not self.tables.feeds.records or isinstance(request, Reintegrate):
+            return perform(context)  # a batch records each of its changes
+        recorder = Recorder(self.tables, context)
+        reply = recorder.perform(request, perform, context)
+        recorder.finish()
+        return reply
 
 
 def _check_mutation(entry: Entry) -> None:

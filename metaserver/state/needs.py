@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from ...fs.acl import NAMES as ACLS
 from ...fs.messages import (
     authority,
+    feed,
     leases,
     locks,
     meta,
@@ -189,6 +190,9 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     own_snapshots.RemoveOwnSnapshot: _of_inode(Need.OWN),
     own_snapshots.SetOwnSchedule: _of_inode(Need.OWN),
     own_snapshots.ListOwnSnapshots: _of_inode(Need.READ),
+    feed.OpenFeed: _of_inode(Need.READ),
+    feed.ReadFeed: _nothing,  # each event is checked
+    feed.ReportCloses: _of_inodes(Need.VISIBLE),  # files that it may not write are ignored
     volumes.ListVolumes: _nothing,
     raft.GetMember: _nothing,
 }

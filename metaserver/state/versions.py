@@ -58,3 +58,5 @@ ACCESS_SERVERS_CHANGE = 3
 metaserver is a member, if the new access lists that metaserver."""
 RECOVERY = 3
 """The state has the last recovery, and the time of the last backup."""
+CHANGE_FEEDS = 3
+"""Volumes can have change feeds, once the migration is complete."""

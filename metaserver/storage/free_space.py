@@ -23,6 +23,7 @@ from ..state.entries import (
     ReleaseBudgets,
     ReserveHandles,
     StartSession,
+    TrimFeed,
 )
 
 POLL_INTERVAL_NS = 100 * 10**6
@@ -40,6 +41,7 @@ _FREES_SPACE = (
     ReleaseBudgets,
     EmptyBin,
     PurgeHour,
+    TrimFeed,
     RemoveSnapshot,
     RemoveAccess,
     # A client that wants to delete needs a session first, and a leader must be able to begin its

@@ -62,6 +62,8 @@ class HandOver:
                 self._containers.sent(container)
             elif not container.changed:  # an older version that is still open
                 self._containers.settle(container, 0, None)
+        closes = self._reintegrator.closes
+        closes.returned(closes.take_all())
 
     def _protect(self, records: Sequence[Record]) -> list[Container]:
         """Open and protect the newest containers of the written files, so that they are recovered

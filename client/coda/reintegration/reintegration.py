@@ -22,11 +22,13 @@ from typing import Any
 import trio
 from msgspec.structs import replace
 
+from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError, first_error
 from ....fs.limits import WRITE_BACK_MS
 from ....fs.messages.meta import (
     Change,
     CloseSession,
+    Create,
     Publish,
     RemoveXattr,
     Rename,
@@ -34,6 +36,7 @@ from ....fs.messages.meta import (
     SetAttributes,
     SetXattr,
 )
+from ...feed.closes import CloseReports
 from ...vfs.core import Core
 from ...vfs.metadata import Metadata
 from ...wholefile.store import Containers
@@ -91,6 +94,8 @@ class Reintegration:
         servers.sync_with_log = containers.sync_with_log
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
+        self.closes: CloseReports | None = None
+        self._reported_for: set[int] = set()
         self.failure = ""
         """Why the last attempt to send has failed; empty once a change has left the log."""
 
@@ -209,6 +214,7 @@ class Reintegration:
         rules = GroupRules(local, numbers, queries, namespace, sender, withdrawals, git)
         batches.limits = rules
         self._sent = 0
+        self._report_closes()
         log.info("%d changes are sent", len(local.log))
         while self._may_send():
             await self._record_sender(core.meta.session)
@@ -233,6 +239,20 @@ class Reintegration:
         await local.journal.sync()
         if self._containers.ancestors is not None:
             self._containers.ancestors.tidy(local.conflicts.bases())
+
+    def _report_closes(self) -> None:
+        """Have the logged files reported to change feeds once they are sent, including those that
+        were closed in an earlier mount, or before this mount knew of a feed."""
+        if self.closes is None or self.closes.volumes == self._reported_for:
+            return
+        self._reported_for = set(self.closes.volumes)
+        logged = ((change, request_of(change)) for _, change in self._local.log.all())
+        created = [
+            change.made
+            for change, request in logged
+            if isinstance(request, Create) and request.kind is Kind.FILE
+        ]
+        self.closes.all_closed([*created, *self._local.log.stored()])
 
     async def _was_applied(self, core: Core) -> bool:
         """If the first change is in doubt and the servers have applied it, remove it from the log.

@@ -11,6 +11,7 @@ from ..queries import Queries
 from ..tables.catalog import Tables
 from .chunks import check_chunks
 from .derived import check_derived
+from .feeds import check_feeds
 from .files import Files
 from .finding import Finding, found
 from .links import check_links
@@ -40,6 +41,7 @@ def findings(tables: Tables) -> Iterator[Finding]:
     yield from (found("snapshots", message) for message in check_snapshots(tables))
     yield from check_trash(tables)
     yield from check_sessions(tables)
+    yield from check_feeds(tables)
     yield from (found("locks", message) for message in lock_findings(tables))
     if tables.totals.cluster and tables.inodes.get(ROOT) is None:
         yield found("the root directory", "it is missing")

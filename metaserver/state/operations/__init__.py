@@ -12,6 +12,7 @@ from . import (  # noqa: F401
     correct,
     create,
     create_unnamed,
+    feeds,
     link,
     lock,
     migration,

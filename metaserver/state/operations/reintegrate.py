@@ -19,6 +19,7 @@ from ....fs.messages.meta import (
 from ....fs.messages.modlog import (
     CREATING_CHANGES,
     BatchedChange,
+    BatchedClose,
     BeginLog,
     LogBegun,
     Refused,
@@ -28,10 +29,12 @@ from ....fs.messages.modlog import (
 from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
+from ..feed.recording import Recorder
 from ..rights import check_rights
 from ..tables.catalog import Tables
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
+from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
 
 
@@ -67,13 +70,14 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         raise TideError(Code.TOO_LARGE, f"{len(request.changes)} changes in one batch")
     if len(request.overwritten) > OVERWRITTEN_MAX:
         raise TideError(Code.TOO_LARGE, f"{len(request.overwritten)} files that are overwritten")
+    check_closes(len(request.closes))
     if sum(batched.payload_bytes for batched in request.changes) != len(payload):
         raise TideError(Code.MALFORMED, f"the payload of a batch has {len(payload)} bytes")
     todo = [(batched, batched.request) for batched in request.changes]
 
     def perform(context: Context) -> Message:
         with tables.quotas.drawing_on(log.session):
-            reply = _apply_batch(tables, log, todo, memoryview(payload), context)
+            reply = _apply_batch(tables, log, todo, request.closes, memoryview(payload), context)
         log.batch, log.used_ns = request.batch, context.cluster_ns
         log.overwritten = request.overwritten
         answer = cacheable(reply, tables.totals.version)
@@ -89,13 +93,29 @@ def _apply_batch(
     tables: Tables,
     log: WriteBackLogRecord,
     todo: Sequence[tuple[BatchedChange, Change[Any]]],
+    closes: Sequence[BatchedClose],
     payload: memoryview,
     context: Context,
 ) -> Reintegrated:
     refused: list[Refused] = []
     versions: dict[int, tuple[int, int, int]] = {}
     taken = 0
+    recorder = Recorder(tables, context) if tables.feeds.records else None
+    closed: dict[int, list[int]] = {}
+    for close in closes:
+        closed.setdefault(close.before, []).append(close.inode)
+
+    def record_closes(at: int) -> None:
+        """A file with a refused change is incomplete."""
+        if recorder is not None and at in closed:
+            incomplete = {getattr(todo[one.at][1], "inode", 0) for one in refused}
+            recorder.record_closes(
+                (one for one in closed[at] if one not in incomplete), log.machine
+            )
+
     for at, (batched, request) in enumerate(todo):
+        if closed:
+            record_closes(at)
         piece = payload[taken : taken + batched.payload_bytes]
         taken += batched.payload_bytes
         try:
@@ -112,13 +132,17 @@ def _apply_batch(
             continue
         if not isinstance(request, Unlink | RemoveDirectory) or is_in_trash(request.parent):
             tables.trash.tree.forget_paths()
-        reply = perform(context._replace(time_ns=batched.time_ns, inode=number))
+        own = context._replace(time_ns=batched.time_ns, inode=number)
+        reply = perform(own) if recorder is None else recorder.perform(request, perform, own)
         for attributes in _attributes_in(reply):
             versions[attributes.inode] = (
                 attributes.inode,
                 attributes.change,
                 attributes.data_version,
             )
+    if recorder is not None:
+        record_closes(len(todo))
+        recorder.finish()
     return Reintegrated(refused, list(versions.values()))
 
 

@@ -14,6 +14,7 @@ from .accesses import Accesses
 from .back_references import BackReferences
 from .chunks import Chunks
 from .dentries import Names
+from .feeds import Feeds
 from .inline_data import InlineData
 from .inodes import Inodes
 from .key_records import KeyRecords
@@ -59,6 +60,7 @@ class Tables:
         self.accesses = Accesses(kv)
         self.recoveries = Recoveries(kv)
         self.key_records = KeyRecords(kv)
+        self.feeds = Feeds(kv)
         self.locks = Locks(kv, self.totals)
         self.write_back_logs = WriteBackLogs(kv, self.totals, self.sessions)
 

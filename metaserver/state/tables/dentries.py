@@ -40,12 +40,25 @@ class Listed(NamedTuple):
     inode: int
 
 
+class NameChange(NamedTuple):
+    """One change of a directory entry. None: the name does not exist."""
+
+    volume: int
+    directory: int
+    name: bytes
+    cookie: int
+    before: Dentry | None
+    after: Dentry | None
+
+
 class Names:
     """The entries of all directories."""
 
     def __init__(self, kv: KeyValue, usage: UsageCounting) -> None:
         self._kv = kv
         self._usage = usage
+        self.changes: list[NameChange] | None = None
+        """Collects all changes while a change feed records them."""
 
     def find(self, directory: Inode, name: bytes) -> Dentry | None:
         """The entry of a name, or None."""
@@ -71,7 +84,7 @@ class Names:
         cookie = directory.next_cookie
         directory.next_cookie += 1
         directory.size += 1
-        self._enter(directory, name, inode, cookie)
+        self._enter(directory, name, inode, cookie, None)
         directory.data_changed(time_ns)
 
     def remove(self, directory: Inode, name: bytes, dentry: Dentry, time_ns: int) -> None:
@@ -80,6 +93,9 @@ class Names:
         self._leave(directory, dentry)
         self._kv.delete(keys.named(keys.DENTRY, directory.number, name))
         self._kv.delete(keys.paired(keys.LISTING, directory.number, dentry.cookie))
+        if self.changes is not None:
+            where = directory.volume, directory.number, name, dentry.cookie
+            self.changes.append(NameChange(*where, dentry, None))
         directory.data_changed(time_ns)
 
     def replace(
@@ -87,7 +103,7 @@ class Names:
     ) -> None:
         """Give an existing name another inode. It keeps its position in the listing."""
         self._leave(directory, dentry)
-        self._enter(directory, name, inode, dentry.cookie)
+        self._enter(directory, name, inode, dentry.cookie, dentry)
         directory.data_changed(time_ns)
 
     def listing(self, directory: int, cookie: int) -> Iterator[Listed]:
@@ -124,7 +140,9 @@ class Names:
             inode, name = unpack(packed)
             yield int.from_bytes(key[1:9], "big"), Listed(keys.last_number(key), name, inode)
 
-    def _enter(self, directory: Inode, name: bytes, inode: Inode, cookie: int) -> None:
+    def _enter(
+        self, directory: Inode, name: bytes, inode: Inode, cookie: int, before: Dentry | None
+    ) -> None:
         if inode.kind is Kind.DIRECTORY:
             directory.links += 1
             inode.parent = directory.number
@@ -133,6 +151,9 @@ class Names:
         listing_key = keys.paired(keys.LISTING, directory.number, cookie)
         self._kv.put(listing_key, pack((inode.number, name)))
         self._usage.name_changes(inode.number, directory.number, cookie, name)
+        if self.changes is not None:
+            where = directory.volume, directory.number, name, cookie
+            self.changes.append(NameChange(*where, before, dentry))
 
     def _leave(self, directory: Inode, dentry: Dentry) -> None:
         self._usage.name_changes(dentry.inode, directory.number, dentry.cookie, None)

@@ -1,0 +1,1 @@
+"""The change feed: records the events of watched volumes, and reads them for a watcher."""

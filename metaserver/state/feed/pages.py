@@ -1,0 +1,184 @@
+"""Answers OpenFeed and ReadFeed: turns stored events into the events that one watcher sees."""
+
+from bisect import bisect_left
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Kind
+from ....fs.errors import Code, TideError
+from ....fs.limits import FEED_PAGE_BYTES, FEED_PAGE_STEPS_MAX
+from ....fs.messages.feed import Event, EventKind, FeedPage
+from ....fs.snapshot_inodes import is_in_snapshot
+from .. import keys
+from ..machine import State
+from ..tables.catalog import check_migrated
+from ..tables.feeds import FeedRecord, Recorded
+from .cursors import Position, cursor_text, feed_of, parse_cursor
+from .view import REMOVED, View, Watcher, is_reachable
+
+_RENAMES = (EventKind.MOVE, EventKind.EXCHANGE)
+
+
+def watched_volume(state: State, watcher: Watcher) -> int:
+    """The volume of a directory. Raises TideError if the watcher may not watch it at present."""
+    check_migrated(state.tables)
+    if is_in_snapshot(watcher.directory):
+        raise TideError(Code.INVALID, "snapshots and the trash have no change feed")
+    directory = state.tables.inodes.directory(watcher.directory)
+    if not directory.links:
+        raise _removed()
+    if View(state, watcher, directory.volume, keys.NUMBER_MAX).listed(directory.number) is None:
+        raise TideError(Code.ACCESS_DENIED, "no permission to list the watched directory")
+    return directory.volume
+
+
+def cursor_since(state: State, feed: FeedRecord, wall_ns: int | None) -> str:
+    """The cursor before the first event from a time on; None: after the last event."""
+    numbers = range(feed.oldest, feed.end)
+    skipped = len(numbers)
+    if wall_ns is not None:
+        event = state.tables.feeds.event
+        skipped = bisect_left(numbers, wall_ns, key=lambda one: event(feed.volume, one).wall_ns)
+    return cursor_text(state.tables, feed, Position(feed.oldest + skipped))
+
+
+def read_page(state: State, watcher: Watcher, text: str) -> tuple[int, FeedPage]:
+    """The volume and the next page. A directory that was removed can be read up to its removal."""
+    cursor = parse_cursor(state.tables, text)
+    exists = is_reachable(state, watcher.access, watcher.directory)
+    volume = watched_volume(state, watcher) if exists else cursor.volume
+    view = View(state, watcher, volume, cursor.position.number)
+    if not state.tables.volumes.exists(volume):
+        raise _removed()
+    feed = feed_of(state.tables, cursor, volume)
+    page = _Page(state, watcher, feed, view, cursor.position).read()
+    if page.end and not exists:
+        if not page.events:
+            raise _removed()
+        page = replace(page, end=False)
+    return volume, page
+
+
+def _removed() -> TideError:
+    return TideError(Code.STALE_HANDLE, REMOVED)
+
+
+class _Page:
+    """One reply. Each step advances the position, whether or not it yields an event."""
+
+    def __init__(
+        self, state: State, watcher: Watcher, feed: FeedRecord, view: View, position: Position
+    ) -> None:
+        self._tables = state.tables
+        self._watched = watcher.directory
+        self._feed = feed
+        self._view = view
+        self._position = position
+
+    def read(self) -> FeedPage:
+        events, path_bytes = [], 0
+        for event in self._steps():
+            if event is not None:
+                events.append(replace(event, cursor=self._cursor()))
+                path_bytes += len(event.path) + len(event.old_path)
+            if self._view.steps >= FEED_PAGE_STEPS_MAX or path_bytes >= FEED_PAGE_BYTES:
+                break
+        return FeedPage(events, self._cursor(), self._position.number == self._feed.end)
+
+    def _cursor(self) -> str:
+        return cursor_text(self._tables, self._feed, self._position)
+
+    def _steps(self) -> Iterator[Event | None]:
+        view, feed = self._view, self._feed
+        while (number := self._position.number) < feed.end:
+            recorded = self._tables.feeds.event(feed.volume, number)
+            is_delivered = self._position.directory > 0
+            event = None if is_delivered else self._seen(recorded)
+            revealed = self._advance(recorded)
+            view.steps += 1
+            if not is_delivered:
+                self._position = Position(number, revealed) if revealed else Position(number + 1)
+                yield event
+            while self._position.directory:
+                yield self._next_implied(recorded, revealed)
+
+    def _advance(self, recorded: Recorded) -> int:
+        """Move the view past an event. Return the directory whose entries it reveals, or 0."""
+        view, hidden = self._view, []
+        if recorded.affects_entries:
+            # The inode of a CREATE has no earlier state, so the view would show its present one.
+            is_new = recorded.kind == EventKind.CREATE
+            subjects = filter(None, (recorded.inode, recorded.replaced))
+            hidden = [one for one in subjects if is_new or view.listed(one) is None]
+        view.advance(recorded)
+        return next((one for one in hidden if view.listed(one) is not None), 0)
+
+    def _next_implied(self, recorded: Recorded, top: int) -> Event | None:
+        """Take one step of a depth-first walk through the tree below ``top``."""
+        number, directory, cookie = self._position
+        place = self._view.listed(directory) if top else None
+        cookie, entry = self._view.next_entry(directory, cookie) if place else (0, None)
+        if not cookie:
+            left = None if place is None or place.above is None or directory == top else place.state
+            self._position = (
+                Position(number, left.parent, left.cookie) if left else Position(number + 1)
+            )
+        elif entry is not None and entry.kind == Kind.DIRECTORY and self._view.listed(entry.inode):
+            self._position = Position(number, entry.inode)
+        else:
+            self._position = Position(number, directory, cookie)
+        if place is None or entry is None:
+            return None
+        where = directory, entry.name, place.path_of(entry.name)
+        event = _event(recorded, EventKind.CREATE, entry.inode, entry.kind, *where)
+        return replace(event, is_implied=True)
+
+    def _seen(self, recorded: Recorded) -> Event | None:
+        """The event as the watcher sees it, without its cursor; None if it sees nothing."""
+        if self._watched in (recorded.inode, recorded.replaced):
+            return self._seen_on_watched(recorded)
+        kind = EventKind(recorded.kind)
+        moved = recorded.inode, recorded.file_kind
+        other = recorded.replaced, recorded.replaced_kind
+        new = self._where(recorded.directory, recorded.name)
+        old = self._where(recorded.old_directory, recorded.old_name)
+        if new is None:
+            if old is None:
+                return None
+            if kind is EventKind.MOVE:
+                return replace(_event(recorded, EventKind.DELETE, *moved, *old), is_moved=True)
+            moved, other, new, old = other, moved, old, None
+        event = _event(recorded, kind, *moved, *new)
+        if other[0]:
+            event = replace(event, replaced=other[0], replaced_kind=Kind(other[1]))
+        if old is not None:
+            return replace(event, old_directory=old[0], old_name=old[1], old_path=old[2])
+        return replace(event, kind=EventKind.CREATE, is_moved=True) if kind in _RENAMES else event
+
+    def _seen_on_watched(self, recorded: Recorded) -> Event | None:
+        kind = EventKind(recorded.kind)
+        if kind is EventKind.EXCHANGE:
+            kind = EventKind.MOVE
+        elif recorded.replaced == self._watched:
+            kind = EventKind.DELETE
+        if kind is EventKind.CREATE or self._view.listed(self._watched) is None:
+            return None
+        return _event(recorded, kind, self._watched, Kind.DIRECTORY, 0, b"", b"")
+
+    def _where(self, directory: int, name: bytes) -> tuple[int, bytes, bytes] | None:
+        place = self._view.listed(directory)
+        return None if place is None else (directory, name, place.path_of(name))
+
+
+def _event(
+    recorded: Recorded,
+    kind: EventKind,
+    inode: int,
+    file_kind: int,
+    directory: int,
+    name: bytes,
+    path: bytes,
+) -> Event:
+    stamp = recorded.wall_ns, recorded.session
+    return Event("", kind, inode, Kind(file_kind), directory, name, path, *stamp)
