@@ -74,6 +74,7 @@ nav:
       - reference/posix.md
       - reference/volumes.md
       - reference/snapshots.md
+      - reference/change-feed.md
       - reference/trash.md
   - "Reference: interfaces":
       - reference/python-api.md

@@ -50,6 +50,7 @@ COMMANDS = {
     ),
     "trash": (".commands.trash", "List, restore and purge deleted files"),
     "changes": (".commands.changes", "Show what has changed since a snapshot, for backups"),
+    "watch": (".commands.watch", "Print the changes that any client makes, as they happen"),
     "du": (".commands.du", "Show the size of a directory tree, without walking it"),
     "locks": (".commands.locks", "List file locks, their holders and their waiters"),
     "clients": (".commands.clients", "List the clients of a cluster, or evict one"),

@@ -21,6 +21,7 @@ class Exit(IntEnum):
     FOREIGN = 6
     CONFIG = 7
     PARTIAL = 8
+    EXPIRED = 9
     INTERRUPTED = 130
 
 
@@ -34,6 +35,7 @@ MEANINGS: dict[Exit, str] = {
     Exit.FOREIGN: "the directory is not a cluster directory, or is damaged",
     Exit.CONFIG: "a configuration is invalid, or an address in it is unusable",
     Exit.PARTIAL: "partial success; the output names what is missing, such as a server",
+    Exit.EXPIRED: "the cursor of a watch has expired: some changes cannot be reported",
     Exit.INTERRUPTED: "the command was interrupted",
 }
 assert set(MEANINGS) == set(Exit), "every exit code has a meaning"

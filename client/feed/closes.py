@@ -52,6 +52,7 @@ class CloseReports:
     def __init__(
         self,
         link: FeedLink,
+        nursery: trio.Nursery,
         files: FileTable,
         attributes: AttributesCache,
         reintegrator: Reintegrator,
@@ -61,6 +62,7 @@ class CloseReports:
         self.volumes = link.meta.feeds.volumes
         """The volumes that have a feed."""
         self._link = link
+        self._nursery = nursery
         self._files = files
         self._attributes = attributes
         self._reintegrator = reintegrator
@@ -68,7 +70,7 @@ class CloseReports:
         self._waiting: dict[int, None] = {}
         self._ready: dict[int, None] = {}
         self._in_flight = 0
-        self._pending = trio.Event()
+        self._is_retrying = False
         self._answered = trio.lowlevel.ParkingLot()
         self._once = WarningLimiter(log)
         reintegrator.watched = self.volumes
@@ -94,15 +96,6 @@ class CloseReports:
             elif len(reintegrator.closes) < FEED_CLOSES_PENDING_MAX:
                 reintegrator.log_close(inode)
         self._send()
-
-    async def run(self) -> None:
-        """Retry the files that could not be reported at their close, until cancelled."""
-        while True:
-            await self._pending.wait()
-            count = len(self._waiting) + len(self._ready)
-            await trio.sleep(max(CHECK_MS, count / CHECKED_PER_MS) / 1000)
-            self._pending = trio.Event()
-            self.all_closed(list(self._waiting))
 
     async def finish(self) -> None:
         """Send the remaining reports before the session ends, if the servers answer soon."""
@@ -158,8 +151,16 @@ class CloseReports:
                 break
             self._in_flight += 1
             sent.on_resolved(partial(self._finished, inodes))
-        if self._waiting or self._ready:
-            self._pending.set()
+        if (self._waiting or self._ready) and not self._is_retrying:
+            self._is_retrying = True
+            self._nursery.start_soon(self._retry)
+
+    async def _retry(self) -> None:
+        """Check the files that could not be reported at their close, until none is left."""
+        while count := len(self._waiting) + len(self._ready):
+            await trio.sleep(max(CHECK_MS, count / CHECKED_PER_MS) / 1000)
+            self.all_closed(list(self._waiting))
+        self._is_retrying = False
 
     def _is_behind(self, inode: int) -> bool:
         return self._reintegrator.touches(inode) or self._has_unsent_data(inode)

@@ -18,6 +18,7 @@ from ..servers.metaserver import MetaClient
 
 R = TypeVar("R", bound=Message)
 
+_CURSOR_MAX = 200
 _ANY_USER = User(SUPERUSER, ())
 
 
@@ -37,10 +38,9 @@ async def open_feed(
     Raises CURSOR_EXPIRED, INVALID for any other unusable cursor, ACCESS_DENIED, NOT_A_DIRECTORY,
     STALE_HANDLE, or NOT_SUPPORTED if the servers must be upgraded.
     """
-    if since is not None and not (since and since.isascii()):
-        raise TideError(Code.INVALID, f"{since[:80]!r} is not a cursor of a change feed")
+    check_cursor(since)
     request = OpenFeed(directory, since or "", user.uid, list(user.groups), ago_ms)
-    opened = await _call(meta, request)
+    opened = await call(meta, request)
     return FeedReader(meta, directory, opened.volume, opened.cursor, user, recursive=recursive)
 
 
@@ -117,7 +117,7 @@ class FeedReader:
         growth = self._meta.feeds.next_growth(self.volume)
         uid, groups = self._user.uid, list(self._user.groups)
         request = ReadFeed(self.directory, self._next_cursor, self._recursive, uid, groups)
-        page = await _call(self._meta, request)
+        page = await call(self._meta, request)
         self._events.extend(page.events)
         self._next_cursor = page.cursor
         self._growth = growth if page.end else None
@@ -125,7 +125,16 @@ class FeedReader:
             self.cursor = page.cursor
 
 
-async def _call(meta: MetaClient, request: Request[R]) -> R:
+def check_cursor(text: str | None) -> None:
+    """Raise INVALID for text that cannot be sent as a cursor. The leader checks the rest."""
+    if text is not None and not (
+        0 < len(text) <= _CURSOR_MAX and text.isascii() and text.isprintable()
+    ):
+        raise TideError(Code.INVALID, f"{text[:_CURSOR_MAX]!r} is not a cursor of a change feed")
+
+
+async def call(meta: MetaClient, request: Request[R]) -> R:
+    """Send a request about the feed. NOT_SUPPORTED if the servers have no feeds."""
     try:
         return await meta.call(request)
     except TideError as error:

@@ -19,6 +19,7 @@ from pathlib import Path
 import trio
 
 from ...fs.limits import KERNEL_REPLY_POLL_US
+from ...fs.permissions import User
 
 # --- whether the thread is terminating -----------------------------------------------------------
 
@@ -51,6 +52,16 @@ def process_of(thread: int) -> int:
     except OSError:
         return thread
     return int(status.partition(b"\nTgid:")[2].split()[0])
+
+
+def user_of(thread: int, uid: int, gid: int) -> User:
+    """The user of a request, with the supplementary groups of its thread if they are readable."""
+    try:
+        status = Path(f"/proc/{thread}/status").read_bytes()
+    except OSError:
+        return User(uid, [gid])
+    groups = status.partition(b"\nGroups:")[2].partition(b"\n")[0]
+    return User(uid, [gid, *map(int, groups.split())])
 
 
 def uptime_s() -> float:

@@ -23,9 +23,10 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.limits import CACHE_BLOCK_BYTES, NAME_MAX_BYTES
+from ...fs.messages.feed import FEED_XATTR
 from ..servers.future import settled
 from ..vfs.interface import Caller, FileSystem, Known, LeasedCaches, NewAttributes, Opened
-from .callers import process_of
+from .callers import process_of, user_of
 from .st_ino import inode_of, st_ino_of
 from .translation import (
     DEVICES,
@@ -268,6 +269,9 @@ class Operations(pyfuse3.Operations):
 
     @_translated
     async def getxattr(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        if name.startswith(FEED_XATTR):
+            user = user_of(ctx.pid, ctx.uid, ctx.gid)
+            return bytes(await settled(self._vfs.getxattr(self._inode(inode), name, user=user)))
         # The kernel asks for security.capability before every write(2): the vfs answers from
         # what it has cached.
         return bytes(await settled(self._vfs.getxattr(self._inode(inode), name)))

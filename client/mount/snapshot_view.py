@@ -23,6 +23,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import DirectoryEntry, Space
+from ...fs.permissions import User
 from ...fs.snapshot_inodes import split
 from ..servers.future import settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -81,7 +82,9 @@ class SnapshotView:
     def readlink(self, inode: int) -> MaybeAwaitable[bytes]:
         return self._checked(self._vfs.readlink, inode)
 
-    def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
+    def getxattr(
+        self, inode: int, name: bytes, *, user: User | None = None
+    ) -> MaybeAwaitable[bytes]:
         if name == SNAPSHOT_XATTR:
             return os.fsencode(self._name)
         return self._checked(self._vfs.getxattr, inode, name)

@@ -23,8 +23,9 @@ class FeedSignals:
     def received(self, request: Request[Any]) -> bool:
         """Handle a message of the leader. Returns whether it is about feeds."""
         if isinstance(request, FeedGrew):
-            if (growth := self._growths.pop(request.volume, None)) is not None:
-                growth.set()
+            for volume in (request.volume, 0):
+                if (growth := self._growths.pop(volume, None)) is not None:
+                    growth.set()
         elif isinstance(request, AnnounceFeeds):
             self._is_announced = True
             self.volumes.clear()
@@ -50,8 +51,8 @@ class FeedSignals:
             growth.set()
         self._growths.clear()
 
-    def next_growth(self, volume: int) -> trio.Event:
-        """An event that is set when the feed of a volume should be read again."""
+    def next_growth(self, volume: int = 0) -> trio.Event:
+        """An event that is set when the feed of a volume should be read again; 0: of any volume."""
         return self._growths.setdefault(volume, trio.Event())
 
     def may_be_watched(self, inode: int, volume: int = 0) -> bool:

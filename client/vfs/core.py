@@ -130,6 +130,7 @@ class Core:
         if environment.feed is not None:
             self.closes = CloseReports(
                 environment.feed,
+                nursery,
                 self.files,
                 self.metadata.attributes,
                 self.reintegrator,
@@ -212,6 +213,7 @@ class Core:
             mount_xattrs,
             DirectoryModes(meta, self.metadata, self.attributes, self.local_changes, self.kernel),
             SnapshotXattrs(meta, environment.local),
+            environment.feed,
         )
         self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)
         self.pages = DirectoryPages(meta, mode, self.metadata)

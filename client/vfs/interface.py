@@ -22,6 +22,7 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.messages.meta import DirectoryEntry, Space
+from ...fs.permissions import User
 from ..servers.counters import Counters
 from ..servers.maybe_awaitable import MaybeAwaitable
 
@@ -270,7 +271,12 @@ class FileSystem(Protocol):
         make."""
         ...
 
-    def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]: ...
+    def getxattr(
+        self, inode: int, name: bytes, *, user: User | None = None
+    ) -> MaybeAwaitable[bytes]:
+        """``user``: the caller, which only the attributes of the change feed need."""
+        ...
+
     def listxattr(self, inode: int) -> MaybeAwaitable[list[bytes]]: ...
     def removexattr(self, inode: int, name: bytes, *, uid: int = 0) -> MaybeAwaitable[None]: ...
 

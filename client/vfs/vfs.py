@@ -101,8 +101,6 @@ class Vfs:
         async with trio.open_nursery() as nursery:
             self.contents.start(nursery)
             nursery.start_soon(self.core.reintegrator.run)
-            if self.core.closes is not None:
-                nursery.start_soon(self.core.closes.run)
             while True:
                 await trio.sleep(ATIME_BATCH_MS / 1000)
                 await self.core.metadata.send_atime_updates()

@@ -6,9 +6,13 @@ from ...fs import acl
 from ...fs.attributes import MODE_XATTR
 from ...fs.errors import Code, TideError
 from ...fs.limits import XATTR_NAME_MAX_BYTES, XATTR_VALUE_MAX_BYTES
+from ...fs.messages.feed import FEED_XATTR
 from ...fs.messages.meta import GetXattr, ListXattrs, Node, RemoveXattr, SetXattr
 from ...fs.messages.own_snapshots import REQUEST_XATTR
+from ...fs.permissions import User
 from ..cache.attributes import Cached
+from ..feed.closes import FeedLink
+from ..feed.relay import relayed
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .directory_modes import DirectoryModes
@@ -29,7 +33,9 @@ class ExtendedAttributes:
         mount_xattrs: MountXattrs,
         directory_modes: DirectoryModes,
         snapshots: SnapshotXattrs,
+        feed: FeedLink | None = None,
     ) -> None:
+        self._feed = feed
         self._meta = meta
         self._metadata = metadata
         self._attributes = metadata.attributes
@@ -38,7 +44,11 @@ class ExtendedAttributes:
         self._directory_modes = directory_modes
         self._snapshots = snapshots
 
-    def getxattr(self, inode: int, name: bytes) -> MaybeAwaitable[bytes]:
+    def getxattr(
+        self, inode: int, name: bytes, *, user: User | None = None
+    ) -> MaybeAwaitable[bytes]:
+        if user is not None and self._feed is not None and name.startswith(FEED_XATTR):
+            return relayed(self._feed, inode, name, user)
         if name in self._mount_xattrs.values:
             return self._mount_xattrs.values[name](inode)
         if self._snapshots.has(name):

@@ -30,17 +30,17 @@ class Session:
 
     def __init__(self, meta: MetaClient, network: ClientNetwork) -> None:
         self.network = network
-        self._meta = meta
+        self.meta = meta
 
     @property
     def cluster(self) -> str:
         """The id of the cluster that answered."""
-        return self._meta.cluster
+        return self.meta.cluster
 
     async def call(self, request: Request[R]) -> R:
         """Send a request and return the reply. TideError if the leader refuses, or if no leader
         answers in time."""
-        return await self._meta.call(request)
+        return await self.meta.call(request)
 
 
 def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:

@@ -14,6 +14,9 @@ from ..permissions import SUPERUSER
 from .base import Done, Message, Notice, Request, method
 from .meta import Change
 
+FEED_XATTR = b"system.tidefs.feed."
+"""The prefix of the attributes through which a mount relays a watch: `client/feed/relay.py`."""
+
 
 class EventKind(IntEnum):
     """What has happened. The numbers are in the state and on the wire."""

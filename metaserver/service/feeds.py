@@ -42,7 +42,8 @@ class FeedKeeper:
         """The connections of clients that report closes."""
         self._unanswered = 0
         self._answered = trio.lowlevel.ParkingLot()
-        self._changed = trio.Event()
+        self._nursery: trio.Nursery | None = None
+        self._is_maintaining = False
 
     # --- watchers
 
@@ -87,7 +88,7 @@ class FeedKeeper:
 
     def changed(self) -> None:
         """Tell all clients that a feed has started or stopped."""
-        self._changed.set()
+        self._maintain_if_needed()
         self._announce(self._connections.peers(), is_awaited=True)
 
     def connected(self, peer: Peer) -> None:
@@ -119,12 +120,18 @@ class FeedKeeper:
 
     # --- retention
 
-    async def run(self) -> None:
-        """Renew, trim and stop feeds, until cancelled. Without a feed, this task sleeps."""
-        while True:
-            while not self._feeds.records:
-                self._changed = trio.Event()
-                await self._changed.wait()
+    def maintain_in(self, nursery: trio.Nursery) -> None:
+        """Renew, trim and stop feeds, in a task that exists only while there are any."""
+        self._nursery = nursery
+        self._maintain_if_needed()
+
+    def _maintain_if_needed(self) -> None:
+        if self._nursery is not None and self._feeds.records and not self._is_maintaining:
+            self._is_maintaining = True
+            self._nursery.start_soon(self._maintain_all)
+
+    async def _maintain_all(self) -> None:
+        while self._feeds.records:
             index = self._state.totals.applied_index
             await trio.sleep(TICK_S)
             try:
@@ -136,6 +143,7 @@ class FeedKeeper:
                 if error.code is Code.NOT_LEADER:
                     raise
                 log.warning("the change feeds cannot be trimmed yet: %s", error)
+        self._is_maintaining = False
 
     async def _maintain(self, volume: int) -> None:
         tables, now_ns = self._state.tables, self._state.totals.time_ns

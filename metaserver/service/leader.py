@@ -151,7 +151,7 @@ class Leader:
             nursery.start_soon(self.snapshot_scheduler.run)
             nursery.start_soon(self.trash.run)
             nursery.start_soon(self.migration.run)
-            nursery.start_soon(self.feeds.run)
+            self.feeds.maintain_in(nursery)
 
     def resume(
         self, session: int, open_inodes: Iterable[int], reserved: Iterable[tuple[int, int, int]]

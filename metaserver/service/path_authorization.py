@@ -78,15 +78,14 @@ class PathAuthorization:
         def has_path(inode: int) -> bool:
             return self._refusal(paths, access, session, inode) is None
 
-        if isinstance(request, LISTS):
+        if isinstance(request, feed.ReportCloses):
+            check_closes(len(request.inodes))
+        if isinstance(request, (*LISTS, feed.ReportCloses)):
             return replace(request, inodes=[*filter(has_path, request.inodes[:LEASE_BATCH_MAX])])
         if isinstance(request, meta.NoteReadings):
             if len(request.readings) > ATIME_UPDATES_MAX:
                 raise TideError(Code.INVALID, f"more than {ATIME_UPDATES_MAX} atime updates")
             return replace(request, readings=[r for r in request.readings if has_path(r.inode)])
-        if isinstance(request, feed.ReportCloses):
-            check_closes(len(request.inodes))
-            return replace(request, inodes=[*filter(has_path, request.inodes)])
         if isinstance(request, meta.GetSpace) and access.directory and not has_path(request.inode):
             return replace(request, inode=access.directory)
         if isinstance(request, modlog.Reintegrate) and access.is_limited_by_path:

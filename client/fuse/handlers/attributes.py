@@ -12,15 +12,16 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
+from ....fs.messages.feed import FEED_XATTR
 from ....fs.messages.meta import Space
 from ...servers.future import settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Known, NewAttributes
-from ..callers import makes_no_lookup, uses_descriptor
+from ..callers import makes_no_lookup, user_of, uses_descriptor
 from ..invalidation import KernelCoherence
 from ..protocol import opcodes as o
 from ..protocol.opcodes import SetAttrValid
-from ..protocol.requests import NODEID, PID, UID, Arguments, Header
+from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
 from ..streams import SeenDirectories
 from . import after
@@ -136,6 +137,9 @@ class AttributeHandlers:
 
     def getxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer | int]:
         space_bytes, name = arguments
+        if name.startswith(FEED_XATTR):
+            user = user_of(header[PID], header[UID], header[GID])
+            return after(self._vfs.getxattr(header[NODEID], name, user=user), _sized, space_bytes)
         return after(self._vfs.getxattr(header[NODEID], name), _sized, space_bytes)
 
     def listxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer | int]:

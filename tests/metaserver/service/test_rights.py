@@ -14,6 +14,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages import (
     access,
     disks,
+    feed,
     meta,
     modlog,
     prefetch,
@@ -135,7 +136,7 @@ def request(kind, directory, file, session):
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }
     here = {name: value for name, value in values.items() if name in kind.__struct_fields__}
-    if kind in (meta.ReadDirectory, tree_size.GetTreeSize):
+    if kind in (meta.ReadDirectory, tree_size.GetTreeSize, feed.OpenFeed):
         here["inode"] = directory
     if kind is prefetch.ReadTree:
         here["inodes"] = [directory]

@@ -20,6 +20,7 @@ from tidefs.fs.messages import (
     volumes,
 )
 from tidefs.fs.messages.base import METHODS
+from tidefs.fs.messages.feed import ReportCloses
 from tidefs.fs.messages.replace import Replace
 from tidefs.fs.messages.trash import Restore, RestoreEntries
 from tidefs.fs.snapshot_inodes import TRASH_DIRECTORIES, inode_in
@@ -177,6 +178,7 @@ BUILDERS = {
     Restore: st.builds(Restore, DIRECTORIES, NAMES, DIRECTORIES, NAMES, st.just(0)),
     RestoreEntries: st.builds(RestoreEntries, DIRECTORIES, st.just(0)),
     Replace: st.builds(Replace, INODES, DIRECTORIES, NAMES, st.just(0), st.just(0)),
+    ReportCloses: st.builds(ReportCloses, st.lists(INODES, max_size=2)),
     RaiseNumbers: st.just(RaiseNumbers(1, 1)),
 }
 
