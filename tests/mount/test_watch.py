@@ -4,6 +4,7 @@ import base64
 import json
 import os
 import random
+import re
 import signal
 import subprocess
 import tempfile
@@ -253,3 +254,19 @@ def test_another_user_watches_through_the_mount(make_cluster, tmp_path):
     assert sum(path.startswith("group/0") for path in paths) == 600
     assert not any(path.startswith("private/0") for path in paths)
     assert paths[-1] == "./"
+
+
+def test_a_limited_machine_watches_its_volume_until_it_is_revoked(embedded, tmp_path, monkeypatch):
+    embedded.up("--chunkservers", 1, "--address", "127.0.0.1")
+    embedded.call("volume", "create", embedded.directory, "projects")
+    point = embedded.mount()
+    said = embedded.call("access", "add", embedded.directory, "laptop", "--volume", "projects")
+    source = re.search(r"tidefs mount (\S+)", said.stdout)[1]
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "laptop"))
+    with watching(f"tidefs://{source}/", "--recursive") as process:
+        (point / "outside").mkdir()
+        (point / "projects" / "inside").mkdir()
+        assert lines_until(process, "create inside/") == ["create inside/"]
+        embedded.call("access", "remove", embedded.directory, "laptop")
+        assert process.wait() == Exit.MISSING_PREREQUISITE
+        assert "no access any more" in process.stderr.read()

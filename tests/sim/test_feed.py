@@ -27,12 +27,8 @@ def _small_disks(monkeypatch):
     monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)
 
 
-def meta_of(stage, host):
-    return stage.cluster.mounts[host].meta
-
-
-async def watching(stage, directory=ROOT):
-    return await open_feed(meta_of(stage, "there"), directory, recursive=True)
+async def watching(user, directory=ROOT):
+    return await open_feed(user.vfs.core.meta, directory, recursive=True)
 
 
 async def lines(reader):
@@ -52,7 +48,7 @@ async def put(user, path, data=b"data"):
 def test_close_write_follows_the_last_close_and_the_data(mode):
     async def scene(stage: Stage) -> None:
         here, there = await stage.mount("here", mode), await stage.mount("there", "uncached")
-        reader = await watching(stage)
+        reader = await watching(there)
         file = await here.create((b"file",), 0o644)
         await file.write(0, LARGE)
         await file.fsync()
@@ -65,13 +61,14 @@ def test_close_write_follows_the_last_close_and_the_data(mode):
         while (await anext(reader)).kind is not EventKind.CLOSE_WRITE:
             pass
         assert not here.vfs.unwritten_bytes
-        assert (await there.read_all((b"file",)))[1] == 2 * LARGE
+        read = await there.open((b"file",), os.O_RDONLY)
+        assert await read.read(0, 3 * len(LARGE)) == 2 * LARGE
+        await read.close()
         assert await reader.poll() == []
 
         file = await here.open((b"file",), os.O_WRONLY | os.O_APPEND)
         await file.write(0, b"more")
         await file.close()
-        await here.read_all((b"file",))
         assert await lines(reader) == ["close-write file"]
 
     play(scene)
@@ -80,9 +77,9 @@ def test_close_write_follows_the_last_close_and_the_data(mode):
 @pytest.mark.parametrize("mode", MODES)
 def test_a_close_precedes_the_rename_that_followed_it(mode):
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here", mode), await stage.mount("there")
+        here, there = await stage.mount("here", mode), await stage.mount("there")
         await here.mkdir((b"d",), 0o755)
-        reader, expected = await watching(stage, (await here.look((b"d",))).inode), []
+        reader, expected = await watching(there, (await here.look((b"d",))).inode), []
         for number in range(12):
             await put(here, (b"d", b"tmp"), LARGE if number % 4 == 3 else b"small")
             await here.rename((b"d", b"tmp"), (b"d", b"%d" % number), 0)
@@ -95,10 +92,10 @@ def test_a_close_precedes_the_rename_that_followed_it(mode):
 
 def test_a_logged_close_is_dropped_when_the_file_is_written_again():
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here"), await stage.mount("there")
+        here, there = await stage.mount("here"), await stage.mount("there")
         await put(here, (b"file",), LARGE)
         await trio.sleep(SETTLED_S)
-        reader = await watching(stage)
+        reader = await watching(there)
         began = trio.current_time()
         for is_last in (False, True):
             file = await here.open((b"file",))
@@ -118,12 +115,12 @@ def test_a_logged_close_is_dropped_when_the_file_is_written_again():
 @pytest.mark.parametrize("mode", ["strict", "afs", "nfs"])
 def test_closes_cost_no_request_in_a_volume_without_a_feed(mode):
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here", mode), await stage.mount("there")
+        here, there = await stage.mount("here", mode), await stage.mount("there")
         request = volumes.CreateVolume("v", ROOT, b"v", 0o777, 0, 0, volumes.Settings())
-        watched = (await meta_of(stage, "there").call(request)).root
-        requests = meta_of(stage, "here").counters.round_trips
+        watched = (await there.vfs.core.meta.call(request)).root
+        requests = here.vfs.core.meta.counters.round_trips
         await put(here, (b"before",))
-        reader = await watching(stage, watched)
+        reader = await watching(there, watched)
         for number in range(5):
             await put(here, (b"%d" % number,))
             await trio.sleep(SETTLED_S)
@@ -137,9 +134,9 @@ def test_closes_cost_no_request_in_a_volume_without_a_feed(mode):
 @pytest.mark.parametrize("watched_first", [True, False])
 def test_offline_work_is_reported_after_its_reintegration(watched_first):
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here", "coda"), await stage.mount("there")
+        here, there = await stage.mount("here", "coda"), await stage.mount("there")
         await here.entries(())
-        reader = await watching(stage) if watched_first else None
+        reader = await watching(there) if watched_first else None
         await trio.sleep(SETTLED_S)
         parts = stage.cluster.mounts["here"].disconnection
         parts.order(Order.DISCONNECT)
@@ -147,7 +144,7 @@ def test_offline_work_is_reported_after_its_reintegration(watched_first):
         file = await here.create((b"open",), 0o644)
         await file.write(0, b"data")
         await file.fsync()
-        reader = reader or await watching(stage)
+        reader = reader or await watching(there)
         parts.order(Order.NONE)
         while parts.servers.emulates:  # noqa: ASYNC110
             await trio.sleep(1)
@@ -161,8 +158,8 @@ def test_offline_work_is_reported_after_its_reintegration(watched_first):
 @pytest.mark.parametrize("mode", ["strict", "nfs"])
 def test_a_reader_gets_each_event_once_across_failovers(mode):
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here", mode), await stage.mount("there")
-        reader, events, count = await watching(stage), [], 30
+        here, there = await stage.mount("here", mode), await stage.mount("there")
+        reader, events, count = await watching(there), [], 30
 
         async def read() -> None:
             async for event in reader:
@@ -187,8 +184,8 @@ def test_the_leader_retains_a_watched_feed_and_stops_an_unwatched_one(monkeypatc
     monkeypatch.setattr(feeds, "FEED_RETENTION_MS", 8_000)
 
     async def scene(stage: Stage) -> None:
-        here, _ = await stage.mount("here"), await stage.mount("there")
-        reader, idle = await watching(stage), await watching(stage)
+        here, there = await stage.mount("here"), await stage.mount("there")
+        reader, idle = await watching(there), await watching(there)
         await here.mkdir((b"old",), 0o755)
         await reader.read()
         with trio.move_on_after(15):
@@ -196,8 +193,8 @@ def test_the_leader_retains_a_watched_feed_and_stops_an_unwatched_one(monkeypatc
         with pytest.raises(TideError) as raised:
             await idle.read()
         assert raised.value.code is Code.CURSOR_EXPIRED
-        assert meta_of(stage, "here").feeds.volumes == {ROOT}
+        assert here.vfs.core.meta.feeds.volumes == {ROOT}
         await trio.sleep(15)
-        assert not meta_of(stage, "here").feeds.volumes
+        assert not here.vfs.core.meta.feeds.volumes
 
     play(scene)

@@ -237,10 +237,11 @@ def test_a_nested_volume_is_a_name_without_contents(cluster):
 
 
 def test_repairs_give_events_or_expire_the_cursors(cluster):
-    file, kv = cluster.file(), cluster.state.tables.kv
+    directory = cluster.directory()
+    file, kv = cluster.file(parent=directory), cluster.state.tables.kv
     watch, key = Watch(cluster), keys.numbered(keys.INODE, file)
-    cluster.do(entries.Reconnect(file, kv.get(key), 1, b"file"))
-    assert watch.lines() == ["create lost+found", f"move file lost+found/inode-{file}"]
+    cluster.do(entries.Reconnect(file, kv.get(key), directory, b"file"))
+    assert watch.lines() == ["create lost+found", f"move dir/file lost+found/inode-{file}"]
     before = kv.get(key)
     cluster.do(meta.SetAttributes(file, mode=0o600))
     cluster.do(entries.CorrectRecords([entries.RecordChange(key, kv.get(key), before)]))
@@ -258,10 +259,12 @@ def tree_below(cluster, directory, prefix=b""):
     return found
 
 
-def random_change(chance, cluster):
+def random_change(chance, cluster, top):
     inodes = [cluster.state.tables.inodes.get(one) for one in tree_below(cluster, 1).values()]
     directories = [1, *(one.number for one in inodes if one.kind is Kind.DIRECTORY)]
-    here, there = ((chance.choice(directories), chance.choice([b"a", b"b", b"c"])) for _ in "12")
+    inside = {top, *tree_below(cluster, top).values()}
+    sides = [[one for one in directories if (one in inside) == side] for side in (True, False)]
+    here, there = ((chance.choice(chance.choice(sides)), chance.choice([b"a", b"b"])) for _ in "12")
     inode = chance.choice(inodes).number
     return chance.choice(
         [
@@ -286,12 +289,12 @@ def test_replay_rebuilds_the_watched_tree(seed, cluster, monkeypatch):
     monkeypatch.setattr(pages, "FEED_PAGE_STEPS_MAX", chance.choice([1, 7, 500]))
     monkeypatch.setattr(cluster, "_compare_with_precheck", lambda entry: None)
     session, above = cluster.session(), cluster.directory(b"a")
-    cluster.directory(b"b")
+    cluster.directory(b"c", cluster.directory(b"b"))
     top = cluster.directory(b"watched", above)
     watch, flat = Watch(cluster, top), Watch(cluster, top, recursive=False)
     trees = {}
     for sequence in range(1, 400):
-        change = random_change(chance, cluster)
+        change = random_change(chance, cluster, top)
         if isinstance(change, entries.Reap):
             cluster.do(change)
         else:
