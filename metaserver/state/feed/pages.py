@@ -131,7 +131,7 @@ class _Page:
         if place is None or entry is None:
             return None
         where = directory, entry.name, place.path_of(entry.name)
-        event = _event(recorded, EventKind.CREATE, entry.inode, entry.kind, *where)
+        event = _event(recorded, EventKind.CREATE, (entry.inode, entry.kind), where)
         return replace(event, is_implied=True)
 
     def _seen(self, recorded: Recorded) -> Event | None:
@@ -147,9 +147,9 @@ class _Page:
             if old is None:
                 return None
             if kind is EventKind.MOVE:
-                return replace(_event(recorded, EventKind.DELETE, *moved, *old), is_moved=True)
+                return replace(_event(recorded, EventKind.DELETE, moved, old), is_moved=True)
             moved, other, new, old = other, moved, old, None
-        event = _event(recorded, kind, *moved, *new)
+        event = _event(recorded, kind, moved, new)
         if other[0]:
             event = replace(event, replaced=other[0], replaced_kind=Kind(other[1]))
         if old is not None:
@@ -164,7 +164,7 @@ class _Page:
             kind = EventKind.DELETE
         if kind is EventKind.CREATE or self._view.listed(self._watched) is None:
             return None
-        return _event(recorded, kind, self._watched, Kind.DIRECTORY, 0, b"", b"")
+        return _event(recorded, kind, (self._watched, Kind.DIRECTORY), (0, b"", b""))
 
     def _where(self, directory: int, name: bytes) -> tuple[int, bytes, bytes] | None:
         place = self._view.listed(directory)
@@ -172,13 +172,8 @@ class _Page:
 
 
 def _event(
-    recorded: Recorded,
-    kind: EventKind,
-    inode: int,
-    file_kind: int,
-    directory: int,
-    name: bytes,
-    path: bytes,
+    recorded: Recorded, kind: EventKind, subject: tuple[int, int], where: tuple[int, bytes, bytes]
 ) -> Event:
-    stamp = recorded.wall_ns, recorded.session
-    return Event("", kind, inode, Kind(file_kind), directory, name, path, *stamp)
+    """``subject``: the inode and its type. ``where``: its directory, name and path."""
+    inode, file_kind = subject
+    return Event("", kind, inode, Kind(file_kind), *where, recorded.wall_ns, recorded.session)

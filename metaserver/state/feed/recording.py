@@ -108,7 +108,8 @@ class Recorder:
             for number, kind in (() if find is None else find(tables, request))
             if (inode := self._watched(number)) is not None
         ]
-        tables.names.changes = changes = []
+        changes: list[NameChange] = []
+        tables.names.changes = changes
         reply = perform(context)
         tables.names.changes = None
         self._record_names([one for one in changes if self._feeds.running(one.volume)])

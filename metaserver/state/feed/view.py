@@ -114,7 +114,7 @@ class View:
         if present is None or present.cookie != cookie:
             return cookie, None
         inode = tables.inodes.get(present.inode)
-        return cookie, inode and EntryState(inode.number, inode.kind, present.name)
+        return cookie, None if inode is None else EntryState(inode.number, inode.kind, present.name)
 
     def _find(self, directory: int) -> Place:
         """Walk up to a known directory, and then derive each place from that of its parent."""
