@@ -2,6 +2,8 @@
 
 import click
 
+ERASE_LINE = "\r\x1b[K"
+
 
 def echo(text: str) -> None:
     """Print a progress message on standard error."""

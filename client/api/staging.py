@@ -273,12 +273,17 @@ async def put(
 
 
 async def copy(
-    tree: Tree, source: AnyPath, destination: AnyPath, *, if_absent: bool = False
+    tree: Tree,
+    source: AnyPath,
+    destination: AnyPath,
+    *,
+    if_absent: bool = False,
+    permissions: int | None = None,
 ) -> Stat:
     """Copy the contents of a file as ``put`` writes them. Large files are copied by the servers."""
     async with (
         await open_path(tree, source, os.O_RDONLY) as original,
-        await stage(tree, destination, if_absent=if_absent) as file,
+        await stage(tree, destination, if_absent=if_absent, permissions=permissions) as file,
     ):
         await file._copy_from(original)
         return await file.commit()

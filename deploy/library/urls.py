@@ -28,3 +28,10 @@ def split_url(url: str) -> tuple[str, str]:
     if not is_address:
         raise ValueError(f"{shown!r} has no valid token or address: {_FORM}")
     return source, f"/{path}"
+
+
+def split_file_url(url: str) -> tuple[str, str]:
+    """Like ``split_url``, but the SOURCE of ``tidefs:///path`` is empty: the caller has another
+    way to name the cluster."""
+    rest = url[len(SCHEME) :]
+    return ("", rest) if is_url(url) and rest.startswith("/") else split_url(url)

@@ -4,6 +4,7 @@ import uuid
 
 import pytest
 import tidefs
+from tidefs.tests.api.urls import address_of
 from tidefs.tests.conftest import LiveCluster, Stage
 
 
@@ -46,3 +47,9 @@ def connect(live, root):
 @pytest.fixture
 def fs(connect):
     return connect()
+
+
+@pytest.fixture
+def url(live, root):
+    """The URL of that directory."""
+    return f"tidefs://{address_of(live)}{root}"

@@ -13,7 +13,7 @@ from tidefs.tests.tidy.packages import ROOT, packages
 GONE_FROM_PYTHON = {"chunk"}
 """Modules that PEP 594 removed from the standard library; their names cause no conflict."""
 
-NOT_OURS = {"build", "dist", "mnt", "tide"}
+NOT_OURS = {"build", "dist", "docs", "mnt", "tide"}
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 FUTURE = "from __future__ import annotations"

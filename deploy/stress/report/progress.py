@@ -6,13 +6,13 @@ import sys
 import click
 import trio
 
+from ...console import ERASE_LINE
 from ..fault_log import FaultLog
 from ..latencies import Histogram
 from ..time_source import now_s
 
 TICK_S = 0.25
 LOG_EVERY_S = 10.0
-ERASE_LINE = "\r\x1b[K"
 
 
 def clock_text(seconds: float) -> str:

@@ -1,0 +1,169 @@
+"""``tidefs ls``: list directories, without a mount."""
+
+import grp
+import json
+import os
+import pwd
+import stat
+import time
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import cache
+from typing import Any, NamedTuple
+
+import click
+
+from ...client.api.file_system import FileSystem
+from ...client.api.results import NS_PER_S, Stat
+from ..admin.paths import shown
+from ..console import on_one_line, table
+from ..files.file_command import (
+    URL_HELP,
+    cluster_options,
+    file_command,
+    output_descriptor,
+    parse_url,
+    write_output,
+)
+from ..files.stores import Place
+
+TYPES = {
+    stat.S_IFREG: "file",
+    stat.S_IFDIR: "directory",
+    stat.S_IFLNK: "symlink",
+    stat.S_IFIFO: "fifo",
+    stat.S_IFSOCK: "socket",
+    stat.S_IFCHR: "character-device",
+    stat.S_IFBLK: "block-device",
+}
+
+
+class Entry(NamedTuple):
+    """One line of a listing. ``status`` and ``target`` are read only for -l and --json."""
+
+    name: str
+    path: str
+    status: Stat | None = None
+    target: str | None = None
+
+
+@click.command(
+    help="List directories and files, without a mount.\n\nThe entries are sorted by name, and"
+    " include names that begin with a dot. On a terminal and with -l, control characters are"
+    f" escaped.\n\n{URL_HELP}"
+)
+@click.argument("urls", metavar="URL...", nargs=-1, required=True)
+@click.option(
+    "-l",
+    "--long",
+    "is_long",
+    is_flag=True,
+    help="Also show the mode, links, owner, group, size in bytes and modification time.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print the entries as JSON.")
+@cluster_options
+def ls(
+    urls: tuple[str, ...], is_long: bool, as_json: bool, cluster: str | None, volume: str | None
+) -> None:
+    """List each URL."""
+    for url in urls:
+        parse_url(url, cluster)
+    name_of: Callable[[str], str] = _escaped if os.isatty(output_descriptor()) else str
+    rows: list[dict[str, Any]] = []
+    with file_command(cluster, volume) as command:
+        for place in map(command.place_of, urls):
+            with command.attempt(), command.about(place):
+                entries, is_directory = _entries(place, detailed=is_long or as_json)
+                if as_json:
+                    rows += map(_as_json, entries)
+                else:
+                    lines = ["", f"{place}:"] if is_directory and len(urls) > 1 else []
+                    lines = lines if command.successes else lines[1:]
+                    lines += _long(entries) if is_long else [name_of(one.name) for one in entries]
+                    write_output(os.fsencode("".join(f"{line}\n" for line in lines)))
+                command.successes += 1
+        if as_json:
+            write_output(json.dumps({"entries": rows}, indent=2).encode() + b"\n")
+
+
+def _entries(place: Place, *, detailed: bool) -> tuple[list[Entry], bool]:
+    """The entries of a directory, or else the file itself; and whether it is a directory."""
+    fs, path = place.store, place.path
+    assert isinstance(fs, FileSystem)
+    own = fs.lstat(path)
+    is_directory = own.is_dir()
+    if own.is_symlink() and not detailed:  # as in ls(1)
+        is_directory = fs.exists(path) and fs.stat(path).is_dir()
+    if is_directory:
+        found = [
+            Entry(one.name, one.path, one.stat() if detailed else None) for one in fs.scandir(path)
+        ]
+    else:
+        found = [Entry(os.path.basename(path), path, own if detailed else None)]
+    return sorted(_with_targets(fs, found), key=lambda one: os.fsencode(one.name)), is_directory
+
+
+def _with_targets(fs: FileSystem, entries: list[Entry]) -> Iterator[Entry]:
+    for entry in entries:
+        if entry.status is None or not entry.status.is_symlink():
+            yield entry
+        else:
+            with suppress(FileNotFoundError):  # the link was just removed
+                yield entry._replace(target=fs.readlink(entry.path))
+
+
+def _as_json(entry: Entry) -> dict[str, Any]:
+    found = entry.status
+    assert found is not None
+    return {
+        "name": shown(os.fsencode(entry.name)),
+        "path": shown(os.fsencode(entry.path)),
+        "type": TYPES[stat.S_IFMT(found.st_mode)],
+        "size_bytes": found.st_size,
+        "mode": f"{stat.S_IMODE(found.st_mode):04o}",
+        "links": found.st_nlink,
+        "uid": found.st_uid,
+        "gid": found.st_gid,
+        "mtime_ns": found.st_mtime_ns,
+        "inode": found.st_ino,
+        "version": found.version,
+        "target": None if entry.target is None else shown(os.fsencode(entry.target)),
+    }
+
+
+def _long(entries: list[Entry]) -> list[str]:
+    """The names are appended to the table, which would strip their final spaces."""
+    found = [one.status for one in entries if one.status is not None]
+    width = max((len(str(one.st_size)) for one in found), default=0)
+    rows = [
+        [
+            *(stat.filemode(one.st_mode), str(one.st_nlink), _user(one.st_uid), _group(one.st_gid)),
+            str(one.st_size).rjust(width),
+            time.strftime("%Y-%m-%d %H:%M", time.localtime(one.st_mtime_ns // NS_PER_S)),
+        ]
+        for one in found
+    ]
+    return [
+        f"{line}  {_escaped(one.name)}" + (f" -> {_escaped(one.target)}" if one.target else "")
+        for line, one in zip(table(rows), entries, strict=True)
+    ]
+
+
+def _escaped(name: str) -> str:
+    return on_one_line(shown(os.fsencode(name)))
+
+
+@cache
+def _user(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+@cache
+def _group(gid: int) -> str:
+    try:
+        return grp.getgrgid(gid).gr_name
+    except KeyError:
+        return str(gid)

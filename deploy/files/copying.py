@@ -1,0 +1,194 @@
+"""Copies files and trees between stores, for ``tidefs cp``."""
+
+import os
+import stat
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+
+from ...client.api.file_system import FileSystem
+from ...fs.limits import API_REQUEST_MAX_BYTES
+from ..exits import Exit, Failure
+from .file_command import FileCommand
+from .stores import STANDARD_INPUT, Place, Status, replacing
+
+PERMISSIONS = 0o777
+NEW_FILE_PERMISSIONS = 0o666
+
+
+def pieces_of(command: FileCommand, source: Place) -> Iterator[bytes]:
+    """Read a file, and count the progress."""
+    with command.about(source), source.store.open(source.path, "rb", 0) as file:
+        while piece := file.read(API_REQUEST_MAX_BYTES):
+            yield piece
+            command.progress.advance(len(piece))
+
+
+class Copier:
+    """One run of ``tidefs cp``. ``keeps_existing``: an existing file is skipped."""
+
+    def __init__(self, command: FileCommand, *, recursive: bool, keeps_existing: bool) -> None:
+        self.directories = 0
+        self.links = 0
+        self.skipped = 0
+        self._command = command
+        self._recursive = recursive
+        self._keeps_existing = keeps_existing
+        self._pending: list[Callable[[], None]] = []
+        """A stack in place of recursion, because a tree can be deeper than Python's stack."""
+
+    def copy_all(self, sources: list[Place], destination: Place) -> None:
+        """Copy one source to a new name, or any number into a directory."""
+        with self._command.about(destination):
+            found = destination.status()
+        is_into = found is not None and stat.S_ISDIR(found.st_mode)
+        if len(sources) > 1 and not is_into:
+            raise _refusal(destination, "is not a directory, which several sources need")
+        taken: set[str] = set()
+        for source in sources:
+            name = os.path.basename(source.path.rstrip("/"))
+            has_name = is_into and name not in ("", os.curdir, os.pardir)
+            target = destination.below(name) if has_name else destination
+            with self._command.attempt():
+                if is_into and source.path == STANDARD_INPUT:
+                    raise _refusal(destination, "is a directory: give standard input a file name")
+                if has_name and name in taken:
+                    raise _refusal(source, f"would overwrite {target}, the copy of another source")
+                taken.add(name)
+                self._copy(source, target, is_named=True, follows_target=not has_name)
+            while self._pending:
+                with self._command.attempt():
+                    self._pending.pop()()
+
+    def _copy(
+        self, source: Place, target: Place, *, is_named: bool = False, follows_target: bool = False
+    ) -> None:
+        """``is_named``: the source is an argument. Of all symbolic links at the destination, only
+        the argument is followed, so that a link from an earlier copy cannot redirect a write."""
+        with self._command.about(source):
+            found = self._status_of(source)
+        is_link = stat.S_ISLNK(found.st_mode)
+        with self._command.about(target):
+            old = target.status(follow=follows_target and not is_link)
+        if old is not None and _is_same(source, found, target, old):
+            raise _refusal(source, f"and {target} are the same file")
+        if stat.S_ISDIR(found.st_mode):
+            self._copy_directory(source, found, target, old, is_named=is_named)
+        elif old is not None and self._keeps_existing:
+            self.skipped += 1
+        elif old is not None and stat.S_ISDIR(old.st_mode):
+            raise _refusal(target, f"is a directory, which the file {source} cannot replace")
+        elif target.path.endswith("/"):
+            raise _refusal(target, "is not a directory: create it, or omit the final slash")
+        elif is_link:
+            self._copy_link(source, target)
+        elif stat.S_ISREG(found.st_mode) or not self._recursive:
+            self._copy_file(source, found, target, old, follows_target=follows_target)
+        else:
+            raise _refusal(source, "is a device, pipe or socket, which -r does not copy")
+        self._command.successes += 1
+
+    def _status_of(self, source: Place) -> Status:
+        if source.path == STANDARD_INPUT:
+            return os.fstat(sys.stdin.fileno())
+        return (
+            source.store.lstat(source.path) if self._recursive else source.store.stat(source.path)
+        )
+
+    def _copy_directory(
+        self, source: Place, found: Status, target: Place, old: Status | None, *, is_named: bool
+    ) -> None:
+        if not self._recursive:
+            raise _refusal(source, "is a directory: give -r to copy it")
+        if old is not None and not stat.S_ISDIR(old.st_mode):
+            raise _refusal(target, f"is not a directory, so {source} cannot be copied to it")
+        if is_named:
+            self._check_outside(source, target, exists=old is not None)
+        with self._command.about(source):
+            names = sorted(source.store.listdir(source.path), reverse=True)
+        if old is None:
+            with self._command.about(target):
+                target.store.mkdir(target.path, found.st_mode & PERMISSIONS | stat.S_IRWXU)
+            if lacking := stat.S_IRWXU & ~found.st_mode:
+                self._pending.append(partial(self._withdraw, target, lacking))
+        self.directories += 1
+        self._pending += [
+            partial(self._copy, source.below(one), target.below(one)) for one in names
+        ]
+
+    def _withdraw(self, directory: Place, bits: int) -> None:
+        """Remove the permissions that the owner needed to fill a new directory."""
+        with self._command.about(directory):
+            mode = stat.S_IMODE(directory.store.stat(directory.path).st_mode)
+            directory.store.chmod(directory.path, mode & ~bits)
+
+    def _check_outside(self, source: Place, target: Place, *, exists: bool) -> None:
+        """Refuse a target below the source. ``..`` finds the ancestors behind symbolic links."""
+        path = target.path if exists else os.path.dirname(target.path.rstrip("/")) or os.curdir
+        with self._command.about(target):
+            above = [target.store.stat(path)]
+            while len(above) < 2 or not _is_same(target, above[-1], target, above[-2]):
+                path = os.path.join(path, os.pardir)
+                try:
+                    above.append(target.store.stat(path))
+                except PermissionError:  # the copy cannot descend through that directory either
+                    break
+        with self._command.about(source):
+            found = source.store.stat(source.path)
+        if any(_is_same(source, found, target, one) for one in above):
+            raise _refusal(source, f"cannot be copied into itself, to {target}")
+
+    def _copy_link(self, source: Place, target: Place) -> None:
+        with self._command.about(source):
+            text = source.store.readlink(source.path)
+        with self._command.about(target), replacing(target) as temporary:
+            target.store.symlink(text, temporary)
+        self.links += 1
+
+    def _copy_file(
+        self,
+        source: Place,
+        found: Status,
+        target: Place,
+        old: Status | None,
+        *,
+        follows_target: bool,
+    ) -> None:
+        """A new file gets the permissions of the source, and a replaced file retains its own."""
+        is_file = stat.S_ISREG(found.st_mode)
+        permissions = found.st_mode & PERMISSIONS if is_file else NEW_FILE_PERMISSIONS
+        self._command.progress.begin(str(source), found.st_size if is_file else 0)
+        with self._command.about(target):
+            if old is None or stat.S_ISREG(old.st_mode) or follows_target:
+                self._write(source, target, permissions if old is None else None)
+            else:
+                with replacing(target) as temporary:
+                    self._write(source, target._replace(path=temporary), permissions)
+        self._command.progress.end()
+
+    def _write(self, source: Place, target: Place, permissions: int | None) -> None:
+        store = target.store
+        if isinstance(store, FileSystem) and store is source.store:
+            with self._command.about(source):  # so that the error names the unreadable file
+                store.open(source.path, "rb", 0).close()
+            copied = store.copy(source.path, target.path, permissions=permissions)
+            self._command.progress.advance(copied.st_size)
+        else:
+            store.put(target.path, pieces_of(self._command, source), permissions=permissions)
+
+
+def _is_same(one: Place, found: Status, other: Place, other_found: Status) -> bool:
+    """Whether two files are one. A mount shows the inode numbers of its cluster, but not the id of
+    the cluster, so between a local path and a URL the ctime decides."""
+    if found.st_ino != other_found.st_ino:
+        return False
+    clusters = one.store.cluster_id, other.store.cluster_id
+    if isinstance(found, os.stat_result) and isinstance(other_found, os.stat_result):
+        return found.st_dev == other_found.st_dev
+    if None in clusters:
+        return found.st_ctime_ns == other_found.st_ctime_ns
+    return clusters[0] == clusters[1]
+
+
+def _refusal(place: Place, reason: str) -> Failure:
+    return Failure(Exit.FAILURE, f"{place} {reason}")

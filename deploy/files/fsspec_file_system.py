@@ -1,0 +1,392 @@
+"""``tidefs://`` for fsspec, which finds the class by the entry point in setup.cfg."""
+
+import errno
+import os
+import shutil
+from contextlib import suppress
+from datetime import UTC, datetime
+from glob import has_magic
+from hashlib import sha256
+from typing import Any
+
+from fsspec import AbstractFileSystem
+from fsspec.callbacks import DEFAULT_CALLBACK
+from fsspec.compression import compr
+from fsspec.core import get_compression
+from fsspec.spec import make_instance
+
+from ...client.api.file_system import FileSystem
+from ...client.api.opening import flags_of
+from ...client.api.results import Stat
+from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S
+from . import fsspec_patterns as patterns
+from . import fsspec_urls as urls
+from .fsspec_connections import (
+    Options,
+    WorkingDirectory,
+    check_known,
+    connection_for,
+    forget_connections,
+)
+from .fsspec_files import NewFile, NewTextFile, ReadFile
+
+_MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
+_TEXT_OPTIONS = ("encoding", "errors", "newline")
+
+
+class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
+    """TideFS through fsspec; `docs/reference/fsspec.md` describes the options.
+
+    No listing or attribute is cached. An instance connects at its first use, or at once if it has
+    a token, which its pickle omits.
+    """
+
+    protocol = "tidefs"
+    root_marker = "/"
+    _working_directory = WorkingDirectory()
+    _extra_tokenize_attributes = ("_working_directory",)
+
+    def __init__(
+        self,
+        source: str | os.PathLike[str] | None = None,
+        *,
+        volume: str | None = None,
+        consistency: str | None = None,
+        read_only: bool = False,
+        timeout: float | None = TIMEOUT_S,
+        connect_timeout: float = CONNECT_TIMEOUT_S,
+        client_host: str | None = None,
+        token: str | None = None,
+        auto_mkdir: bool = False,
+        **others: Any,
+    ) -> None:
+        check_known(others)
+        if source is None:
+            raise ValueError(
+                "no cluster is named: write tidefs://host:port/path, or give the addresses or the"
+                " cluster directory as the storage option `source`"
+            )
+        super().__init__()
+        source, enrolment = urls.portable(source)
+        self.auto_mkdir = auto_mkdir
+        self._addresses = urls.addresses_of(source)
+        self._options = Options(
+            source, volume, consistency, read_only, timeout, connect_timeout, client_host
+        )
+        self._connection: FileSystem | None = None
+        if enrolment is not None or token is not None:
+            self._connection = connection_for(self._options, enrolment, token)
+        self._strip_protocol = self._path  # type: ignore[method-assign,assignment]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        options = {**self._options._asdict(), "auto_mkdir": self.auto_mkdir}
+        return make_instance, (type(self), (), options)
+
+    @property
+    def connection(self) -> FileSystem:
+        """The object of ``tidefs.connect``, for locks, snapshots, ``locations`` and ``watch``.
+        Other instances share it, so do not close it."""
+        if self._connection is None:
+            self._connection = connection_for(self._options, None, None)
+        return self._connection
+
+    @property
+    def fsid(self) -> str:
+        return f"tidefs-{self.connection.cluster_id}-{self._options.volume or ''}"
+
+    @classmethod
+    def clear_instance_cache(cls) -> None:
+        super().clear_instance_cache()
+        forget_connections()
+
+    # --- URLs
+
+    _get_kwargs_from_urls = staticmethod(urls.options_in)
+
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        return [urls.split(one)[1] for one in path] if type(path) is list else urls.split(path)[1]
+
+    def _path(self, url: Any) -> Any:
+        """``_strip_protocol`` of an instance, which refuses the URL of another cluster."""
+        if type(url) is list:
+            return [self._path(one) for one in url]
+        source, path = urls.split(url)
+        if source and set(named := urls.addresses_of(source)).isdisjoint(self._addresses):
+            raise ValueError(
+                f"the URL names {','.join(named)}, but this file system is {self._options.source}:"
+                f" use the same address in both, or write tidefs://{path}"
+            )
+        return path
+
+    def unstrip_protocol(self, name: str) -> str:
+        return urls.url_of(self._addresses, self._path(name))
+
+    # --- attributes and listings
+
+    def info(self, path: str, **_: Any) -> dict[str, Any]:
+        path = self._path(path)
+        return self._details(path, self.connection.lstat(path), follows_to_directory=True)
+
+    def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
+        path, found = self._path(path), []
+        try:
+            entries = sorted(self.connection.scandir(path), key=lambda entry: entry.name)
+        except NotADirectoryError:
+            return [self.info(path) if detail else self.info(path)["name"]]
+        if not detail:
+            return [entry.path for entry in entries]
+        for entry in entries:
+            with suppress(FileNotFoundError):  # a symbolic link that was just removed
+                found.append(self._details(entry.path, entry.stat(), follows_to_directory=False))
+        return found
+
+    def _details(self, path: str, own: Stat, *, follows_to_directory: bool) -> dict[str, Any]:
+        """A symbolic link shows its target. In a listing it is no directory, so no walk loops."""
+        found, link = own, {}
+        if own.is_symlink():
+            link["destination"] = self.connection.readlink(path)
+            with suppress(PermissionError):
+                target = self._stat_or_none(path)
+                if target is not None and (follows_to_directory or not target.is_dir()):
+                    found = target
+        return {
+            "name": path,
+            "type": "directory" if found.is_dir() else "file" if found.is_file() else "other",
+            "size": found.st_size if found.is_file() else 0,
+            "mtime": found.st_mtime,
+            "created": found.st_ctime,
+            "mode": found.st_mode,
+            "uid": found.st_uid,
+            "gid": found.st_gid,
+            "ino": found.st_ino,
+            "nlink": found.st_nlink,
+            "version": found.version,
+            "islink": own.is_symlink(),
+            **link,
+        }
+
+    def _stat_or_none(self, path: str) -> Stat | None:
+        """fsspec's own predicates would answer False for an unreachable cluster."""
+        connection = self.connection
+        try:
+            return connection.stat(self._path(path))
+        except OSError as error:
+            if error.errno not in _MISSING:
+                raise
+            return None
+
+    def exists(self, path: str, **_: Any) -> bool:
+        return self.connection.exists(self._path(path))
+
+    def lexists(self, path: str, **_: Any) -> bool:
+        return self.connection.exists(self._path(path), follow_symlinks=False)
+
+    def isdir(self, path: str) -> bool:
+        return (found := self._stat_or_none(path)) is not None and found.is_dir()
+
+    def isfile(self, path: str) -> bool:
+        return (found := self._stat_or_none(path)) is not None and found.is_file()
+
+    def modified(self, path: str) -> datetime:
+        return datetime.fromtimestamp(self.connection.stat(self._path(path)).st_mtime, UTC)
+
+    def created(self, path: str) -> datetime:
+        """The ctime, since TideFS stores no time of birth."""
+        return datetime.fromtimestamp(self.connection.stat(self._path(path)).st_ctime, UTC)
+
+    def ukey(self, path: str) -> str:
+        version = self.connection.stat(self._path(path)).version
+        return sha256(f"{self.connection.cluster_id} {version}".encode()).hexdigest()
+
+    def checksum(self, path: str) -> int:
+        return int(self.ukey(path), 16)
+
+    def walk(
+        self,
+        path: str,
+        maxdepth: int | None = None,
+        topdown: bool = True,
+        on_error: Any = "omit",
+        **options: Any,
+    ) -> Any:
+        """Omit only missing and unreadable directories: an outage is no empty directory."""
+
+        def omit(error: OSError) -> None:
+            if error.errno not in (*_MISSING, errno.EACCES) or self._connection is None:
+                raise error
+
+        handler = omit if on_error == "omit" else on_error
+        return super().walk(path, maxdepth, topdown, handler, **options)
+
+    def expand_path(
+        self, path: Any, recursive: bool = False, maxdepth: int | None = None, **options: Any
+    ) -> Any:
+        paths = self._path(list(path) if patterns.is_list(path) else [path])
+        magic = [one for one in paths if has_magic(one)]
+        if magic and not options.get("assume_literal") and all(map(self.lexists, magic)):
+            options["assume_literal"] = True
+        return super().expand_path(paths, recursive, maxdepth, **options)
+
+    # --- names
+
+    def mkdir(self, path: str, create_parents: bool = True, **_: Any) -> None:
+        (self.connection.makedirs if create_parents else self.connection.mkdir)(self._path(path))
+
+    def makedirs(self, path: str, exist_ok: bool = False) -> None:
+        self.connection.makedirs(self._path(path), exist_ok=exist_ok)
+
+    def rmdir(self, path: str) -> None:
+        self.connection.rmdir(self._path(path))
+
+    def rm_file(self, path: str) -> None:
+        self.connection.remove(self._path(path))
+
+    def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
+        """Remove files, and with ``recursive`` directories. No symbolic link is followed."""
+        if maxdepth is not None:
+            raise ValueError("rm takes no maxdepth: a directory is removed with all its contents")
+        paths = patterns.matches(self, path)
+        for one in patterns.outermost(paths) if recursive else paths:
+            is_tree = recursive and self.connection.lstat(one).is_dir()
+            (self.connection.rmtree if is_tree else self.connection.remove)(one)
+
+    def mv(
+        self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **_: Any
+    ) -> None:
+        """Rename each source atomically. A file for another volume is copied and removed."""
+        if maxdepth is not None:
+            raise ValueError("mv takes no maxdepth: a directory moves with all its contents")
+        for old, new in patterns.moves(self, path1, path2):
+            found = self.connection.lstat(old)
+            self.makedirs(os.path.dirname(new), exist_ok=True)
+            try:
+                self.connection.rename(old, new)
+            except OSError as error:
+                if error.errno != errno.EXDEV or not found.is_file():
+                    raise
+                self.connection.copy(old, new, permissions=found.st_mode & 0o777)
+                self.connection.remove(old)
+
+    def touch(self, path: str, truncate: bool = True, **options: Any) -> None:
+        if truncate:
+            self.pipe_file(path, b"", **options)
+        elif self.exists(path):
+            self.connection.utime(self._path(path))
+        else:
+            self.open(path, "ab").close()
+
+    # --- contents
+
+    def open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        cache_options: dict[str, Any] | None = None,
+        compression: str | None = None,
+        **options: Any,
+    ) -> Any:
+        """Open a file. The layers of a new file are added here, so that they can discard it."""
+        flags_of(mode)
+        if not self._is_staged(mode, options.get("autocommit", not self._intrans)):
+            return super().open(path, mode, block_size, cache_options, compression, **options)
+        if "+" in mode:
+            raise ValueError(f"mode {mode!r} changes a file in place, which no transaction undoes")
+        compression = get_compression(self._path(path), compression)
+        text = {name: options.pop(name) for name in _TEXT_OPTIONS if name in options}
+        file = super().open(path, mode.replace("t", "").replace("b", "") + "b", **options)
+        try:
+            if compression is not None:
+                file.compress(compr[compression])
+            return file if "b" in mode else NewTextFile(file, **text)
+        except BaseException:
+            file.discard()
+            raise
+
+    @staticmethod
+    def _is_staged(mode: str, autocommit: bool) -> bool:
+        is_in_place = "a" in mode or "+" in mode
+        return not autocommit if is_in_place else "r" not in mode
+
+    def _open(
+        self,
+        path: str,
+        mode: str = "rb",
+        block_size: int | None = None,
+        autocommit: bool = True,
+        **options: Any,
+    ) -> Any:
+        connection, path = self.connection, self._path(path)
+        if set(mode) == set("rb"):
+            return ReadFile(self, path, connection.open(path, "rb", 0), block_size, **options)
+        if self.auto_mkdir and "r" not in mode:
+            self.makedirs(os.path.dirname(path), exist_ok=True)
+        if not self._is_staged(mode, autocommit):
+            return connection.open(path, mode)
+        if "a" in mode and connection.exists(path):
+            with connection.open(path, "rb") as old:
+                staged = connection.stage(path, if_version=connection.fstat(old).version)
+                shutil.copyfileobj(old, staged, self.blocksize)
+        else:
+            staged = connection.stage(path, if_absent="w" not in mode)
+        return NewFile(self, path, mode, staged, autocommit)
+
+    def cat_file(self, path: str, start: Any = None, end: Any = None, **_: Any) -> bytes:
+        """The bytes of a file that the slice ``[start:end]`` selects."""
+        start, path = start or 0, self._path(path)
+        if start >= 0 and (end is None or end >= 0):
+            return self.connection.read_range(
+                path, start, -1 if end is None else max(0, end - start)
+            )
+        with self.connection.open(path, "rb", 0) as file:
+            start, end, _step = slice(start, end).indices(self.connection.fstat(file).st_size)
+            file.seek(start)
+            return file.read(max(0, end - start))
+
+    def pipe_file(self, path: str, value: bytes, mode: str = "overwrite", **options: Any) -> None:
+        with self.open(path, _writing_mode(mode), **options) as file:
+            file.write(value)
+
+    def put_file(
+        self,
+        lpath: str,
+        rpath: str,
+        callback: Any = DEFAULT_CALLBACK,
+        mode: str = "overwrite",
+        **options: Any,
+    ) -> None:
+        if os.path.isdir(lpath):
+            self.makedirs(rpath, exist_ok=True)
+            return
+        with open(lpath, "rb") as local:
+            callback.set_size(os.fstat(local.fileno()).st_size)
+            self.makedirs(os.path.dirname(self._path(rpath)), exist_ok=True)
+            with self.open(rpath, _writing_mode(mode), **options) as file:
+                while piece := local.read(self.blocksize):
+                    callback.relative_update(file.write(piece))
+
+    def cp_file(self, path1: str, path2: str, **_: Any) -> None:
+        source, destination = self._path(path1), self._path(path2)
+        if self.connection.stat(source).is_dir():
+            self.makedirs(destination, exist_ok=True)
+            return
+        self.makedirs(os.path.dirname(destination), exist_ok=True)
+        if self._intrans:
+            with self.open(source) as old, self.open(destination, "wb") as new:
+                shutil.copyfileobj(old, new, self.blocksize)
+        else:
+            self.connection.copy(source, destination)
+
+    def copy(self, path1: Any, path2: Any, *arguments: Any, **options: Any) -> None:
+        paths = patterns.transfer(self, path1, path2, self.isdir)
+        super().copy(*paths, *arguments, **options)
+
+    def get(self, rpath: Any, lpath: Any, *arguments: Any, **options: Any) -> None:
+        super().get(*patterns.transfer(self, rpath, lpath, os.path.isdir), *arguments, **options)
+
+
+def _writing_mode(mode: str) -> str:
+    if mode not in ("overwrite", "create"):
+        raise ValueError(f"mode must be 'overwrite' or 'create', not {mode!r}")
+    return "xb" if mode == "create" else "wb"

@@ -1,0 +1,199 @@
+"""The file objects of the fsspec interface."""
+
+from __future__ import annotations
+
+import errno
+import inspect
+import io
+import logging
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from types import TracebackType
+from typing import IO, TYPE_CHECKING, Any, BinaryIO
+
+from fsspec.spec import AbstractBufferedFile
+
+from ...client.api.blocking_files import StagedFile
+from ...client.api.file_system import FileSystem
+from ...fs.limits import API_READ_BUFFER_BYTES
+
+if TYPE_CHECKING:
+    from _typeshed import ReadableBuffer
+
+log = logging.getLogger(__name__)
+
+LINE_STEP_BYTES = 1024
+
+
+class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
+    """A file that is open for reading. Its contents stay the same if another file replaces it.
+    The base class provides pickling, and the cache types on which ``blockcache::`` and
+    ``fsspec.parquet`` rely."""
+
+    def __init__(
+        self, fs: Any, path: str, file: BinaryIO, block_size: int | str | None, **options: Any
+    ) -> None:
+        self._file = file
+        if block_size in (None, "default"):
+            block_size = API_READ_BUFFER_BYTES  # the client reads ahead by itself
+        options["size"] = FileSystem.fstat(file).st_size
+        super().__init__(fs, path, "rb", block_size, **options)
+
+    def _fetch_range(self, start: int, end: int) -> bytes:
+        self._file.seek(start)
+        return self._file.read(max(0, min(end, self.size) - start))
+
+    def readline(self, size: int | None = -1) -> bytes:
+        """Read a line in small steps. The base class would copy a whole block for each line."""
+        line: bytes = self.readuntil(b"\n", LINE_STEP_BYTES)
+        if size is not None and 0 <= size < len(line):
+            self.seek(size - len(line), os.SEEK_CUR)
+            return line[:size]
+        return line
+
+    def close(self) -> None:
+        try:
+            super().close()
+        finally:
+            self._file.close()
+
+
+class NewFile(io.BufferedIOBase):
+    """A file that appears whole or not at all: at ``close``, or without ``autocommit`` at
+    ``commit``. It is discarded after a failed write, and if an exception ends its ``with``."""
+
+    def __init__(self, fs: Any, path: str, mode: str, staged: StagedFile, autocommit: bool) -> None:
+        self.fs = fs
+        self.path = self.name = path
+        self.mode = mode
+        self.autocommit = autocommit
+        self._staged = staged
+        self._sink: IO[bytes] = staged
+        self._pid = os.getpid()
+        self._is_ended = False
+        self._has_failed = False
+
+    def compress(self, compressor: Callable[..., IO[bytes]]) -> None:
+        """Pass all data through one of fsspec's compressors."""
+        self._sink = compressor(self._staged, mode="w")
+
+    def writable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return self._sink is self._staged
+
+    def write(self, data: ReadableBuffer, /) -> int:
+        count = memoryview(data).nbytes
+        self._changing(self._sink.write, data)
+        return count
+
+    def tell(self) -> int:
+        return self._sink.tell()
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
+        return self._sink.seek(offset, whence)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        return self._sink.truncate(size)
+
+    def flush(self, force: bool = False) -> None:
+        """Do nothing, because no reader can see the data before the commit."""
+
+    def _changing(self, method: Callable[..., object], *arguments: object) -> None:
+        try:
+            method(*arguments)
+        except BaseException:
+            self._has_failed = self._has_failed or not self.closed
+            raise
+
+    def close(self) -> None:
+        if self.closed:
+            return
+        if self._pid != os.getpid() or _is_leaving_failed_block():
+            self.discard()
+        elif self.autocommit:
+            self.commit()
+        else:
+            self._finish()
+
+    def _finish(self) -> None:
+        try:
+            self._changing(self._sink.close)
+            self._changing(self._staged.close)
+        finally:
+            super().close()
+
+    def commit(self) -> None:
+        """Give the file its name, unless it was discarded."""
+        if self._is_ended:
+            return
+        try:
+            if self._has_failed:
+                raise OSError(errno.EIO, "a write has failed, so the file was discarded", self.path)
+            self._finish()
+            self._staged.commit()
+        finally:
+            self.discard()
+
+    def discard(self) -> None:
+        """Delete the file, unless it was committed."""
+        self._is_ended = True
+        self._staged.discard()
+        with suppress(OSError, ValueError):  # a compressor tries to write its last block
+            self._sink.close()
+        super().close()
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if kind is None:
+            self.close()
+        else:
+            self.discard()
+
+    def __del__(self) -> None:
+        """Commit, as other fsspec files do: programs write ``dump(value, fs.open(path, "wb"))``."""
+        try:
+            self.close()
+        except (OSError, ValueError, RuntimeError) as error:
+            log.error("tidefs: %s was not closed, and its data is lost: %s", self.path, error)
+
+
+class NewTextFile(io.TextIOWrapper):
+    """A text layer that discards its file if an exception ends its ``with``."""
+
+    def __init__(self, file: NewFile, **options: Any) -> None:
+        super().__init__(file, **options)  # type: ignore[arg-type]
+        self._file = file
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        if kind is not None:
+            self._file.discard()
+        self.close()
+
+
+def _is_leaving_failed_block() -> bool:
+    """Whether a caller is an ``__exit__`` that has received the current exception.
+
+    ``fsspec.open`` and pandas wrap a file in context managers that call ``close`` also after an
+    exception. The current exception alone proves nothing: a handler may close a complete file.
+    """
+    error, frame = sys.exception(), inspect.currentframe()
+    while error is not None and frame is not None:
+        if frame.f_code.co_name == "__exit__":
+            for value in frame.f_locals.values():
+                if any(one is error for one in (value if type(value) is tuple else (value,))):
+                    return True
+        frame = frame.f_back
+    return False

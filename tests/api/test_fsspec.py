@@ -1,0 +1,289 @@
+"""What fsspec's abstract tests omit: URLs, processes, freshness, failed writes, odd names."""
+
+import gzip
+import itertools
+import multiprocessing
+import pickle
+import re
+from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
+
+import fsspec
+import pytest
+import tidefs
+from tidefs.deploy.files.fsspec_file_system import TideFileSystem
+from tidefs.tests.api.urls import address_of
+
+pytestmark = pytest.mark.smoke
+
+LARGE = bytes(range(256)) * 10_000
+
+
+@pytest.fixture(autouse=True)
+def _no_instances_remain():
+    yield
+    for instance in list(TideFileSystem._cache.values()):
+        if instance._connection is not None:
+            instance.connection.close()
+    TideFileSystem.clear_instance_cache()
+
+
+@pytest.fixture
+def tide(url):
+    return fsspec.url_to_fs(url)[0]
+
+
+@pytest.mark.parametrize(
+    ("url", "source", "path"),
+    [
+        ("tidefs://localhost:1", "localhost:1", "/"),
+        ("tidefs://localhost:1,127.0.0.2:2/a b/#?%20/", "localhost:1,127.0.0.2:2", "/a b/#?%20"),
+        ("tidefs://[0000:0000:0000:0000:0000:0000:0000:0001]:1/a", "[::1]:1", "/a"),
+    ],
+)
+def test_urls_are_parsed_and_rebuilt_without_a_connection(url, source, path):
+    found, stripped = fsspec.url_to_fs(url)
+    assert (found.storage_options, stripped) == ({"source": source}, path)
+    assert found.unstrip_protocol(path).rstrip("/") == url.rstrip("/")
+    assert pickle.loads(pickle.dumps(found))._connection is None
+
+
+@pytest.mark.parametrize(
+    ("url", "words"),
+    [
+        ("tidefs://localhost/a", "host:port"),
+        ("tidefs://localhost:99999/a", "host:port"),
+        ("tidefs:///a", "`source`"),
+        ("tidefs://[::1]:1/a", "eight groups"),
+    ],
+)
+def test_a_bad_url_names_its_remedy(url, words):
+    with pytest.raises(ValueError, match=words):
+        fsspec.open(url)
+
+
+def test_a_misspelt_option_and_the_url_of_another_cluster_are_refused():
+    with pytest.raises(TypeError, match="volumne"):
+        fsspec.filesystem("tidefs", source="localhost:1", volumne="a")
+    with pytest.raises(ValueError, match="this file system is localhost:1"):
+        fsspec.filesystem("tidefs", source="localhost:1").rm("tidefs://localhost:2/a")
+
+
+def test_a_relative_directory_is_bound_to_the_working_directory(live, root, monkeypatch, tmp_path):
+    monkeypatch.chdir(live.directory.parent)
+    first = fsspec.filesystem("tidefs", source="cluster")
+    monkeypatch.chdir(tmp_path)
+    assert pickle.loads(pickle.dumps(first)).isdir(f"tidefs://{root}")
+    other = fsspec.filesystem("tidefs", source="cluster")
+    for ask in (other.exists, other.isdir, other.isfile, other.find, other.glob):
+        with pytest.raises(OSError, match="no cluster"):
+            ask(root)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_threads_share_a_connection_and_a_child_makes_its_own(tide, url, fs):
+    with ThreadPoolExecutor(1) as thread:
+        other = thread.submit(lambda: fsspec.url_to_fs(url)[0]).result()
+    assert other is not tide
+    assert other.connection is tide.connection
+    with tide.open(f"{url}/parent", "wb") as file:
+        file.write(b"parent")
+
+        def in_child():
+            file.close()
+            tide.pipe(f"{url}/child", b"child")
+
+        child = multiprocessing.get_context("fork").Process(target=in_child)
+        child.start()
+        child.join()
+        assert (child.exitcode, fs.listdir()) == (0, ["child"])
+    with tide.open(f"{url}/parent") as file:
+        file.read(3)
+        with pickle.loads(pickle.dumps(file)) as copy:
+            assert copy.read() == b"ent"
+
+
+def test_changes_of_another_client_are_seen_at_once(tide, root, fs):
+    path = f"{root}/file"
+    assert (tide.ls(root), tide.exists(path)) == ([], False)
+    keys = set()
+    for data in (b"one", b"two"):
+        fs.put("file", data)
+        fs.utime("file", (5, 5))
+        assert tide.ls(root) == tide.ls(path) == [tide.info(path)]
+        assert tide.cat(path) == data
+        keys |= {tide.ukey(path), tide.checksum(path), tide.ukey(path)}
+    assert len(keys) == 4
+    assert tide.modified(path) == datetime.fromtimestamp(5, UTC) < tide.created(path)
+    with tide.open(path) as file:
+        fs.put("file", b"replaced")
+        assert file.read() == b"two"
+
+
+def test_ranges_are_slices(tide, root):
+    path, data = f"{root}/file", b"01\n3456"
+    tide.pipe(path, data)
+    for start, end in itertools.product([None, -9, -3, 0, 2, 9], repeat=2):
+        assert tide.cat_file(path, start, end) == data[start:end], (start, end)
+    with tide.open(path) as file:
+        assert (file.readline(1), list(file)) == (b"0", [b"1\n", b"3456"])
+
+
+OPENERS = {
+    "binary": lambda tide, url: tide.open(url, "wb"),
+    "text": lambda tide, url: tide.open(url, "w"),
+    "gzip": lambda tide, url: tide.open(url, "wt", compression="gzip"),
+    "fsspec.open": lambda tide, url: fsspec.open(url, "wb"),
+    "fsspec.open, gzip": lambda tide, url: fsspec.open(url, "wt", compression="gzip"),
+}
+
+
+@pytest.mark.parametrize("way", OPENERS)
+def test_a_file_appears_whole_or_not_at_all(way, tide, url, fs):
+    def write(text, *, fails):
+        with OPENERS[way](tide, f"{url}/file") as file:
+            file.write(text if hasattr(file, "encoding") else text.encode())
+            file.flush()
+            if fails:
+                raise LookupError
+            assert fs.listdir() == []
+
+    write("whole", fails=False)
+    with pytest.raises(LookupError):
+        write("part", fails=True)
+    assert fs.listdir() == ["file"]
+    assert (gzip.decompress if "gzip" in way else bytes)(fs.read_bytes("file")) == b"whole"
+
+
+def test_a_file_that_a_handler_closes_or_that_is_dropped_is_complete(tide, root, fs):
+    file = tide.open(f"{root}/closed", "wb")
+    file.write(b"closed")
+    try:
+        raise StopIteration
+    except StopIteration:
+        file.close()
+    tide.open(f"{root}/dropped", "wb").write(b"dropped")
+    assert [fs.read_bytes(name) for name in fs.listdir()] == [b"closed", b"dropped"]
+
+
+def test_a_file_is_not_committed_after_a_failed_write(tide, root, fs):
+    file = tide.open(f"{root}/file", "wb")
+    file.seek(1 << 60)
+    with pytest.raises(OSError, match="too large"):
+        file.write(LARGE)
+    with pytest.raises(OSError, match="discarded"):
+        file.close()
+    assert fs.listdir() == []
+
+
+def test_only_one_exclusive_create_wins(tide, root, fs):
+    loser = tide.open(f"{root}/file", "xb")
+    tide.pipe_file(f"{root}/file", b"winner", mode="create")
+    with pytest.raises(FileExistsError):
+        loser.close()
+    assert fs.read_bytes("file") == b"winner"
+
+
+def test_appending_and_updating(tide, root, fs):
+    for text in ("one", "two"):
+        with tide.open(f"{root}/file", "a") as file:
+            file.write(text)
+    with tide.open(f"{root}/file", "r+b") as file:
+        file.write(b"O")
+    tide.touch(f"{root}/file", truncate=False)
+    assert fs.read_bytes("file") == b"Onetwo"
+
+
+def test_transactions(tide, root, fs):
+    def change(then):
+        with tide.transaction:
+            with tide.open(f"{root}/log", "ab") as file:
+                file.write(b"+")
+            tide.write_text(f"{root}/new", "new")
+            tide.cp_file(f"{root}/log", f"{root}/copy")
+            assert (fs.listdir(), fs.read_bytes("log")) == (["log"], b"log")
+            then()
+
+    fs.put("log", b"log")
+    with pytest.raises(ValueError, match="in place"):
+        change(lambda: tide.open(f"{root}/log", "r+b"))
+    with pytest.raises(tidefs.ConflictError):
+        change(lambda: fs.put("log", b"log"))
+    change(lambda: None)
+    found = {name: fs.read_bytes(name) for name in fs.listdir()}
+    assert found == {"log": b"log+", "new": b"new", "copy": b"log"}
+
+
+@pytest.mark.parametrize("name", ["a#b", "a?", "[a]b", "a*", "a%20b", " a b ", "\udcff\n"])
+def test_a_name_is_literal(name, tide, url, fs, tmp_path):
+    fs.put("ab", b"bystander")
+    with fsspec.open(f"{url}/{name}", "wb") as file:
+        file.write(b"data")
+    assert tide.cat(f"{url}/{name}") == fs.read_bytes(name) == b"data"
+    tide.get(f"{url}/{name}", str(tmp_path / "local"))
+    tide.copy(f"{url}/{name}", f"{url}/copy")
+    assert (tmp_path / "local").read_bytes() == fs.read_bytes("copy") == b"data"
+    tide.mv(f"{url}/{name}", f"{url}/moved")
+    tide.mv(f"{url}/moved", f"{url}/{name}")
+    tide.rm(f"{url}/{name}")
+    assert fs.listdir() == ["ab", "copy"]
+
+
+def test_mv_renames(tide, root, fs):
+    fs.makedirs("tree/below")
+    inode = fs.put("tree/below/file", LARGE).st_ino
+    tide.mv(f"{root}/tree", f"{root}/new/tree", recursive=True)
+    tide.mv(f"{root}/new/tree/**", f"{root}/new/tree2/")
+    tide.mv(f"{root}/new/tree2/tree/b*", root)
+    tide.mv([f"{root}/below/file"], [f"{root}/file"])
+    tide.mv(f"{root}/file", f"{root}/below")
+    assert fs.stat("below/file").st_ino == inode
+    with pytest.raises(FileNotFoundError):
+        tide.mv(f"{root}/none*", f"{root}/other/")
+    with pytest.raises(OSError, match="into itself"):
+        tide.mv(f"{root}/below", f"{root}/below/inner")
+
+
+def test_no_walk_and_no_removal_follows_a_link(tide, root, fs):
+    fs.mkdir("tree")
+    fs.put("tree/file", b"data")
+    for name, target in (("link", "tree"), ("tree/loop", ".."), ("alias", "tree/file"), ("x", "x")):
+        fs.symlink(target, name)
+    assert (tide.isdir(f"{root}/link"), tide.size(f"{root}/alias")) == (True, 4)
+    assert (tide.exists(f"{root}/x"), tide.lexists(f"{root}/x")) == (False, True)
+    assert len(tide.find(root)) == 5
+    tide.rm(f"{root}/link", recursive=True)
+    with pytest.raises(IsADirectoryError):
+        tide.rm(f"{root}/tree")
+    assert fs.read_bytes("alias") == b"data"
+
+
+@pytest.mark.filterwarnings("ignore:unclosed.*blockcache:ResourceWarning")  # fsspec's own file
+def test_caching_file_systems_can_be_chained(url, fs, tmp_path):
+    fs.put("file", LARGE)
+    for cache in ("simplecache", "filecache", "blockcache"):
+        options = {cache: {"cache_storage": str(tmp_path / cache)}}
+        with fsspec.open(f"{cache}::{url}/file", **options) as file:
+            assert file.read() == LARGE
+
+
+@pytest.mark.full
+def test_volumes_tokens_and_an_outage(make_cluster, tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    cluster = make_cluster()
+    cluster.call("volume", "create", cluster.directory, "data")
+    cluster.call("access", "enable", cluster.directory, "--address", "127.0.0.1")
+    said = cluster.call("access", "add", cluster.directory, "notebook").stdout
+    token, address = re.search(r"tidefs mount (\w+)@", said)[1], address_of(cluster)
+    with fsspec.open(f"tidefs://{token}@{address}/file", "wb", volume="data") as file:
+        file.write(b"data")
+    whole = fsspec.filesystem("tidefs", source=address, token=token, timeout=1)
+    assert token.encode() not in pickle.dumps(whole)
+    whole.mv("/data/file", "/file")
+    assert (whole.cat("/file"), whole.ls("/data")) == (b"data", [])
+    with pytest.raises(FileNotFoundError, match="no such volume"):
+        fsspec.filesystem("tidefs", source=address, volume="none").find("/")
+    cluster.down("--force")
+    for ask, path in ((whole.isfile, "/file"), (whole.find, "/")):
+        with pytest.raises((TimeoutError, ConnectionError)):
+            ask(path)
