@@ -10,6 +10,7 @@ SEEDS ?= 20
 BIN := .venv/bin
 READY := .venv/.ready
 READY_TO_TEST := .venv/.ready-to-test
+READY_TO_TEST_FULL := .venv/.ready-to-test-full
 
 # The tests start thousands of processes: with this variable set, each would recompile the tree.
 unexport PYTHONDONTWRITEBYTECODE
@@ -49,7 +50,7 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 test: $(READY_TO_TEST)
 	$(PYTEST) -m 'not full'
 
-test-full: $(READY_TO_TEST)
+test-full: $(READY_TO_TEST_FULL)
 	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs
@@ -104,5 +105,9 @@ $(READY_TO_TEST): setup.cfg pyproject.toml | .venv/bin/python
 	@PYTHON=$(BIN)/python deploy/system-packages pyfuse3
 	@deploy/install-into $(BIN)/python '.[test]'
 	@touch $@ $(READY)
+
+$(READY_TO_TEST_FULL): $(READY_TO_TEST)
+	@deploy/install-into $(BIN)/python '.[test,test-full]'
+	@touch $@
 
 .PHONY: help mount mounted umount test test-full check docs reference simulate campaign bench

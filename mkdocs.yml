@@ -26,6 +26,7 @@ nav:
       - guides/install.md
       - guides/mount.md
       - guides/mount-at-boot.md
+      - guides/python.md
       - guides/trash.md
       - guides/snapshots.md
       - guides/directory-size.md
@@ -78,6 +79,7 @@ nav:
       - reference/trash.md
   - "Reference: interfaces":
       - reference/python-api.md
+      - reference/fsspec.md
       - reference/commands.md
       - reference/admin-api.md
       - reference/mount-options.md

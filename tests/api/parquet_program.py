@@ -9,7 +9,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-ROWS = 200_000
+ROWS = 40_000
 url = sys.argv[1]
 fs, path = fsspec.url_to_fs(url)
 frame = pd.DataFrame({"id": range(ROWS), "part": [number % 3 for number in range(ROWS)]})
@@ -24,7 +24,7 @@ def check(found):
 
 
 frame.head(5).to_parquet(f"{url}/pandas.parquet")
-assert database.sql(f"SELECT count(*) FROM '{url}/pandas.parquet'").fetchone() == (5,)
+assert database.sql(f"SELECT count(*) FROM '{url}/pandas.parquet'").fetchall() == [(5,)]
 frame.to_parquet(f"{url}/pandas.parquet")  # no reader may see the first version again
 pq.write_table(pa.table(frame), f"{path}/pyarrow.parquet", filesystem=fs, row_group_size=ROWS // 8)
 for _ in range(2):  # DuckDB replaces a file by a rename

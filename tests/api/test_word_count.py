@@ -78,8 +78,13 @@ def address(tmp_path):
             return len(list(tmp_path.glob("*.ready"))) == len(servers)
 
         wait_until(are_ready)
-        wait_until(lambda: call("status", address, check=False).returncode == 0)
+        wait_until(lambda: chunkservers_up(address) == len(MACHINES))
         yield address
+
+
+def chunkservers_up(address):
+    status = json.loads(call("status", address, "--json", check=False).stdout)
+    return sum(one["role"] == "chunkserver" and one["state"] == "up" for one in status["servers"])
 
 
 def report_of(*arguments):
