@@ -18,6 +18,7 @@ DIRECTORY_MODE_BITS = 0o777 | stat.S_ISVTX
 
 async def _free_place(tree: Tree, path: AnyPath, *, for_directory: bool = False) -> Place:
     place = await tree.walk(path, Follow.NEVER)
+    place.check_name()
     if place.found is not None:
         raise TideError(Code.EXISTS)
     if place.has_slash and not for_directory:
@@ -127,6 +128,7 @@ async def rename(
         raise TideError(Code.EXISTS if old.is_entry and if_absent else Code.IN_USE)
     tree.permissions.check_writable()
     moved = old._replace(has_slash=False).existing()
+    new.check_name()
     if if_absent and new.found is not None:
         raise TideError(Code.EXISTS)
     if (old.has_slash or new.has_slash) and moved.kind is not Kind.DIRECTORY:

@@ -72,6 +72,7 @@ async def place_to_create(tree: Tree, path: AnyPath, *, exclusive: bool) -> Plac
     if place.has_slash and place.is_entry:
         raise TideError(Code.IS_A_DIRECTORY)
     if place.found is None:
+        place.check_name()
         await tree.permissions.check_create(place.directory)
     elif exclusive:
         raise TideError(Code.EXISTS)

@@ -70,9 +70,15 @@ class Place(NamedTuple):
         """Whether the name can be created or removed, unlike the root, ``.`` and ``..``."""
         return bool(self.name) and self.name not in DOTS
 
+    def check_name(self) -> None:
+        """Check that the last name is not too long to exist."""
+        if len(self.name) > NAME_MAX_BYTES:
+            raise TideError(Code.NAME_TOO_LONG)
+
     def existing(self) -> Attributes:
         """The inode, which must exist, and be a directory if the path ends in a slash."""
         if self.found is None:
+            self.check_name()
             raise TideError(Code.NO_ENTRY)
         if self.has_slash and self.found.kind is not Kind.DIRECTORY:
             raise TideError(Code.NOT_A_DIRECTORY)
@@ -149,7 +155,7 @@ class Walker:
     ) -> Attributes | None:
         """Look up a name, and put the inodes of ``later`` names into ``ahead``."""
         if len(name) > NAME_MAX_BYTES:
-            raise TideError(Code.NAME_TOO_LONG)
+            return None  # the caller knows which other errors take precedence
         ahead += (await self._look_up(directory.inode, [name, *later]))[1]
         if ahead:
             return ahead.popleft()

@@ -72,6 +72,8 @@ async def setxattr(
     if flags & ~(os.XATTR_CREATE | os.XATTR_REPLACE):
         raise TideError(Code.INVALID, f"flags {flags:#x}")
     found = (await tree.walk(path)).existing()
+    if name == acl.DEFAULT and found.kind is not Kind.DIRECTORY:
+        raise TideError(Code.ACCESS_DENIED, "only a directory has a default ACL")
     await _check(tree, found, name, WRITE)
     kills = name == acl.ACCESS and not is_in_group(found.gid)
     async with tree.changing(found.inode):

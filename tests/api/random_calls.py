@@ -9,8 +9,9 @@ from contextlib import contextmanager
 from tidefs.fs import acl
 from tidefs.tests.mount.posix import a_list
 
-USERS = [(0, 0, []), (1001, 1001, [2000]), (1001, 1001, [2000]), (1002, 1002, []), (1003, 2000, [])]
-NAMES = ["a", "b", "c"] * 12 + [".", "..", "..", "é" * 128]
+ROOT_USER = (0, 0, [])
+USERS = [ROOT_USER, (1001, 1001, [2000]), (1001, 1001, [2000]), (1002, 1002, []), (1003, 2000, [])]
+ODD_NAMES = ["a", "b", "", "", "", ".", "..", "..", "é" * 128]
 MODES = [0o777] * 4 + [0o1777, 0o1777, 0o2777, 0o6777, 0o2775, 0o755, 0o770, 0o700, 0o666, 0o744]
 """Set-group-id comes with group execute: otherwise FUSE differs (`docs/reference/posix.md`)."""
 ACLS = [
@@ -18,6 +19,7 @@ ACLS = [
     a_list(USER_OBJ=7, GROUP_OBJ=0, GROUP=(7, 2000), MASK=5, OTHER=7),
     a_list(USER_OBJ=7, USER=(0, 1001), GROUP_OBJ=7, MASK=7, OTHER=7),
 ]
+OPEN_TO_ALL = a_list(USER_OBJ=7, GROUP_OBJ=7, OTHER=7)
 XATTRS = ["user.a", "user.a", "trusted.a"]
 
 
@@ -33,21 +35,32 @@ class Kernel:
 
 
 def draw_calls(seed, count):
-    """A list of (user, umask, name of the call, arguments)."""
+    """Yield (user, umask, name of the call, arguments). Most paths come from the tree at the root
+    of this process, on which the caller must run each call before it takes the next."""
     chance = random.Random(seed)
     pick = chance.choice
 
-    def path():
-        names = chance.choices(NAMES, k=pick([1, 1, 1, 1, 2, 2, 2, 3]))
-        usual = pick(["", "/"]) + "/".join(names) + pick([""] * 9 + ["/"])
-        return pick([usual] * 60 + ["/", "", "a/" * 2048])
+    def path(new=0.1):
+        """An existing path, one for a new name with the probability ``new``, or an odd one."""
+        tree = sorted(_tree(os, ""))
+        directories = ["", *(name for name, found in tree if stat.S_ISDIR(int(found[0], 8)))]
+        if tree and chance.random() > new:
+            usual = pick(tree)[0]
+        else:
+            usual = f"{pick(directories)}/{pick('abcde')}"
+        odd = "/".join([usual, *chance.choices(ODD_NAMES, k=pick([1, 2]))])
+        return pick([usual] * 30 + [usual[1:]] * 10 + [odd] * 8 + [pick(["/", "", "a/" * 2048])])
 
     arguments = {
-        "mkdir": lambda: (path(), pick(MODES)),
-        "open": lambda: (path(), pick(["rb", "wb", "xb", "ab", "r+b", "w+b", "a+b"]), pick(MODES)),
-        "symlink": lambda: (path(), path()),
-        "link": lambda: (path(), path()),
-        "rename": lambda: (path(), path()),
+        "mkdir": lambda: (path(0.9), pick(MODES)),
+        "open": lambda: (
+            path(0.4),
+            pick(["rb", "wb", "xb", "ab", "r+b", "w+b", "a+b"]),
+            pick(MODES),
+        ),
+        "symlink": lambda: (path(0.3), path(0.9)),
+        "link": lambda: (path(), path(0.9)),
+        "rename": lambda: (path(), path(0.5)),
         "chmod": lambda: (path(), pick(MODES)),
         "chown": lambda: (path(), pick([-1, -1, 1001, 1002]), pick([-1, 1001, 2000])),
         "utime": lambda: (path(), pick([None, (1, 2)])),
@@ -61,11 +74,11 @@ def draw_calls(seed, count):
             lambda: (path(),),
         ),
     }
-    kinds = [*arguments, *["mkdir", "open", "rename", "remove"] * 3]
-    return [
-        (pick(USERS), pick([0, 0, 0o022, 0o027]), kind, arguments[kind]())
-        for kind in chance.choices(kinds, k=count)
-    ]
+    kinds = [*arguments, "rmdir", *["open"] * 5, *["rename", "remove"] * 3]
+    for number, kind in enumerate(chance.choices(kinds, k=count)):
+        if number % 20 == 0:  # otherwise a closed root would refuse all later calls
+            yield ROOT_USER, 0, "set_acl", ("/", acl.ACCESS, OPEN_TO_ALL)
+        yield pick(USERS), pick([0, 0, 0, 0o022, 0o027]), kind, arguments[kind]()
 
 
 @contextmanager

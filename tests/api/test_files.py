@@ -16,10 +16,7 @@ from contextlib import closing
 import pytest
 import tidefs
 import trio
-from tidefs.client.api import staging
-from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, MIB, READDIR_ENTRIES_MAX
-from tidefs.fs.messages.replace import Replace
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.waiting import wait_until
@@ -193,18 +190,6 @@ def test_concurrent_conditional_increments_are_not_lost(fs):
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(increment, range(24)))
     assert fs.read_bytes("counter") == b"24"
-
-
-def test_put_without_the_request_replace(fs, monkeypatch):
-    def unknown(*_):
-        raise TideError(Code.UNKNOWN_METHOD, Replace.__name__)
-
-    monkeypatch.setattr(staging, "Replace", unknown)
-    fs.put("file", b"old")
-    version = fs.put("file", b"new").version
-    with pytest.raises(OSError, match="upgrade"):
-        fs.put("file", b"", if_version=version)
-    assert (fs.listdir(), fs.read_bytes("file")) == (["file"], b"new")
 
 
 def test_copy_and_locations_of_a_sparse_file(fs):

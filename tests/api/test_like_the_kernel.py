@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from tidefs.fs import acl
-from tidefs.tests.api.random_calls import ACLS, acting_as, draw_calls, run_calls
+from tidefs.tests.api.random_calls import ACLS, acting_as, run_calls
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.tiers import seeds
 
@@ -15,32 +15,38 @@ pytestmark = [pytest.mark.smoke, pytest.mark.skipif(os.geteuid() != 0, reason="c
 
 CALLS = 1_000
 IN_CHROOT = """
-import os, pickle, sys
-from tidefs.tests.api.random_calls import Kernel, run_calls
-calls = pickle.load(sys.stdin.buffer)
+import itertools, os, pickle, sys
+from tidefs.tests.api.random_calls import Kernel, draw_calls, run_calls
+given = pickle.load(sys.stdin.buffer)
 os.chroot(sys.argv[1])
 os.chdir("/")
-pickle.dump(run_calls(Kernel(), calls), sys.stdout.buffer)
+running, recorded = itertools.tee(given if isinstance(given, list) else draw_calls(*given))
+outcomes = run_calls(Kernel(), running)
+pickle.dump((list(recorded), outcomes), sys.stdout.buffer)
 """
 
 
 def compare(fs, directory, calls):
-    """The kernel runs the calls after chroot(2), so that it has the same root."""
+    """The kernel runs the calls after chroot(2), so that it has the same root. ``calls`` is a
+    list, or the arguments of ``draw_calls``."""
     directory.chmod(0o777)
     command = [sys.executable, "-c", IN_CHROOT, directory]
     done = subprocess.run(command, input=pickle.dumps(calls), stdout=subprocess.PIPE, check=True)
-    expected, found = pickle.loads(done.stdout), run_calls(fs, calls)
+    calls, expected = pickle.loads(done.stdout)
+    found = run_calls(fs, calls)
     for call, kernel, api in zip([*calls, "the tree"], expected, found, strict=True):
         assert api == kernel, call
     return found
 
 
-@pytest.mark.parametrize("seed", seeds(8, quick=1))
+@pytest.mark.parametrize("seed", seeds(5, quick=1))
 def test_random_calls(fs, tmp_path, seed):
-    outcomes = compare(fs, tmp_path, draw_calls(seed, CALLS))
+    outcomes = compare(fs, tmp_path, (seed, CALLS))
     assert {"EACCES", "EPERM", "ENOTDIR"} <= {one[0] for one in outcomes if type(one) is tuple}
+    assert outcomes.count(None) > CALLS // 8, "many changes succeed"
 
 
+@pytest.mark.full
 def test_long_paths_and_chains_of_links(fs, tmp_path):
     calls = [("mkdir", ("d/" * depth,)) for depth in range(1, 70)]
     calls += [

@@ -36,7 +36,8 @@ def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secure
     token, _, address = source.partition("@")
     with pytest.raises(PermissionError, match="token"):
         tidefs.connect(address)
-    with tidefs.connect(f"tidefs://{source}/") as limited:
+    # Under this machine's name, the client would turn to the Unix sockets, which need no identity.
+    with tidefs.connect(f"tidefs://{source}/", host="notebook") as limited:
         version = limited.put("file", b"old").version
         limited.put("/../file", LARGE, if_version=version)
         assert fs.read_bytes("file") == limited.read_bytes("file") == LARGE
@@ -56,7 +57,7 @@ def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secure
 
 def test_read_only_access(invite, fs, root):
     fs.put("file", LARGE)
-    with tidefs.connect(invite("reader", "--read-only"), root=root) as reader:
+    with tidefs.connect(invite("reader", "--read-only"), root=root, host="reader") as reader:
         assert reader.read_bytes("file") == LARGE
         assert failed(reader.put, "file", b"") == "EROFS"
 
