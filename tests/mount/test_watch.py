@@ -17,6 +17,7 @@ from tidefs.deploy.commands import watch as command
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import TIDEFS, call
 from tidefs.tests.mount.drivers import needs_fuse
+from tidefs.tests.mount.laptop import AS_ANOTHER
 from tidefs.tests.mount.posix import as_user
 from tidefs.tests.waiting import wait_until
 
@@ -35,9 +36,9 @@ def tmp_path():
 
 
 @contextmanager
-def watching(*arguments):
+def watching(*arguments, launcher=()):
     """A ``tidefs watch`` that is established. Its ``notes`` are the earlier lines of stderr."""
-    words = [*TIDEFS, "watch", *map(str, arguments)]
+    words = [*launcher, *TIDEFS, "watch", *map(str, arguments)]
     pipe = subprocess.PIPE
     with subprocess.Popen(words, stdout=pipe, stderr=pipe, text=True) as process:
         try:
@@ -263,7 +264,8 @@ def test_a_limited_machine_watches_its_volume_until_it_is_revoked(embedded, tmp_
     said = embedded.call("access", "add", embedded.directory, "laptop", "--volume", "projects")
     source = re.search(r"tidefs mount (\S+)", said.stdout)[1]
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "laptop"))
-    with watching(f"tidefs://{source}/", "--recursive") as process:
+    launcher = [*AS_ANOTHER, "laptop"]  # on the servers' host, root may use their Unix sockets
+    with watching(f"tidefs://{source}/", "--recursive", launcher=launcher) as process:
         (point / "outside").mkdir()
         (point / "projects" / "inside").mkdir()
         assert lines_until(process, "create inside/") == ["create inside/"]
