@@ -81,6 +81,9 @@ class MountOptions(NamedTuple):
     """The address of the HTTP endpoint for Prometheus."""
     access_log: str = ""
     """The file that gets one line for each request of the kernel; empty: none."""
+    inotify: tuple[str, ...] | None = ()
+    """The subtrees that always count as watched; None: changes from other machines raise no
+    events."""
 
 
 class SnapshotName(NamedTuple):
@@ -177,6 +180,17 @@ def _on_or_off(text: str) -> bool:
     return text == "on"
 
 
+def _inotify(text: str) -> tuple[str, ...] | None:
+    if text in ("on", "off"):
+        return () if text == "on" else None
+    paths = tuple(_path(text).split(":"))
+    if not all(path.startswith("/") and not {".", ".."} & {*path.split("/")} for path in paths):
+        raise TideError(
+            Code.INVALID, "write on, off, or paths from the root of the mount, such as /src:/docs"
+        )
+    return paths
+
+
 def _driver_named(text: str) -> DriverName:
     try:
         return DriverName(text)
@@ -248,6 +262,12 @@ OPTIONS: dict[str, _Option] = {
     "access_log": _Option(
         "access_log", _path, None, "append one line for each operation, with its latency, to a file"
     ),
+    "inotify": _Option(
+        "inotify",
+        _inotify,
+        None,
+        "events for remote changes: on (default), off, or /DIR[:/DIR] to always raise them",
+    ),
     "ro": _Option("read_only", None, True, "mount read-only"),
     "rw": _Option("read_only", None, False, "mount read-write (default)"),
     "allow_other": _Option(
@@ -311,6 +331,7 @@ _TOGETHER = {"soft", "timeout"}
 _NOT_WITH_SNAPSHOT = {
     "volume": "PATH starts at the root of the file system, and so selects the volume",
     "mode": "a snapshot never changes, so it has no consistency mode",
+    "inotify": "a snapshot never changes",
     "cache_dir": "a snapshot is cached in memory only",
     **dict.fromkeys(("rw", "fsync", "writeback", "on_conflict"), "a snapshot is read-only"),
 }

@@ -473,6 +473,32 @@ SOFT_TIMEOUT_MS = 60_000
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
 """The default read-ahead of the kernel for a mount by root. Mounts by other users have the kernel's
 own default, 128 KiB."""
+INOTIFY_SCAN_MS = 200
+"""The shortest interval at which a mount searches /proc for inotify watches."""
+INOTIFY_SCAN_CPU_DIVISOR = 100
+"""The searches of a mount for inotify watches take at most one part in this many of one CPU."""
+INOTIFY_WATCH_LINGER_MS = 5_000
+"""How long an inode counts as watched after its inotify watch was last found, and how long an idle
+replayer runs."""
+INOTIFY_NEW_DIRECTORY_MS = 2_000
+"""How long a new directory below a watched one counts as watched without an inotify watch."""
+INOTIFY_NEW_DIRECTORY_PAUSE_MS = 20
+"""The time that a recursive watcher gets to add a watch to a new directory, before the first event
+in that directory."""
+INOTIFY_QUEUE_MAX = 16_384
+"""The maximum number of changes from other machines that wait for their inotify events."""
+INOTIFY_FEEDS_MAX = 256
+"""The maximum number of change feeds that a mount reads for inotify."""
+INOTIFY_PATHS_MAX = 4_096
+"""The maximum number of renamed directories whose paths a mount remembers for inotify."""
+INOTIFY_ATTEMPTS_MAX = 4
+"""The maximum number of attempts to raise the inotify event of one change."""
+INOTIFY_CALL_TIMEOUT_MS = 30_000
+"""The time after which a mount ends a replayer whose call has not returned."""
+INOTIFY_RETRY_MS = 1_000
+"""The pause after which a mount reads the change feed again for inotify, after an error."""
+INOTIFY_WARNING_INTERVAL_MS = 60_000
+"""The shortest interval between two log lines about inotify events missed for the same reason."""
 MOUNT_CONNECT_TIMEOUT_MS = 20_000
 """The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
 READ_HEDGE_MS = 500

@@ -20,6 +20,8 @@ from . import helper_process, mountinfo
 DEVICE = "/dev/fuse"
 SELINUX = "/sys/fs/selinux"
 USERS_SHOWN = 5
+BUSY_ATTEMPTS = 40
+"""The mount of an ordinary user is busy during each call of its replayer (`client/notify/`)."""
 COMMUNICATION = "_FUSE_COMMFD"
 """The environment variable that gives fusermount3 its end of the socket."""
 
@@ -253,16 +255,18 @@ def _unmount_as_user(point: str, lazy: bool) -> tuple[int, str]:
             Code.NOT_SUPPORTED,
             f"{mountinfo.FUSERMOUNT} is missing: install fuse3, or unmount as root",
         )
-    done = subprocess.run(
-        [mountinfo.FUSERMOUNT, "-uz" if lazy else "-u", point],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if done.returncode == 0:
-        return 0, ""
-    reason = done.stderr.strip()
-    return errno.EBUSY if "busy" in reason else errno.EPERM, reason
+    for _ in range(BUSY_ATTEMPTS):
+        done = subprocess.run(
+            [mountinfo.FUSERMOUNT, "-uz" if lazy else "-u", point],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        if done.returncode == 0:
+            return 0, ""
+        if "busy" not in (reason := done.stderr.strip()):
+            return errno.EPERM, reason
+    return errno.EBUSY, reason
 
 
 def _users(point: str) -> str:

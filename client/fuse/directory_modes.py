@@ -53,13 +53,13 @@ class DirectoryModes:
         self._dispatcher = dispatcher
         self._device = device
         self._open_mode = opener
-        self._by_name = {name: own}
+        self.by_name = {name: own}
         self.by_number = {own.number: own}
         self._opening = trio.Lock()
 
     def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
         """The reply to a lookup that has found a directory with a mode of its own."""
-        target = self._by_name.get(known.attributes.caching)
+        target = self.by_name.get(known.attributes.caching)
         if target is None:
             return self._cross_later(current, known)
         if target is current:
@@ -77,7 +77,7 @@ class DirectoryModes:
     async def _cross_later(self, current: ServedMode, known: Known) -> Known:
         name = known.attributes.caching
         async with self._opening:
-            if name not in self._by_name:
+            if name not in self.by_name:
                 await self._open(name)
         return await settled(self.cross(current, known))
 
@@ -106,5 +106,5 @@ class DirectoryModes:
         if served.coherence is not None:
             served.coherence.nursery = self._dispatcher.nursery
         self._dispatcher.nursery.start_soon(caches.send_forever)
-        self._by_name[name] = self.by_number[number] = served
+        self.by_name[name] = self.by_number[number] = served
         serve(served, self._dispatcher)

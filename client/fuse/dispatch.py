@@ -91,6 +91,8 @@ class Dispatcher:
         self.implied: ImpliedInvalidations = {}
         self.refuses = False
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
+        self.divert: Callable[[Header, Operation], Operation] | None = None
+        """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
@@ -119,6 +121,8 @@ class Dispatcher:
         if operation is None or self.refuses:
             self._refuse(header, operation)
             return False
+        if self.divert is not None:
+            operation = self.divert(header, operation)
         name = NAMES[header[OPCODE]]
         self._counted[name] += 1
         try:

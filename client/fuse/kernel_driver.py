@@ -87,7 +87,7 @@ class KernelDriver:
         self._serving = trio.CancelScope()
         self._refusal: TideError | None = None
         self._loop = Loop(self._device, file_system.counters)
-        dispatcher = self._loop.dispatcher
+        dispatcher = self.dispatcher = self._loop.dispatcher
         dispatcher.root = root
         self._passthrough: Passthrough | None = None
         if mode.sessions:
@@ -95,7 +95,7 @@ class KernelDriver:
             self._passthrough.on_new_node = partial(
                 self.caches.invalidate_inode, attributes_only=True
             )
-        own = self._own = ServedMode(
+        own = self.own_mode = ServedMode(
             file_system,
             self.caches,
             leases=mode.leases,
@@ -124,18 +124,18 @@ class KernelDriver:
             self._serving.cancel()
             raise self._refusal from None
         self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
-        self._own.mappings.through_pages = (
+        self.own_mode.mappings.through_pages = (
             InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
         )
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:
             self._passthrough.enabled = self.caches.reads_files = True
-        if self._own.mappings.through_pages:
+        if self.own_mode.mappings.through_pages:
             log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)
         return self.negotiated
 
     def _interrupt(self, header: Header, arguments: Arguments) -> None:
-        self._loop.dispatcher.interrupt(arguments[0])
+        self.dispatcher.interrupt(arguments[0])
 
     async def serve_forever(self) -> None:
         """Serve the kernel until it unmounts or ``unmount`` is called, then finish the requests
@@ -144,7 +144,7 @@ class KernelDriver:
         Raises NOT_SUPPORTED if the first request shows that the kernel is too old.
         """
         async with trio.open_nursery() as outliving:
-            self._loop.dispatcher.outliving = outliving
+            self.dispatcher.outliving = outliving
             try:
                 await self._serve()
             finally:
@@ -156,9 +156,9 @@ class KernelDriver:
 
     async def _serve(self) -> None:
         async with trio.open_nursery() as nursery:
-            self._loop.dispatcher.nursery = nursery
-            if self._own.coherence is not None:
-                self._own.coherence.nursery = nursery
+            self.dispatcher.nursery = nursery
+            if self.own_mode.coherence is not None:
+                self.own_mode.coherence.nursery = nursery
             nursery.start_soon(self.caches.send_forever)
             try:
                 with self._serving:
@@ -167,20 +167,20 @@ class KernelDriver:
                 log.debug("%s: %s", self._point, reason)
             finally:
                 nursery.cancel_scope.cancel()
-                self._loop.dispatcher.abandon()
+                self.dispatcher.abandon()
                 await self._refuse_until_quiet()
 
     async def _refuse_until_quiet(self) -> None:
         """Refuse all requests until the notifications in flight are sent. A notification may block
         until a request is answered, so its thread, and with it the connection, would otherwise
         never end."""
-        dispatcher = self._loop.dispatcher
+        dispatcher = self.dispatcher
         dispatcher.refuses = True
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._refuse)
-                modes = self._own.modes
-                for served in [self._own] if modes is None else list(modes.by_number.values()):
+                modes = self.own_mode.modes
+                for served in [self.own_mode] if modes is None else list(modes.by_number.values()):
                     await served.caches.close()
                 nursery.cancel_scope.cancel()
 

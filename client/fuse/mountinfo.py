@@ -6,12 +6,14 @@ Nothing here accesses a mount itself, which would not respond if its servers wer
 import os
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 TYPE = "fuse.tidefs"
 SOURCE_PREFIX = "tidefs:"
 FUSERMOUNT = "fusermount3"
+_ON_ROOT = re.compile(rb"^(?:\S+ ){4}/ ", re.MULTILINE)
 
 
 class Mount(NamedTuple):
@@ -73,6 +75,41 @@ def locations(device: str) -> set[MountLocation]:
         except OSError:
             continue  # the process has exited, or belongs to another user
     return found
+
+
+def points_in(device: str) -> set[str]:
+    """The mount points inside a file system, as paths from its root, in all mount namespaces."""
+    found: set[str] = set()
+    scanned: set[str] = set()
+    parsed: set[bytes] = set()
+    wanted = b" %s " % device.encode()
+    for process in ("self", *filter(str.isdigit, os.listdir("/proc"))):
+        namespace = ""  # the mount table of another user's process is readable, but not this link
+        with suppress(OSError):
+            namespace = os.readlink(f"/proc/{process}/ns/mnt")
+        if namespace in scanned:
+            continue
+        try:
+            with open(f"/proc/{process}/mountinfo", "rb") as table:
+                text = table.read()
+        except OSError:
+            continue  # the process has exited
+        if wanted in text and text not in parsed:
+            parsed.add(text)
+            found.update(_points_in(text, device.encode()))
+        # A process in a chroot(2) sees only a part of its namespace, and usually no mount on /.
+        if namespace and (process == "self" or _ON_ROOT.search(text)):
+            scanned.add(namespace)
+    return found
+
+
+def _points_in(text: bytes, device: bytes) -> Iterator[str]:
+    """The fields of a line are: id, id of the parent, device, root, mount point."""
+    lines = [line.split(b" ", 5) for line in text.split(b"\n") if line]
+    own = {fields[0]: fields for fields in lines if fields[2] == device}
+    for fields in lines:
+        if (parent := own.get(fields[1])) is not None:
+            yield _unescape(parent[3] + b"/" + fields[4].removeprefix(parent[4]))
 
 
 def mount_at(point: str) -> Mount | None:

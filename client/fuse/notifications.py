@@ -68,6 +68,10 @@ class KernelNotifier:
         else:
             self.send(notify.invalidate_attributes(inode))
 
+    def invalidate_node(self, node: int) -> bool:
+        """Invalidate the attributes of one node, in any mode. Returns whether the kernel has it."""
+        return self._write(notify.invalidate_attributes(node))
+
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Invalidate a name."""
         self._queue(parent, name)

@@ -24,6 +24,7 @@ from .streams import SeenDirectories
 class OtherModes(Protocol):
     """The modes of a mount that has per-directory modes (`directory_modes.py`)."""
 
+    by_name: dict[str, ServedMode]
     by_number: dict[int, ServedMode]
 
     def cross(self, current: ServedMode, known: Known) -> MaybeAwaitable[Known]:
@@ -85,6 +86,13 @@ class ServedMode:
                 Code.CROSS_DEVICE, "the two directories have different consistency modes"
             )
         return self.root if node == ROOT_NODE else node & INODE_MASK
+
+    def count_lookup(self, inode: int) -> None:
+        """Record a lookup that no handler has answered, and whose reply the kernel may not
+        cache."""
+        for coherence in (self.coherence, self.named_by.get(inode)):
+            if coherence is not None:
+                coherence.cached.inodes[inode].lookups += 1
 
     def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
         """Report the number of lookups that the kernel has dropped for each inode."""

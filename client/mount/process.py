@@ -36,6 +36,7 @@ from ..fuse.attach import detach
 from ..fuse.choice import MountedDriver, MountTarget, candidates, open_driver
 from ..fuse.logged_device import AccessSink
 from ..modes import Mode
+from ..notify.service import serve_inotify
 from ..options import DriverName, MountOptions
 from ..servers.counters import Counters
 from ..wholefile.cache_dir import cache_directory, directory_of
@@ -311,6 +312,9 @@ class _Mounting:
                     control = Control(self._clients, self._request.root, directory)
                     await nursery.start(control.serve, self._ports, status_file.socket)
                 nursery.start_soon(self._announce, name, mount)
+                if mount is not None:
+                    how = mount, self._request.options, self._ports.randomness
+                    nursery.start_soon(serve_inotify, self._clients.own, driver, *how)
                 try:
                     await driver.serve_forever()
                 except TideError as error:

@@ -1,10 +1,27 @@
 """The counters of one mount, for users and tests."""
 
-from collections import Counter
+from collections import Counter, deque
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from ...fs.messages.base import Request
 from ...fs.metrics.latencies import Latencies
+
+SESSIONS_KEPT = 1_024
+
+
+@dataclass
+class InotifyCounters:
+    """The state of inotify for changes from other machines. ``watches``: the watched inodes.
+    ``feeds``: the change feeds that are being read. ``queued``, ``replayed`` and ``missed`` count
+    changes. ``trouble``: the latest reason why watchers have missed changes."""
+
+    watches: int = 0
+    feeds: int = 0
+    queued: int = 0
+    replayed: int = 0
+    missed: int = 0
+    trouble: str = ""
 
 
 class Timings:
@@ -36,6 +53,9 @@ class Counters:
         self.timings: Timings | None = None
         self.delta_saved_bytes = {"upload": 0, "fetch": 0}
         self.access_log_lost_lines = 0
+        self.inotify = InotifyCounters()
+        self.sessions: deque[int] = deque(maxlen=SESSIONS_KEPT)
+        """The latest sessions of all clients of the mount."""
 
     def count_request(self, request: Request[Any]) -> None:
         """Count a request that is being sent."""
@@ -50,4 +70,5 @@ class Counters:
             "recalls": self.recalls,
             "delta_saved_bytes": dict(self.delta_saved_bytes),
             "access_log_lost_lines": self.access_log_lost_lines,
+            "inotify": asdict(self.inotify),
         }

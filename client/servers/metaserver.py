@@ -295,6 +295,8 @@ class MetaClient:
 
     def linked(self, session: int) -> None:
         """Handle a new link."""
+        if session != self.session:
+            self.counters.sessions.append(session)
         self.session = session
         self.recalls += 1
         self._slots.session_changed()

@@ -77,6 +77,7 @@ def lines(found: Statistics) -> list[str]:
         *connection_lines(found.get("connection")),
         *_delta_lines(found),
         *_access_log_lines(found),
+        *_inotify_lines(found),
         "",
         *table(asked),
         "",
@@ -94,6 +95,19 @@ def _delta_lines(found: Statistics) -> list[str]:
 def _access_log_lines(found: Statistics) -> list[str]:
     lost = found.get("access_log_lost_lines")  # a mount of release 0.2 has none
     return [f"the access log has lost {lost:,} lines; the mount's log says why"] if lost else []
+
+
+def _inotify_lines(found: Statistics) -> list[str]:
+    inotify = found.get("inotify", {})  # a mount of release 0.2 has none
+    if not any(inotify.values()):
+        return []
+    counts = (
+        f"inotify: {inotify['watches']:,} files and directories are watched; changes from other"
+        f" machines: {inotify['replayed']:,} reported, {inotify['queued']:,} waiting,"
+        f" {inotify['missed']:,} missed"
+    )
+    trouble = inotify["trouble"]
+    return [counts, f"inotify has missed changes: {trouble}"] if trouble else [counts]
 
 
 def _part(asked: int, waited: int) -> str:

@@ -18,6 +18,7 @@ from ..callers import is_exiting
 from ..inherited_files import has_inherited
 from ..protocol import opcodes as o
 from ..protocol.opcodes import Opcode
+from ..protocol.replies import NO_HANDLE
 from ..protocol.requests import GID, NODEID, OPCODE, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
 from . import after
@@ -157,6 +158,8 @@ class FileHandlers:
 
     def release(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, _, flags, owner = arguments
+        if handle == NO_HANDLE:  # of the replayer, whose pid a RELEASE does not carry
+            return None
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:

@@ -114,13 +114,14 @@ class SetAttrValid(IntFlag):
 class OpenReplyFlag(IntFlag):
     """fuse_open_out.open_flags: FOPEN_*.
 
-    NOFLUSH is never used: any close(2) of a file ends the fcntl locks of the process, also of a
-    read-only handle, and only a FLUSH reports it.
+    NOFLUSH is not for the files of applications: any close(2) of a file ends the fcntl locks of the
+    process, also of a read-only handle, and only a FLUSH reports it.
     """
 
     DIRECT_IO = 1 << 0
     KEEP_CACHE = 1 << 1
     CACHE_DIR = 1 << 3
+    NOFLUSH = 1 << 5
     PARALLEL_DIRECT_WRITES = 1 << 6
     PASSTHROUGH = 1 << 7
 

@@ -18,6 +18,8 @@ NS_PER_S = 1_000_000_000
 NS_PER_MS = 1_000_000
 MS_PER_S = 1_000
 UINT32 = 0xFFFF_FFFF
+NO_HANDLE = (1 << 64) - 1
+"""The handle of an open file that the vfs does not know."""
 
 OUT_BYTES = s.OUT_HEADER.size
 ENTRY_BYTES = s.ENTRY_REPLY.size
@@ -129,6 +131,13 @@ def opened(unique: int, answer: Opened) -> bytes:
     """OPEN: struct fuse_open_out."""
     flags = _open_flags(answer) | (_PASSTHROUGH if answer.backing_id else 0)
     return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, answer.handle, flags, answer.backing_id)
+
+
+def opened_without_handle(unique: int, _: None) -> bytes:
+    """OPEN of a file that will only be closed, with NO_HANDLE. The flags leave the inode's pages,
+    write-back errors and I/O mode (fs/fuse/iomode.c) alone."""
+    flags = _KEEP_CACHE | _DIRECT_IO | OpenReplyFlag.NOFLUSH
+    return s.OPEN_REPLY.pack(OPEN_BYTES, 0, unique, NO_HANDLE, flags, 0)
 
 
 def directory_opened(unique: int, answer: OpenedDirectory) -> bytes:

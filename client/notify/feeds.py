@@ -1,0 +1,133 @@
+"""Reads the change feeds of the volumes that have watched inodes, for changes of other mounts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import INOTIFY_FEEDS_MAX, INOTIFY_RETRY_MS
+from ...fs.messages.feed import Event, EventKind
+from ...fs.messages.volumes import ListVolumes
+from ..client import Client
+from ..feed.reader import FeedReader, open_feed
+from .backlog import Change, Names, names_of
+from .inodes import Inodes
+from .report import Report
+
+_TEMPORARY = (Code.TIMED_OUT, Code.NOT_CACHED, Code.DISCONNECTED, Code.SESSION_EXPIRED)
+"""The errors of a soft or offline mount. The cursor remains valid."""
+
+
+class Feeds:
+    """The feeds of one mount. Each is read recursively from its *top*: the root of a volume or of
+    the mount, or else the highest directory that this machine may watch."""
+
+    def __init__(
+        self, client: Client, inodes: Inodes, report: Report, receive: Callable[[Change], None]
+    ) -> None:
+        self._meta = client.meta
+        self._numbers = client.disconnection.servers.numbers if client.disconnection else None
+        self._inodes = inodes
+        self._report = report
+        self._receive = receive
+        self._tops: dict[int, int] = {}
+        """The top for each watched inode that has one, and for directories above."""
+        self._readers: dict[int, trio.CancelScope] = {}
+        self._denied: set[int] = set()
+
+    async def cover(self, nursery: trio.Nursery, inodes: Iterable[int], since_s: float) -> None:
+        """Read the changes of these inodes from this time on, if their feed reaches back so far."""
+        volumes = {volume.root for volume in (await self._meta.call(ListVolumes())).volumes}
+        self._denied.clear()
+        for inode in inodes:
+            chain = await self._ancestors(inode, volumes)
+            for at in reversed(range(len(chain))):
+                top = self._tops.get(chain[at], chain[at])
+                if top in self._readers or await self._start(nursery, top, since_s):
+                    self._tops.update(dict.fromkeys(chain[: at + 1], top))
+                    break
+            else:
+                self._report.trouble("this machine may not watch a directory", f"inode {inode}")
+
+    async def _ancestors(self, inode: int, volumes: set[int]) -> list[int]:
+        """An inode and the directories above it, up to a covered one or the root of its volume."""
+        chain, root = [inode], self._inodes.root
+        if len(volumes) == 1 and root in self._readers:
+            return [inode, root]
+        while not (chain[-1] in self._tops or chain[-1] in volumes or chain[-1] == root):
+            parent = await self._inodes.parent_of(chain[-1])
+            chain.append(root if not parent or parent in chain else parent)
+        return chain
+
+    def retain(self, inodes: Iterable[int]) -> None:
+        """Stop the feeds that none of these inodes needs."""
+        self._tops = {inode: self._tops[inode] for inode in inodes if inode in self._tops}
+        for top in self._readers.keys() - self._tops.values():
+            self._readers.pop(top).cancel()
+        self._report.counters.feeds = len(self._readers)
+
+    async def _start(self, nursery: trio.Nursery, top: int, since_s: float) -> bool:
+        """Start to read a feed. Returns False if this machine may not."""
+        if top in self._denied:
+            return False
+        if len(self._readers) >= INOTIFY_FEEDS_MAX:
+            self._report.trouble(f"the watches need more than {INOTIFY_FEEDS_MAX} change feeds")
+            return True
+        try:
+            reader = await self._open(top, since_s)
+        except TideError as error:
+            if error.code not in (Code.ACCESS_DENIED, Code.NOT_A_DIRECTORY, Code.STALE_HANDLE):
+                raise
+            self._denied.add(top)
+            return error.code is Code.STALE_HANDLE
+        scope = self._readers[top] = trio.CancelScope()
+        self._report.counters.feeds = len(self._readers)
+        nursery.start_soon(self._read, top, reader, scope)
+        return True
+
+    async def _open(self, top: int, since_s: float) -> FeedReader:
+        ago_ms = max(0, round((trio.current_time() - since_s) * 1000))
+        remote = self._numbers.to_remote(top) if self._numbers else top
+        return await open_feed(self._meta, remote, recursive=True, ago_ms=ago_ms)
+
+    async def _read(self, top: int, reader: FeedReader | None, scope: trio.CancelScope) -> None:
+        path: Names = ()
+        with scope:
+            while True:
+                try:
+                    reader = reader or await self._open(top, trio.current_time())
+                    events = await reader.read()
+                except TideError as error:
+                    if error.code is Code.STALE_HANDLE:  # the top was removed
+                        return
+                    if error.code not in _TEMPORARY:
+                        self._report.trouble("the change feed was interrupted", str(error))
+                        reader = None
+                    await trio.sleep(INOTIFY_RETRY_MS / 1000)
+                    continue
+                with suppress(TideError):  # the replay searches if the path is wrong
+                    found = await self._inodes.locate(top, path)
+                    path = path if found is None else found.path
+                self._deliver(events, path)
+
+    def _deliver(self, events: list[Event], top: Names) -> None:
+        now_s, own = trio.current_time(), set(self._meta.counters.sessions)
+        for event in events:
+            if event.session not in own and not event.is_implied:
+                has_old = event.kind in (EventKind.MOVE, EventKind.EXCHANGE)
+                old_path = top + names_of(event.old_path) if has_old else ()
+                path = top + names_of(event.path)
+                self._receive(Change(self._renumbered(event), path, old_path, now_s))
+
+    def _renumbered(self, event: Event) -> Event:
+        """The event with the numbers that this mount gave to inodes while it was offline."""
+        if not self._numbers:
+            return event
+        fields = "inode", "directory", "old_directory", "replaced"
+        return replace(
+            event, **{one: self._numbers.to_local(getattr(event, one)) for one in fields}
+        )

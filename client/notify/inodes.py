@@ -1,0 +1,218 @@
+"""A read-only view of a mount's inodes and paths, in all its consistency modes.
+
+It reads what stat(2) would read. Without leases, open(2) assumes that the kernel has the attributes
+that the vfs has cached. So in such a mode, attributes that the kernel will not get bypass the cache.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from ...fs.attributes import Attributes, Kind
+from ...fs.errors import Code, TideError
+from ...fs.limits import INOTIFY_PATHS_MAX, READDIR_ENTRIES_MAX
+from ...fs.messages.meta import GetAttributes, Lookup, ReadDirectory
+from ..fuse.kernel_driver import KernelDriver
+from ..fuse.nodeids import INODE_MASK, mode_of, node_in
+from ..fuse.served_mode import ServedMode
+from ..fuse.translation import REMOVED
+from ..servers.future import settled, then
+from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.core import Core
+from ..vfs.interface import Known
+from ..vfs.vfs import Vfs
+from .backlog import Names
+
+
+class Directory(NamedTuple):
+    """A directory that exists: its path, the inodes that contain the names of the path, and the
+    mode in which it is served."""
+
+    inode: int
+    path: Names
+    parents: tuple[int, ...]
+    served: ServedMode
+
+
+class Inodes:
+    """Implements ``RealNodes``. Errors other than those of a removed inode are raised."""
+
+    def __init__(self, driver: KernelDriver) -> None:
+        self._own = driver.own_mode
+        self._kernel = driver.caches
+        self.root = self._own.root
+        self._paths: dict[int, Names] = {}
+        """Where directories were last found, if their changes had another path."""
+
+    def _modes(self) -> dict[int, ServedMode]:
+        modes = self._own.modes
+        return {0: self._own} if modes is None else modes.by_number
+
+    # --- nodes
+
+    def attributes(self, node: int) -> MaybeAwaitable[Known]:
+        found = self._modes()[mode_of(node)].vfs.getattr(node & INODE_MASK, None)
+        return then(found, lambda known: Known(known.attributes, 0, 0))
+
+    async def attributes_to_set(self, node: int, thread: int) -> Known:
+        """The reply to a thread's SETATTR. The kernel accepts it even if newer attributes have
+        overtaken it, so a recall must wait for the thread, as for the creator of a file."""
+        coherence, inode = self._modes()[mode_of(node)].coherence, node & INODE_MASK
+        if coherence is None:
+            return await settled(self.attributes(node))
+        await coherence.created_files.wait_processed(inode)
+        await settled(self.attributes(node))
+        known = await settled(self.attributes(node))  # under the lease, without a wait
+        coherence.created_files.note(inode, thread)
+        return known
+
+    def count_lookup(self, node: int) -> None:
+        self._modes()[mode_of(node)].count_lookup(node & INODE_MASK)
+
+    def overtake(self, node: int) -> bool:
+        return self._kernel.invalidate_node(node)
+
+    def node_of(self, directory: Directory, inode: int) -> int:
+        """The node that a lookup in a directory gives for an inode without a mode of its own."""
+        number = directory.served.number
+        return node_in(number, inode) if number else self._kernel.nodes.of(inode)
+
+    def nodes_of_removed(self, inode: int) -> list[int]:
+        """The nodes that the kernel has of a removed inode."""
+        nodes = [node_in(number, inode) for number in self._modes()]
+        nodes += self._kernel.nodes.others_of(inode)
+        return [node for node in nodes if self.overtake(node)]
+
+    async def is_removed(self, inode: int) -> bool:
+        """Whether an inode has no name now."""
+        try:
+            if self._own.coherence is None:
+                attributes = (await _core(self._own).meta.call(GetAttributes(inode))).attributes
+            else:
+                attributes = (await settled(self.attributes(inode))).attributes
+        except TideError as error:
+            if error.code not in REMOVED:
+                raise
+            return True
+        return not attributes.links
+
+    # --- caches, which must not be older than an event
+
+    def expire(self, inode: int) -> None:
+        """Make the next request about an inode, or about a name in it, query the servers. The
+        kernel is not notified, since it would ignore the attributes that a reader is awaiting. The
+        replayed call updates the kernel instead."""
+        for served in self._modes().values():
+            if served.coherence is None:
+                _core(served).metadata.attributes.invalidate(inode)
+
+    async def expire_name(self, directory: int, name: bytes) -> None:
+        """Make the kernel look up a name before its next use."""
+        await self._kernel.expire_entry(directory, name)
+
+    # --- paths
+
+    async def lookup(self, directory: Directory, name: bytes) -> Attributes | None:
+        """What a name leads to now."""
+        served, inode = directory.served, directory.inode
+        try:
+            if served.coherence is None:
+                return (await _core(served).meta.call(Lookup(inode, name))).attributes
+            return (await settled(served.vfs.lookup(inode, name))).attributes
+        except TideError as error:
+            if error.code not in REMOVED:
+                raise
+            return None
+
+    async def parent_of(self, inode: int) -> int:
+        """A directory that has contained an inode; 0 if none is known."""
+        for served in self._modes().values():
+            cached = _core(served).metadata.attributes.peek(inode)
+            if cached is not None and cached.parent:
+                return cached.parent
+        try:
+            above = await self.lookup(Directory(inode, (), (), self._own), b"..")
+        except TideError as error:
+            if error.code is not Code.NOT_A_DIRECTORY:
+                raise
+            return 0
+        return 0 if above is None else above.inode
+
+    async def locate(self, inode: int, likely: Names) -> Directory | None:
+        """Find a directory, which is ``likely`` to have this path. None if it has no path now."""
+        for path in dict.fromkeys((self._paths.get(inode, likely), likely)):
+            if (reached := await self.deepest(path)).inode == inode:
+                return reached
+        found = await self._climb(inode, likely)
+        if found is not None:
+            if len(self._paths) >= INOTIFY_PATHS_MAX:
+                self._paths.clear()
+            self._paths[inode] = found.path
+        return found
+
+    async def deepest(self, path: Names) -> Directory:
+        """The last directory of a path that exists."""
+        found = Directory(self.root, (), (), self._own)
+        for name in path:
+            if (below := await self._enter(found, name)) is None:
+                break
+            found = below
+        return found
+
+    async def _enter(self, directory: Directory, name: bytes) -> Directory | None:
+        attributes = _cached(directory, name) or await self.lookup(directory, name)
+        if attributes is None or attributes.kind is not Kind.DIRECTORY:
+            return None
+        served = directory.served
+        if attributes.caching and served.modes is not None:
+            served = served.modes.by_name.get(attributes.caching, served)
+        path, parents = (*directory.path, name), (*directory.parents, directory.inode)
+        return Directory(attributes.inode, path, parents, served)
+
+    async def _climb(self, inode: int, likely: Names) -> Directory | None:
+        """Find a directory through its ancestors."""
+        chain = [inode]
+        while chain[-1] != self.root:
+            above = await self.lookup(Directory(chain[-1], (), (), self._own), b"..")
+            if above is None or above.inode in chain:
+                return None
+            chain.append(above.inode)
+        found = Directory(chain.pop(), (), (), self._own)
+        while chain:
+            self.expire(found.inode)
+            guess = likely[-len(chain)] if len(chain) <= len(likely) else b""
+            below = await self._enter(found, guess) if guess else None
+            if below is None or below.inode != chain[-1]:
+                name = await self._search(found, chain[-1])
+                below = await self._enter(found, name) if name else None
+            if below is None or below.inode != chain.pop():
+                return None
+            found = below
+        return found
+
+    async def _search(self, directory: Directory, inode: int) -> bytes:
+        """The name of an inode in a directory; empty if it has none there."""
+        meta, cookie = _core(directory.served).meta, 0
+        while True:
+            listing = await meta.call(ReadDirectory(directory.inode, cookie, READDIR_ENTRIES_MAX))
+            for entry in listing.entries:
+                if entry.attributes.inode == inode:
+                    return entry.name
+            if listing.end or not listing.entries:
+                return b""
+            cookie = listing.entries[-1].cookie
+
+
+def _cached(directory: Directory, name: bytes) -> Attributes | None:
+    """The last known attributes of an entry, if its name is cached and valid."""
+    metadata = _core(directory.served).metadata
+    inode = metadata.names.get(directory.inode, name)
+    if not isinstance(inode, int) or metadata.attributes.get_valid(directory.inode) is None:
+        return None
+    cached = metadata.attributes.peek(inode)
+    return None if cached is None else cached.attributes
+
+
+def _core(served: ServedMode) -> Core:
+    assert isinstance(served.vfs, Vfs), "only a snapshot has another file system"
+    return served.vfs.core

@@ -1,0 +1,326 @@
+"""Chooses the calls of the replayer that raise the events of one change.
+
+| change      | call                         | shown to the replayer                              |
+|-------------|------------------------------|----------------------------------------------------|
+| create      | mknod(2), mkdir(2)           | no such name                                       |
+| delete      | unlink(2), rmdir(2)          | the removed node if it is watched, else a stand-in |
+| move        | rename(2)                    | the real node or a stand-in, and no new name       |
+| modify      | utimensat(2), mtime only     | the real entry, or else a stand-in                 |
+| attrib      | utimensat(2)                 | the same                                           |
+| close-write | open(2) and close(2)         | the same                                           |
+
+The tree may have changed again. So a directory is reached by its present path, or through the
+secret directory if it has none. That also reaches the watched nodes that no name leads to.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.attributes import Kind
+from ...fs.limits import INOTIFY_ATTEMPTS_MAX, INOTIFY_NEW_DIRECTORY_PAUSE_MS
+from ...fs.messages.feed import EventKind
+from ..fuse.dispatch import Dispatcher
+from .backlog import Backlog, Change, Names
+from .gate import SECRET_DIRECTORY, Gate, Name, Script, Shown
+from .inodes import Directory, Inodes
+from .replayer import Replayer
+from .replayer_process import NOT_MOUNTED
+from .submounts import Submounts
+
+_VERBS = {EventKind.MODIFY: "modify", EventKind.ATTRIB: "attrib", EventKind.CLOSE_WRITE: "close"}
+_EXECUTABLE = 0o111
+_MOUNT_POINT = "the change concerns a mount point or a directory above one"
+_NO_RIGHTS = "the user of the mount may not make the change"
+_REASONS = {
+    NOT_MOUNTED: "the mount point was moved or covered",
+    errno.EACCES: _NO_RIGHTS,
+    errno.EPERM: _NO_RIGHTS,
+    errno.EROFS: "the mount is read-only",
+    errno.EXDEV: _MOUNT_POINT,
+    errno.EBUSY: _MOUNT_POINT,
+}
+
+
+class MissedError(Exception):
+    """A change has raised no event. The text is the reason."""
+
+
+class _Entry(NamedTuple):
+    """A name as the replayer reaches it. ``removed``: its directory has no path."""
+
+    path: Names
+    name: Name
+    directory: Directory | None = None
+    removed: Shown | None = None
+
+
+class Replay:
+    """Replays one change at a time."""
+
+    def __init__(
+        self,
+        inodes: Inodes,
+        backlog: Backlog,
+        submounts: Submounts,
+        gate: Gate,
+        replayer: Replayer,
+        dispatcher: Dispatcher,
+    ) -> None:
+        self._inodes = inodes
+        self._backlog = backlog
+        self._submounts = submounts
+        self._gate = gate
+        self._replayer = replayer
+        self._may_hold = dispatcher.may_hold
+        self._appeared = 0, 0.0
+        """The last directory whose appearance was replayed, and when."""
+        self._reached = 0
+        """The node that the current change has reached by its name."""
+
+    async def replay(self, change: Change) -> None:
+        """Raise the events of a change. Raises MissedError, or a TideError of the servers."""
+        event, self._reached = change.event, 0
+        if event.directory == self._appeared[0]:  # a recursive watcher is adding its watch
+            await trio.sleep_until(self._appeared[1] + INOTIFY_NEW_DIRECTORY_PAUSE_MS / 1000)
+        for inode in filter(None, (event.directory, event.old_directory, event.inode)):
+            self._inodes.expire(inode)
+        if event.kind is EventKind.EXCHANGE:
+            await self._exchange(change)
+        elif event.kind in _VERBS:
+            await self._on_contents(change)
+        elif event.directory:
+            await self._on_names(change)
+
+    async def _attempt(self, change: Change, call: Callable[[int], Awaitable[int]]) -> None:
+        """Repeat a call, given the number of the attempt, while other changes may be in its way."""
+        event, gate = change.event, self._gate
+        gate.uncached = {(event.directory, event.name), (event.old_directory, event.old_name)}
+        try:
+            for attempt in range(INOTIFY_ATTEMPTS_MAX):
+                if not (failure := await call(attempt)):
+                    return
+                if failure in (NOT_MOUNTED, errno.EROFS):
+                    break
+        finally:
+            gate.uncached = set()
+        raise _missed(failure)
+
+    # --- changes of names
+
+    async def _exchange(self, change: Change) -> None:
+        event = replace(change.event, kind=EventKind.MOVE, replaced=0)
+        await self._on_names(change._replace(event=event))
+        back = replace(
+            event,
+            inode=change.event.replaced,
+            file_kind=event.replaced_kind or Kind.FILE,
+            directory=event.old_directory,
+            name=event.old_name,
+            old_directory=event.directory,
+            old_name=event.name,
+        )
+        await self._on_names(Change(back, change.old_path, change.path, change.received_s))
+
+    async def _on_names(self, change: Change) -> None:
+        event = change.event
+        if event.kind is EventKind.MOVE or event.is_moved:
+            await self._attempt(change, partial(self._rename, change))
+        elif event.kind is EventKind.CREATE:
+            await self._attempt(change, partial(self._create, change))
+        else:
+            await self._attempt(change, partial(self._delete, change))
+        if event.kind is not EventKind.DELETE and event.file_kind is Kind.DIRECTORY:
+            self._appeared = event.inode, trio.current_time()
+            self._backlog.note_new(event, trio.current_time())
+        if event.replaced:
+            await self._unlink_nodes(event.replaced, event.replaced_kind or Kind.FILE, change.path)
+        elif event.kind is EventKind.DELETE and not event.is_moved:
+            await self._unlink_nodes(event.inode, event.file_kind, change.path, self._reached)
+
+    async def _create(self, change: Change, attempt: int) -> int:
+        event = change.event
+        entry = await self._entry(event.directory, change.path, attempt)
+        if entry is None:
+            return 0
+        verb = "mkdir" if event.file_kind is Kind.DIRECTORY else "mknod"
+        return await self._call(verb, Script({entry.name: None}, [change.path]), entry)
+
+    async def _delete(self, change: Change, attempt: int) -> int:
+        event = change.event
+        entry = await self._entry(event.directory, change.path, attempt)
+        if entry is None:
+            return 0
+        shown = self._gate.stand_in(event.file_kind)
+        is_watched = self._backlog.is_watched(event.inode, change.path)
+        if is_watched and not attempt and await self._may_show_removed(event.inode):
+            for node in self._inodes.nodes_of_removed(event.inode)[:1]:
+                shown = Shown(node, event.file_kind, is_removed=True)
+        script = Script({entry.name: shown}, [change.path])
+        failure = await self._call(_removal(event.file_kind), script, entry)
+        self._reached = 0 if failure else shown.node
+        return failure
+
+    async def _rename(self, change: Change, attempt: int) -> int:
+        event, old, new = change.event, None, None
+        if event.kind is not EventKind.DELETE:
+            new = await self._entry(event.directory, change.path, attempt)
+        if event.kind is EventKind.DELETE:
+            old = await self._entry(event.directory, change.path, attempt)
+        elif event.kind is EventKind.MOVE:
+            old = await self._entry(event.old_directory, change.old_path, attempt)
+        shown = self._gate.stand_in(event.file_kind)
+        if old and new and not attempt and await self._may_move_real(change, old, new):
+            assert new.directory is not None
+            shown = Shown(self._inodes.node_of(new.directory, event.inode), event.file_kind)
+        old, new = old or self._secret(b"old"), new or self._secret(b"new")
+        paths = [path for path in (change.old_path, change.path) if path]
+        return await self._call(
+            "rename", Script({old.name: shown, new.name: None}, paths), old, new
+        )
+
+    async def _may_move_real(self, change: Change, old: _Entry, new: _Entry) -> bool:
+        """Whether to rename the real node, which raises IN_MOVE_SELF and keeps a working directory
+        connected. That is safe if the rename leads to the present state, and no earlier lookup
+        can still make the kernel cache the old name."""
+        event, inodes = change.event, self._inodes
+        if event.file_kind is not Kind.DIRECTORY and event.inode not in self._backlog.nodes:
+            return False
+        if old.directory is None or new.directory is None or self._may_hold(old.name[0]):
+            return False
+        now = await inodes.lookup(new.directory, new.name[1])
+        left = await inodes.lookup(old.directory, old.name[1])
+        return (
+            now is not None
+            and now.inode == event.inode
+            and not now.caching
+            and (left is None or left.inode != event.inode)
+            and not await self._submounts.are_displaced()
+        )
+
+    async def _may_show_removed(self, inode: int) -> bool:
+        return await self._inodes.is_removed(inode) and not await self._submounts.are_displaced()
+
+    async def _unlink_nodes(self, inode: int, kind: Kind, path: Names, done: int = 0) -> None:
+        """Tell the watches on an inode itself, except on the node ``done``, that it lost a name."""
+        nodes = self._backlog.nodes.get(inode, set()) - {done}
+        if not nodes:
+            return
+        if not await self._may_show_removed(inode):
+            await self._touch_nodes("attrib", inode, kind, nodes)
+            return
+        for node in nodes.intersection(self._inodes.nodes_of_removed(inode)):
+            entry = self._secret(b"%x" % node)
+            script = Script({entry.name: Shown(node, kind, is_removed=True)}, [path])
+            await self._call(_removal(kind), script, entry)
+
+    # --- changes of contents and attributes
+
+    async def _on_contents(self, change: Change) -> None:
+        event = change.event
+        is_directory = event.file_kind is Kind.DIRECTORY
+        if is_directory or self._backlog.is_watched(event.directory, change.path[:-1]):
+            await self._attempt(change, partial(self._touch_name, change))
+        nodes = self._backlog.nodes.get(event.inode, set()) - {self._reached}
+        await self._touch_nodes(_VERBS[event.kind], event.inode, event.file_kind, nodes)
+
+    async def _touch_name(self, change: Change, attempt: int) -> int:
+        event = change.event
+        if event.directory:
+            entry = await self._entry(event.directory, change.path, attempt)
+        else:  # the root of a volume
+            entry = await self._entry(event.inode, (*change.path, b""), attempt)
+        if entry is None:
+            return 0
+        script, name = Script(inode=event.inode), entry.name[1]
+        if name:
+            now = entry.directory and await self._inodes.lookup(entry.directory, name)
+            is_real = now is not None and now.kind is event.file_kind and attempt < 2
+            # While a program is open for writing, execve(2) fails with ETXTBSY.
+            if now and event.kind is EventKind.CLOSE_WRITE and now.mode & _EXECUTABLE:
+                is_real = False
+            if now and is_real:
+                script.inode = now.inode
+            else:
+                script = Script({entry.name: self._gate.stand_in(event.file_kind)}, [change.path])
+                await self._inodes.expire_name(*entry.name)
+        failure = await self._call(_VERBS[event.kind], script, entry)
+        self._reached = 0 if failure else script.reached
+        return failure
+
+    async def _touch_nodes(self, verb: str, inode: int, kind: Kind, nodes: set[int]) -> None:
+        """Raise an event on watched nodes of a file. A directory would move to the secret name."""
+        for node in nodes if kind is not Kind.DIRECTORY else ():
+            entry = self._secret(b"%x" % node)
+            failure = await self._call(
+                verb, Script({entry.name: Shown(node, kind)}, [], inode), entry
+            )
+            if failure and not await self._inodes.is_removed(inode):
+                raise _missed(failure)
+
+    # --- calls
+
+    def _secret(self, name: bytes) -> _Entry:
+        return _Entry((self._gate.secret_name,), (SECRET_DIRECTORY, name))
+
+    async def _entry(self, inode: int, path: Names, attempt: int) -> _Entry | None:
+        """Reach the last name of ``path`` in the directory ``inode``. None if the directory is
+        removed, and the kernel does not have it."""
+        name = inode, path[-1]
+        directory = await self._inodes.locate(inode, path[:-1])
+        if directory is not None:
+            if await self._submounts.are_displaced((*directory.path, name[1])):
+                raise MissedError(_MOUNT_POINT)
+            # The kernel's names may be older than those of the vfs.
+            names = [*zip(directory.parents, directory.path, strict=True), name]
+            for one in names if attempt else ():
+                if one[1]:
+                    await self._inodes.expire_name(*one)
+            return _Entry(directory.path, name, directory)
+        if not await self._inodes.is_removed(inode):
+            if attempt < INOTIFY_ATTEMPTS_MAX - 1:  # it has moved during the search
+                return await self._entry(inode, path, attempt + 1)
+            raise MissedError("the directory has moved out of the mount, or keeps moving")
+        if await self._submounts.are_displaced():
+            raise MissedError(_MOUNT_POINT)
+        for node in self._inodes.nodes_of_removed(inode):
+            path = self._gate.secret_name, b"%x" % node
+            return _Entry(path, name, removed=Shown(node, Kind.DIRECTORY, is_removed=True))
+        return None
+
+    async def _call(self, verb: str, script: Script, *entries: _Entry) -> int:
+        """Let the replayer make a call with a script. Returns 0 or the failure."""
+        places = [(entry.path, entry.name[1]) for entry in entries]
+        for entry in entries:
+            if entry.removed is not None:
+                script.names[SECRET_DIRECTORY, entry.path[-1]] = entry.removed
+            if script.paths:
+                script.paths.append((*entry.path, entry.name[1]))
+        self._gate.script = script
+        try:
+            failure = await self._replayer.call(verb, places)
+        finally:
+            self._gate.script = Script()
+            script.over.set()
+        if failure and script.looked_up:
+            await self._replayer.call("look", places)
+        if script.is_blocked:
+            raise MissedError(_MOUNT_POINT)
+        # The kernel refuses every call in a directory whose removal it has seen.
+        is_over = failure == errno.ENOENT and any(entry.removed for entry in entries)
+        return 0 if is_over else failure
+
+
+def _removal(kind: Kind) -> str:
+    return "rmdir" if kind is Kind.DIRECTORY else "unlink"
+
+
+def _missed(failure: int) -> MissedError:
+    return MissedError(_REASONS.get(failure) or f"a replay failed: {os.strerror(failure)}")

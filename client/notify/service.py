@@ -1,0 +1,232 @@
+"""Scans for inotify watches on a mount, and replays changes while there are any.
+
+Without watches only the scan runs: there is no feed, no replayer, and no gate in the dispatcher.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.limits import (
+    INOTIFY_QUEUE_MAX,
+    INOTIFY_RETRY_MS,
+    INOTIFY_SCAN_CPU_DIVISOR,
+    INOTIFY_SCAN_MS,
+    INOTIFY_WATCH_LINGER_MS,
+)
+from ...fs.messages.feed import EventKind
+from ...fs.ports.randomness import Randomness
+from ..client import Client
+from ..coda.disconnected.connectivity import State
+from ..fuse.kernel_driver import KernelDriver
+from ..fuse.mountinfo import Mount
+from ..options import MountOptions
+from .backlog import Backlog, Change, names_of
+from .feeds import Feeds
+from .gate import Gate
+from .inodes import Inodes
+from .replay import MissedError, Replay
+from .replayer import Replayer
+from .report import Report
+from .submounts import Submounts
+from .watches import WatchScanner
+
+log = logging.getLogger(__name__)
+
+_SCAN_CREDIT_S = 0.05
+"""The CPU time that scans may save up, for a burst of new processes."""
+
+
+async def serve_inotify(
+    client: Client, driver: object, mount: Mount, options: MountOptions, randomness: Randomness
+) -> None:
+    """Raise events for the changes of other machines, until cancelled."""
+    if options.inotify is None or options.snapshot:
+        return
+    report, scans = Report(client.meta.counters.inotify), _Scans(mount.device)
+    try:
+        if isinstance(driver, KernelDriver) and not options.read_only:
+            subtrees = [names_of(os.fsencode(path)) for path in options.inotify]
+            backlog = Backlog(driver.own_mode.root, subtrees)
+            await _Service(client, driver, mount, backlog, report, randomness).run(scans)
+        while not options.inotify and not await scans.next():
+            pass
+        report.trouble(
+            "the mount is read-only"
+            if options.read_only
+            else "the pyfuse3 driver cannot raise them"
+        )
+    except Exception:  # a bug must not end the mount
+        log.exception("inotify has failed")
+        report.trouble("an internal error has stopped them; mount again")
+
+
+class _Scans:
+    """Paces the scans, so that they take a fixed share of a CPU at most."""
+
+    def __init__(self, device: str) -> None:
+        self._scanner = WatchScanner(device)
+        self._paid_s = 0.0
+        """The time from which another scan is within the share."""
+        self.began_s = self.previous_s = trio.current_time()
+
+    async def next(self) -> set[int]:
+        """Wait for the next scan, and return the watched nodes."""
+        await trio.sleep_until(max(self.began_s + INOTIFY_SCAN_MS / 1000, self._paid_s))
+        self.previous_s, self.began_s = self.began_s, trio.current_time()
+        nodes, cost_s = await trio.to_thread.run_sync(self._scanner.scan, abandon_on_cancel=True)
+        earliest_s = self.began_s - _SCAN_CREDIT_S * INOTIFY_SCAN_CPU_DIVISOR
+        self._paid_s = max(self._paid_s, earliest_s) + cost_s * INOTIFY_SCAN_CPU_DIVISOR
+        return nodes
+
+
+class _Service:
+    """Three tasks: one scans, one opens feeds, and one replays. Only the first never waits for the
+    servers."""
+
+    def __init__(
+        self,
+        client: Client,
+        driver: KernelDriver,
+        mount: Mount,
+        backlog: Backlog,
+        report: Report,
+        randomness: Randomness,
+    ) -> None:
+        self._client = client
+        self._backlog = backlog
+        self._report = report
+        inodes = self._inodes = Inodes(driver)
+        self._submounts = Submounts(mount.device)
+        gate = Gate(inodes, self._submounts.are_below, randomness)
+        self._replayer = Replayer(mount.point, driver.dispatcher, gate)
+        self._replay = Replay(
+            inodes, backlog, self._submounts, gate, self._replayer, driver.dispatcher
+        )
+        self._feeds = Feeds(client, inodes, report, self._receive)
+        self._uncovered: dict[int, float] = {}
+        """Watched inodes that may have no feed yet, and the time from which they need one."""
+        self._subtree_roots: set[int] = set()
+        self._scanned, self._queued = trio.Event(), trio.Event()
+
+    async def run(self, scans: _Scans) -> None:
+        backlog = self._backlog
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._cover_forever, nursery)
+            nursery.start_soon(self._replay_forever)
+            while True:
+                nodes = await scans.next()
+                if not (nodes or backlog.nodes or backlog.subtrees):
+                    continue
+                before = backlog.nodes
+                added, held = backlog.scanned(nodes, scans.began_s)
+                self._uncovered.update(dict.fromkeys(added, scans.previous_s))
+                for change in held:
+                    self._offer(change)
+                if backlog.nodes is not before or self._uncovered or self._needs_subtrees:
+                    self._scanned.set()
+                await self._submounts.are_displaced()  # forgets the removed paths
+
+    # --- feeds
+
+    async def _cover_forever(self, nursery: trio.Nursery) -> None:
+        while True:
+            await self._scanned.wait()
+            self._scanned = trio.Event()
+            try:
+                await self._cover(nursery)
+            except TideError as error:
+                if not self._is_offline:
+                    self._report.trouble("the change feed cannot be read", str(error))
+                is_permanent = error.code is Code.NOT_SUPPORTED
+                await trio.sleep(
+                    (INOTIFY_WATCH_LINGER_MS if is_permanent else INOTIFY_RETRY_MS) / 1000
+                )
+
+    async def _cover(self, nursery: trio.Nursery) -> None:
+        """Read exactly the feeds that the watches need."""
+        nodes = self._backlog.nodes
+        if self._needs_subtrees:
+            self._subtree_roots = await self._roots_of_subtrees()
+            self._uncovered.update(dict.fromkeys(self._subtree_roots, trio.current_time()))
+        watched = self._backlog.nodes.keys() | self._subtree_roots
+        self._uncovered = {one: at_s for one, at_s in self._uncovered.items() if one in watched}
+        if uncovered := dict(self._uncovered):
+            await self._feeds.cover(nursery, uncovered, min(uncovered.values()))
+            for inode in uncovered:
+                del self._uncovered[inode]
+        self._feeds.retain(watched)
+        self._report.counters.watches = len(nodes)
+
+    @property
+    def _needs_subtrees(self) -> bool:
+        return bool(self._backlog.subtrees) and not self._subtree_roots
+
+    async def _roots_of_subtrees(self) -> set[int]:
+        """For each subtree, the deepest directory of its path that exists."""
+        return {(await self._inodes.deepest(path)).inode for path in self._backlog.subtrees}
+
+    @property
+    def _is_offline(self) -> bool:
+        parts = self._client.disconnection
+        return parts is not None and parts.servers.state is State.DISCONNECTED
+
+    # --- changes
+
+    def _receive(self, change: Change) -> None:
+        event = change.event
+        if event.kind is EventKind.DELETE or event.replaced:
+            self._submounts.note_removed(change.path)
+        if change.old_path:
+            self._submounts.note_removed(change.old_path)
+        self._offer(change)
+
+    def _offer(self, change: Change) -> None:
+        if not self._backlog.offer(change):
+            reason = f"more than {INOTIFY_QUEUE_MAX:,} changes were waiting"
+            self._report.missed(reason, _describe(change))
+        self._report.counters.queued = len(self._backlog.queue)
+        if self._backlog.queue:
+            self._queued.set()
+
+    async def _replay_forever(self) -> None:
+        queue, counters = self._backlog.queue, self._report.counters
+        try:
+            while True:
+                with trio.move_on_after(INOTIFY_WATCH_LINGER_MS / 1000):
+                    await self._queued.wait()
+                if not queue:
+                    await self._replayer.stop()
+                    await self._queued.wait()
+                while queue:
+                    await self._replay_one(queue.popleft())
+                    counters.queued = len(queue)
+                self._queued = trio.Event()
+        finally:
+            await self._replayer.stop()
+
+    async def _replay_one(self, change: Change) -> None:
+        """Replay a change, as soon as the mount shows the state of the servers."""
+        while True:
+            while self._is_offline:  # noqa: ASYNC110 - it may take days
+                await trio.sleep(INOTIFY_RETRY_MS / 1000)
+            try:
+                await self._replay.replay(change)
+            except MissedError as error:
+                self._report.missed(str(error), _describe(change))
+            except TideError as error:
+                if self._is_offline:
+                    continue
+                self._report.missed(f"the servers answer {error.code.name}", _describe(change))
+            else:
+                self._report.counters.replayed += 1
+            await trio.lowlevel.checkpoint()
+            return
+
+
+def _describe(change: Change) -> str:
+    return f"{change.event.kind.label} {os.fsdecode(b'/'.join(change.path))!r}"

@@ -1,0 +1,56 @@
+"""Finds the mount points inside a mount, in all mount namespaces.
+
+When a lookup contradicts a cached name, the kernel unmounts everything on or below that name, in
+every namespace (fs/dcache.c, ``d_invalidate``). The answers to the replayer do contradict cached
+names, so each is preceded by a check.
+"""
+
+import os
+from collections.abc import Iterable
+
+import trio
+
+from ..fuse import mountinfo
+from .backlog import Names, names_of
+
+
+class Submounts:
+    """The mount points in the file system with the device ``major:minor``."""
+
+    def __init__(self, device: str) -> None:
+        self._device = device
+        self._removed: set[Names] = set()
+        """Paths that other machines have removed or renamed, and that may lead to a mount point.
+        Even a truthful lookup of such a path would unmount it."""
+
+    async def are_below(self, paths: Iterable[Names]) -> bool:
+        """Whether something is mounted on or below one of these paths now."""
+        occupied = await self._occupied()
+        return not occupied.isdisjoint(paths)
+
+    def note_removed(self, path: Names) -> None:
+        """Record that the kernel's name at this path may be outdated."""
+        self._removed.add(path)
+
+    async def are_displaced(self, path: Names | None = None) -> bool:
+        """Whether an outdated name leads to a mount point: a name in ``path``, or any name."""
+        prefixes = None if path is None else [path[: n + 1] for n in range(len(path))]
+
+        def is_suspect() -> bool:
+            return bool(self._removed) and not (prefixes and self._removed.isdisjoint(prefixes))
+
+        if path == () or not is_suspect():
+            return False
+        await self._occupied()
+        return is_suspect()
+
+    async def _occupied(self) -> set[Names]:
+        """The paths of all mount points, and of the directories above them."""
+        removed = set(self._removed)
+        points = await trio.to_thread.run_sync(
+            mountinfo.points_in, self._device, abandon_on_cancel=True
+        )
+        paths = [names_of(os.fsencode(point)) for point in points]
+        occupied = {path[: n + 1] for path in paths for n in range(len(path))}
+        self._removed -= removed - occupied
+        return occupied
