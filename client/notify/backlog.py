@@ -38,7 +38,7 @@ class Backlog:
     """The watches of one mount, and the changes that wait for their replay."""
 
     def __init__(self, root: int, subtrees: Collection[Names]) -> None:
-        """``root`` is the inode at the mount point. Everything in ``subtrees`` counts as watched."""
+        """``root`` is the inode at the mount point. All of ``subtrees`` counts as watched."""
         self._root = root
         self.subtrees = subtrees
         self.nodes: dict[int, set[int]] = {}

@@ -1,7 +1,8 @@
 """A read-only view of a mount's inodes and paths, in all its consistency modes.
 
 It reads what stat(2) would read. Without leases, open(2) assumes that the kernel has the attributes
-that the vfs has cached. So in such a mode, attributes that the kernel will not get bypass the cache.
+that the vfs has cached. So in such a mode, attributes that the kernel does not get are not
+cached.
 """
 
 from __future__ import annotations

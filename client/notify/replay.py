@@ -309,6 +309,8 @@ class Replay:
         finally:
             self._gate.script = Script()
             script.over.set()
+        if failure in (errno.ETIMEDOUT, errno.ESRCH) and script.reached:
+            failure = 0  # the replayer has ended after its call
         if failure and script.looked_up:
             await self._replayer.call("look", places)
         if script.is_blocked:

@@ -14,6 +14,7 @@ HOLE_BYTES = {"data": CHUNK_BYTES}
 """The holes that a workload creates within chunks, which count against a quota."""
 MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
+WATCHERS = "watchers"
 
 
 class Entry(NamedTuple):
@@ -36,6 +37,9 @@ WORKLOADS = {
     "appends": Entry("all mounts append to the same files", "appends:Appends"),
     "counters": Entry("all mounts increment counters under locks", "counters:Counters"),
     "sqlite": Entry("transfers between accounts in one SQLite database", "transfers:Transfers"),
+    WATCHERS: Entry(
+        "inotify on all mounts, also on the files of the other workloads", "watchers:Watchers"
+    ),
     MIXED: Entry(
         "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
     ),
@@ -52,7 +56,7 @@ def obstacle(name: str, plan: Plan) -> str:
     program = WORKLOADS[name].program
     if program and shutil.which(program) is None:
         return f"{program} is not installed"
-    if name == MIXED and plan.paths:
+    if name in (MIXED, WATCHERS) and plan.paths:
         return "it needs TideFS mounts of its own, not --path"
     return ""
 
