@@ -30,6 +30,7 @@ nav:
       - guides/trash.md
       - guides/snapshots.md
       - guides/directory-size.md
+      - guides/watch.md
       - guides/work-offline.md
       - guides/resolve-conflicts.md
       - guides/export-unsent-work.md
@@ -73,6 +74,7 @@ nav:
       - reference/transfers.md
       - reference/locks.md
       - reference/posix.md
+      - reference/inotify.md
       - reference/volumes.md
       - reference/snapshots.md
       - reference/change-feed.md
@@ -100,6 +102,7 @@ nav:
       - design/leases.md
       - design/failover.md
       - design/offline-operation.md
+      - design/inotify.md
       - design/invariants.md
       - design/simulator.md
       - design/source-tree.md

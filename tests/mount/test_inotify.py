@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -257,11 +258,10 @@ def test_volumes_and_directory_modes_have_events(standing):
     for point in (here, cluster.mount("volume", "-o", "volume=team")):
         for name in ("", "paged"):
             with watching(point / name, there / name) as watcher:
-                file = there / name / "file"
-                synced(there / name, file.mkdir, lambda: (there / name).chmod(0o775), file.rmdir)
-                events = watcher.take(there / name)
-                assert events[0] == "CREATE|ISDIR file"
-                assert events[-1] == "DELETE|ISDIR file"
+                top, file = there / name, there / name / "file"
+                synced(top, file.mkdir, partial(top.chmod, 0o775), file.rmdir)
+                expected = ["CREATE|ISDIR file", "ATTRIB|ISDIR ", "DELETE|ISDIR file"]
+                assert watcher.take(top) == expected
             (there / name).chmod(0o755)
 
 
