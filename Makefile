@@ -51,6 +51,7 @@ test: $(READY_TO_TEST)
 	$(PYTEST) -m 'not full'
 
 test-full: $(READY_TO_TEST_FULL)
+	@PYTHON=$(BIN)/python deploy/system-packages watchers
 	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs
