@@ -140,7 +140,7 @@ class _Service:
             try:
                 await self._cover(nursery)
             except TideError as error:
-                if not self._is_offline:
+                if not self._is_offline():
                     self._report.trouble("the change feed cannot be read", str(error))
                 is_permanent = error.code is Code.NOT_SUPPORTED
                 await trio.sleep(
@@ -170,7 +170,6 @@ class _Service:
         """For each subtree, the deepest directory of its path that exists."""
         return {(await self._inodes.deepest(path)).inode for path in self._backlog.subtrees}
 
-    @property
     def _is_offline(self) -> bool:
         parts = self._client.disconnection
         return parts is not None and parts.servers.state is State.DISCONNECTED
@@ -212,14 +211,14 @@ class _Service:
     async def _replay_one(self, change: Change) -> None:
         """Replay a change, as soon as the mount shows the state of the servers."""
         while True:
-            while self._is_offline:  # noqa: ASYNC110 - it may take days
+            while self._is_offline():  # noqa: ASYNC110 - it may take days
                 await trio.sleep(INOTIFY_RETRY_MS / 1000)
             try:
                 await self._replay.replay(change)
             except MissedError as error:
                 self._report.missed(str(error), _describe(change))
             except TideError as error:
-                if self._is_offline:
+                if self._is_offline():
                     continue
                 self._report.missed(f"the servers answer {error.code.name}", _describe(change))
             else:

@@ -56,7 +56,7 @@ class Inotify:
 
     def read(self) -> list[Notification]:
         """The pending events."""
-        found = []
+        found: list[Notification] = []
         while True:
             try:
                 data = os.read(self.descriptor, _READ_BYTES)
