@@ -3,7 +3,7 @@
 | change      | call                         | shown to the replayer                              |
 |-------------|------------------------------|----------------------------------------------------|
 | create      | mknod(2), mkdir(2)           | no such name                                       |
-| delete      | unlink(2), rmdir(2)          | the removed node if it is watched, else a stand-in |
+| delete      | unlink(2), rmdir(2)          | the removed node, or else a stand-in               |
 | move        | rename(2)                    | the real node or a stand-in, and no new name       |
 | modify      | utimensat(2), mtime only     | the real entry, or else a stand-in                 |
 | attrib      | utimensat(2)                 | the same                                           |
@@ -159,8 +159,7 @@ class Replay:
         if entry is None:
             return 0
         shown = self._gate.stand_in(event.file_kind)
-        is_watched = self._backlog.is_watched(event.inode, change.path)
-        if is_watched and not attempt and await self._may_show_removed(event.inode):
+        if not attempt and await self._may_show_removed(event.inode):
             for node in self._inodes.nodes_of_removed(event.inode)[:1]:
                 shown = Shown(node, event.file_kind, is_removed=True)
         script = Script({entry.name: shown}, [change.path])
