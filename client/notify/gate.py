@@ -1,7 +1,8 @@
 """Answers the requests of the replayer, before any handler of the mount sees them.
 
 Three requests that only read (LOOKUP, GETATTR and GETXATTR) may pass on to their normal handlers.
-Every other request is answered or refused here, by code that has no vfs.
+So do WRITE and RELEASE, which need a handle of the vfs, and the replayer never gets one. Every
+other request is answered or refused here, by code that has no vfs.
 
 A ``Script`` says what the replayer is shown during one call. Most scripted names lead to a
 *stand-in*, a node that is no inode of the file system. Every scripted name has a time to live of 0,
@@ -40,6 +41,9 @@ STAND_INS = range(INODE_MASK + 1 - (1 << 50), INODE_MASK + 1)
 SECRET_DIRECTORY = STAND_INS[0]
 """A stand-in in the root that only the replayer finds. It has the names of nodes without a path."""
 _STAND_IN_TTL_MS = 60_000
+_ON_HANDLES = (Opcode.WRITE, Opcode.RELEASE)
+"""The kernel may write back another process's mapped pages during a call of the replayer, and with
+its pid (fs/fuse/file.c, ``fuse_launder_folio``)."""
 _REVALIDATING = (Opcode.OPEN, Opcode.SETLK, Opcode.SETLKW)
 
 Name: TypeAlias = tuple[int, bytes]
@@ -141,6 +145,8 @@ class Gate:
                 return normal._replace(call=partial(self._lookup_by_other, normal.call))
             if header[NODEID] == self.script.inode and opcode in _REVALIDATING:
                 return normal._replace(call=partial(_after_call, self.script, normal.call))
+            return normal
+        if opcode in _ON_HANDLES:
             return normal
         if opcode in self._reads:
             return normal._replace(call=partial(self._reads[Opcode(opcode)], normal.call))

@@ -130,20 +130,35 @@ class Replay:
         await self._on_names(Change(back, change.old_path, change.path, change.received_s))
 
     async def _on_names(self, change: Change) -> None:
-        event = change.event
+        event, lost, kind = change.event, change.event.replaced, change.event.replaced_kind
+        if event.kind is EventKind.DELETE and not event.is_moved:
+            lost, kind = event.inode, event.file_kind
+        removed = await self._removed_nodes(lost, kind or Kind.FILE) if lost else []
         if event.kind is EventKind.MOVE or event.is_moved:
             await self._attempt(change, partial(self._rename, change))
         elif event.kind is EventKind.CREATE:
             await self._attempt(change, partial(self._create, change))
         else:
-            await self._attempt(change, partial(self._delete, change))
+            await self._attempt(change, partial(self._delete, change, removed))
         if event.kind is not EventKind.DELETE and event.file_kind is Kind.DIRECTORY:
             self._appeared = event.inode, trio.current_time()
             self._backlog.note_new(event, trio.current_time())
-        if event.replaced:
-            await self._unlink_nodes(event.replaced, event.replaced_kind or Kind.FILE, change.path)
-        elif event.kind is EventKind.DELETE and not event.is_moved:
-            await self._unlink_nodes(event.inode, event.file_kind, change.path, self._reached)
+        for shown in removed or ():  # for the watches on the inode itself
+            if shown.node != self._reached:
+                entry = self._secret(b"%x" % shown.node)
+                script = Script({entry.name: shown}, [change.path])
+                await self._call(_removal(shown.kind), script, entry)
+        if removed is None:
+            nodes = self._backlog.nodes.get(lost, set())
+            await self._touch_nodes("attrib", lost, kind or Kind.FILE, nodes)
+
+    async def _removed_nodes(self, inode: int, kind: Kind) -> list[Shown] | None:
+        """The kernel's nodes of an inode that has lost a name; None if it still has a name."""
+        if not await self._inodes.is_removed(inode):
+            return None
+        if kind is Kind.DIRECTORY and await self._submounts.are_displaced():
+            return []
+        return [Shown(node, kind, is_removed=True) for node in self._inodes.nodes_of_removed(inode)]
 
     async def _create(self, change: Change, attempt: int) -> int:
         event = change.event
@@ -153,15 +168,12 @@ class Replay:
         verb = "mkdir" if event.file_kind is Kind.DIRECTORY else "mknod"
         return await self._call(verb, Script({entry.name: None}, [change.path]), entry)
 
-    async def _delete(self, change: Change, attempt: int) -> int:
+    async def _delete(self, change: Change, removed: list[Shown] | None, attempt: int) -> int:
         event = change.event
         entry = await self._entry(event.directory, change.path, attempt)
         if entry is None:
             return 0
-        shown = self._gate.stand_in(event.file_kind)
-        if not attempt and await self._may_show_removed(event.inode):
-            for node in self._inodes.nodes_of_removed(event.inode)[:1]:
-                shown = Shown(node, event.file_kind, is_removed=True)
+        shown = removed[0] if removed and not attempt else self._gate.stand_in(event.file_kind)
         script = Script({entry.name: shown}, [change.path])
         failure = await self._call(_removal(event.file_kind), script, entry)
         self._reached = 0 if failure else shown.node
@@ -203,22 +215,6 @@ class Replay:
             and (left is None or left.inode != event.inode)
             and not await self._submounts.are_displaced()
         )
-
-    async def _may_show_removed(self, inode: int) -> bool:
-        return await self._inodes.is_removed(inode) and not await self._submounts.are_displaced()
-
-    async def _unlink_nodes(self, inode: int, kind: Kind, path: Names, done: int = 0) -> None:
-        """Tell the watches on an inode itself, except on the node ``done``, that it lost a name."""
-        nodes = self._backlog.nodes.get(inode, set()) - {done}
-        if not nodes:
-            return
-        if not await self._may_show_removed(inode):
-            await self._touch_nodes("attrib", inode, kind, nodes)
-            return
-        for node in nodes.intersection(self._inodes.nodes_of_removed(inode)):
-            entry = self._secret(b"%x" % node)
-            script = Script({entry.name: Shown(node, kind, is_removed=True)}, [path])
-            await self._call(_removal(kind), script, entry)
 
     # --- changes of contents and attributes
 

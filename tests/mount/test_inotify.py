@@ -1,6 +1,7 @@
 """inotify on real mounts, for changes that another mount makes."""
 
 import errno
+import mmap
 import os
 import signal
 import subprocess
@@ -211,6 +212,24 @@ def test_an_exchange_is_two_moves_and_a_working_directory_follows_its_rename(sta
         assert watcher.take(there) == expected
         assert os.readlink(f"/proc/{inside.pid}/cwd") == str(here / "b")
         assert (here / "a").is_file()
+
+
+def test_a_replayed_write_refreshes_an_open_file_and_loses_no_mapped_page(standing):
+    here, there = in_mode(standing, "nfs")
+    (there / "file").write_bytes(bytes(2 * mmap.PAGESIZE))
+    with (
+        watching(here, there) as watcher,
+        (here / "file").open("r+b", 0) as file,
+        mmap.mmap(file.fileno(), 0) as mapping,
+    ):
+        assert mapping[mmap.PAGESIZE] == 0
+        with (there / "file").open("r+b") as other:
+            mapping[:4] = b"here"
+            os.pwrite(other.fileno(), b"there", mmap.PAGESIZE)
+        assert "MODIFY file" in watcher.take(there)
+        assert os.pread(file.fileno(), 5, mmap.PAGESIZE) == b"there"
+        mapping.flush()
+    assert (there / "file").read_bytes().replace(b"\0", b"") == b"herethere"
 
 
 def test_a_change_before_the_discovery_of_a_watch_is_reported(standing):

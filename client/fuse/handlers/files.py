@@ -158,7 +158,7 @@ class FileHandlers:
 
     def release(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, _, flags, owner = arguments
-        if handle == NO_HANDLE:  # of the replayer, whose pid a RELEASE does not carry
+        if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
         if self._mappings.files:
             self._mappings.released(handle)

@@ -14,6 +14,7 @@ from tidefs.fs.ports.randomness import RealRandomness
 
 REPLAYER, OTHER, DIRECTORY = 500, 501, 10
 NAME = DIRECTORY, b"name"
+NEED_A_HANDLE = Opcode.WRITE, Opcode.RELEASE
 
 
 class NoNodes:
@@ -41,7 +42,10 @@ def absent(header, arguments):
 
 @pytest.mark.parametrize(
     ("pid", "expected"),
-    [(REPLAYER, {Opcode.LOOKUP, Opcode.GETATTR, Opcode.GETXATTR}), (OTHER, set(Opcode))],
+    [
+        (REPLAYER, {Opcode.LOOKUP, Opcode.GETATTR, Opcode.GETXATTR, *NEED_A_HANDLE}),
+        (OTHER, set(Opcode)),
+    ],
 )
 async def test_only_reads_of_the_replayer_reach_their_handlers(pid, expected):
     reached = set()
