@@ -61,15 +61,20 @@ class Backlog:
             or any(path[: len(top)] == top for top in self.subtrees)
         )
 
+    def concerns_watch(self, change: Change) -> bool:
+        """Whether a change may raise an event for any watch."""
+        event = change.event
+        return (
+            self.is_watched(event.directory, change.path[:-1])
+            or self.is_watched(event.inode, change.path)
+            or self.is_watched(event.old_directory, change.old_path[:-1])
+            or event.replaced in self.nodes
+        )
+
     def offer(self, change: Change) -> bool:
         """Queue or hold a change. Returns False if the queue is full."""
         event, queue = change.event, self.queue
-        if not (
-            self.is_watched(event.directory, change.path[:-1])
-            or self.is_watched(event.inode, change.path)
-            or (event.old_directory and self.is_watched(event.old_directory, change.old_path[:-1]))
-            or event.replaced in self.nodes
-        ):
+        if not self.concerns_watch(change):
             self._held.append(change)
             return True
         if queue and event.kind in ON_CONTENTS:  # inotify(7) merges identical neighbours too

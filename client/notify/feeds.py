@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 import trio
@@ -27,8 +27,14 @@ class Feeds:
     the mount, or else the highest directory that this machine may watch."""
 
     def __init__(
-        self, client: Client, inodes: Inodes, report: Report, receive: Callable[[Change], None]
+        self,
+        client: Client,
+        inodes: Inodes,
+        report: Report,
+        receive: Callable[[Change], None],
+        wait_for_space: Callable[[], Awaitable[None]],
     ) -> None:
+        self._wait_for_space = wait_for_space
         self._meta = client.meta
         self._numbers = client.disconnection.servers.numbers if client.disconnection else None
         self._inodes = inodes
@@ -98,6 +104,7 @@ class Feeds:
         path: Names = ()
         with scope:
             while True:
+                await self._wait_for_space()
                 try:
                     reader = reader or await self._open(top, trio.current_time())
                     events = await reader.read()

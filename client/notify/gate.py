@@ -177,7 +177,8 @@ class Gate:
             raise _keep_name(error.detail) from None
 
     async def _scripted(self, script: Script, name: Name) -> Known:
-        if name not in script.looked_up and await self._is_blocked(script):
+        is_checked = any(directory != SECRET_DIRECTORY for directory, _ in script.looked_up)
+        if not is_checked and await self._is_blocked(script):
             raise _keep_name("it leads to a mount point")
         shown = script.names[name]
         if shown is None:

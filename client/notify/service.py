@@ -107,7 +107,7 @@ class _Service:
         self._replay = Replay(
             inodes, backlog, self._submounts, gate, self._replayer, driver.dispatcher
         )
-        self._feeds = Feeds(client, inodes, report, self._receive)
+        self._feeds = Feeds(client, inodes, report, self._receive, self._wait_for_space)
         self._uncovered: dict[int, float] = {}
         """Watched inodes that may have no feed yet, and the time from which they need one."""
         self._subtree_roots: set[int] = set()
@@ -184,6 +184,11 @@ class _Service:
             self._submounts.note_removed(change.old_path)
         self._offer(change)
 
+    async def _wait_for_space(self) -> None:
+        """The servers retain far more changes than the queue can."""
+        while len(self._backlog.queue) > INOTIFY_QUEUE_MAX // 2:  # noqa: ASYNC110
+            await trio.sleep(INOTIFY_RETRY_MS / 1000)
+
     def _offer(self, change: Change) -> None:
         if not self._backlog.offer(change):
             reason = f"more than {INOTIFY_QUEUE_MAX:,} changes were waiting"
@@ -202,7 +207,8 @@ class _Service:
                     await self._replayer.stop()
                     await self._queued.wait()
                 while queue:
-                    await self._replay_one(queue.popleft())
+                    if self._backlog.concerns_watch(change := queue.popleft()):
+                        await self._replay_one(change)
                     counters.queued = len(queue)
                 self._queued = trio.Event()
         finally:
