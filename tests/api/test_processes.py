@@ -99,15 +99,15 @@ def test_an_exit_flushes_open_files(fs, start):
 def test_a_kill_loses_no_closed_file_and_leaves_no_partial_one(fs, start):
     fs.put("replaced", b"old")
     child = start("""
-        for mode in ("nfs", "strict", "afs"):
-            other = tidefs.connect(sys.argv[1], root=sys.argv[2], mode=mode)
-            for size in (10, 100_000):
+        staged = fs.stage("replaced")
+        staged.write(bytes(20 << 20))
+        modes = ("nfs", "afs", "strict")
+        others = [tidefs.connect(sys.argv[1], root=sys.argv[2], mode=mode) for mode in modes]
+        for mode, other in zip(modes, others):
+            for size in (100_000, 10):
                 with other.open(f"{mode}-{size}", "wb") as file:
                     file.write(b"x" * size)
-        def pieces():
-            yield bytes(20 << 20)
-            os.kill(os.getpid(), signal.SIGKILL)
-        fs.put("replaced", pieces())
+        os.kill(os.getpid(), signal.SIGKILL)
     """)
     assert child.wait() == -signal.SIGKILL
     names = fs.listdir()
