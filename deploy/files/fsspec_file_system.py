@@ -3,7 +3,6 @@
 import errno
 import os
 import shutil
-from contextlib import suppress
 from datetime import UTC, datetime
 from glob import has_magic
 from hashlib import sha256
@@ -17,7 +16,6 @@ from fsspec.spec import make_instance
 
 from ...client.api.file_system import FileSystem
 from ...client.api.opening import flags_of
-from ...client.api.results import Stat
 from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S
 from . import fsspec_patterns as patterns
 from . import fsspec_urls as urls
@@ -29,8 +27,8 @@ from .fsspec_connections import (
     forget_connections,
 )
 from .fsspec_files import NewFile, NewTextFile, ReadFile
+from .fsspec_info import MISSING, info_of, listing_of, stat_or_none
 
-_MISSING = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _TEXT_OPTIONS = ("encoding", "errors", "newline")
 
 
@@ -125,56 +123,10 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
     # --- attributes and listings
 
     def info(self, path: str, **_: Any) -> dict[str, Any]:
-        path = self._path(path)
-        return self._details(path, self.connection.lstat(path), follows_to_directory=True)
+        return info_of(self.connection, self._path(path))
 
     def ls(self, path: str, detail: bool = True, **_: Any) -> list[Any]:
-        path, found = self._path(path), []
-        try:
-            entries = sorted(self.connection.scandir(path), key=lambda entry: entry.name)
-        except NotADirectoryError:
-            return [self.info(path) if detail else self.info(path)["name"]]
-        if not detail:
-            return [entry.path for entry in entries]
-        for entry in entries:
-            with suppress(FileNotFoundError):  # a symbolic link that was just removed
-                found.append(self._details(entry.path, entry.stat(), follows_to_directory=False))
-        return found
-
-    def _details(self, path: str, own: Stat, *, follows_to_directory: bool) -> dict[str, Any]:
-        """A symbolic link shows its target. In a listing it is no directory, so no walk loops."""
-        found, link = own, {}
-        if own.is_symlink():
-            link["destination"] = self.connection.readlink(path)
-            with suppress(PermissionError):
-                target = self._stat_or_none(path)
-                if target is not None and (follows_to_directory or not target.is_dir()):
-                    found = target
-        return {
-            "name": path,
-            "type": "directory" if found.is_dir() else "file" if found.is_file() else "other",
-            "size": found.st_size if found.is_file() else 0,
-            "mtime": found.st_mtime,
-            "created": found.st_ctime,
-            "mode": found.st_mode,
-            "uid": found.st_uid,
-            "gid": found.st_gid,
-            "ino": found.st_ino,
-            "nlink": found.st_nlink,
-            "version": found.version,
-            "islink": own.is_symlink(),
-            **link,
-        }
-
-    def _stat_or_none(self, path: str) -> Stat | None:
-        """fsspec's own predicates would answer False for an unreachable cluster."""
-        connection = self.connection
-        try:
-            return connection.stat(self._path(path))
-        except OSError as error:
-            if error.errno not in _MISSING:
-                raise
-            return None
+        return listing_of(self.connection, self._path(path), detail=detail)
 
     def exists(self, path: str, **_: Any) -> bool:
         return self.connection.exists(self._path(path))
@@ -183,10 +135,12 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return self.connection.exists(self._path(path), follow_symlinks=False)
 
     def isdir(self, path: str) -> bool:
-        return (found := self._stat_or_none(path)) is not None and found.is_dir()
+        found = stat_or_none(self.connection, self._path(path))
+        return found is not None and found.is_dir()
 
     def isfile(self, path: str) -> bool:
-        return (found := self._stat_or_none(path)) is not None and found.is_file()
+        found = stat_or_none(self.connection, self._path(path))
+        return found is not None and found.is_file()
 
     def modified(self, path: str) -> datetime:
         return datetime.fromtimestamp(self.connection.stat(self._path(path)).st_mtime, UTC)
@@ -213,7 +167,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         """Omit only missing and unreadable directories: an outage is no empty directory."""
 
         def omit(error: OSError) -> None:
-            if error.errno not in (*_MISSING, errno.EACCES) or self._connection is None:
+            if error.errno not in (*MISSING, errno.EACCES) or self._connection is None:
                 raise error
 
         handler = omit if on_error == "omit" else on_error
