@@ -2,6 +2,8 @@
 
 A lock is a consistency point in every mode. What was written under it is committed before it is
 released, and its next holder reads nothing that was cached before.
+
+A file in a snapshot cannot be locked exclusively, so its shared locks need no record.
 """
 
 from __future__ import annotations
@@ -9,6 +11,7 @@ from __future__ import annotations
 from ...fs.errors import Code, TideError
 from ...fs.limits import LOCK_END
 from ...fs.messages.locks import LockKind, LockList, TestLock
+from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.manager import LockRequest
 from ..locks.table import Holder
@@ -35,7 +38,8 @@ class FileLocks:
     # --- requests of applications
 
     def getlk(self, handle: int, owner: int, lock: LockRange) -> MaybeAwaitable[LockRange | None]:
-        return self._getlk(self._open_files.usable(handle), owner, lock)
+        opened = self._open_files.usable(handle)
+        return None if is_in_snapshot(opened.file.inode) else self._getlk(opened, owner, lock)
 
     async def _getlk(self, opened: OpenFile, owner: int, lock: LockRange) -> LockRange | None:
         await self._closing.wait_none(opened.file.inode)
@@ -62,6 +66,8 @@ class FileLocks:
         self, handle: int, owner: int, lock: LockRange, *, wait: bool, flock: bool
     ) -> MaybeAwaitable[None]:
         opened = self._open_files.usable(handle)
+        if not lock.exclusive and is_in_snapshot(opened.file.inode):
+            return None
         publishing = self._contents.before_lock(opened)
         if publishing is None:
             return self._set(handle, opened, owner, lock, wait=wait, flock=flock)

@@ -7,9 +7,11 @@ import os
 import random
 import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 
 import pytest
 from tidefs.client.fuse.handlers.unopened_files import FILES_MAX
@@ -95,7 +97,7 @@ def test_the_kernel_caches_everything(cluster, work):
     assert read_all()[1].get("GetAttributes", 0) < 10, "the check of the root needs no request"
 
 
-def test_many_files_are_read_at_once_and_cannot_be_locked(cluster, work):
+def test_many_files_are_read_at_once(cluster, work):
     contents = {f"{number}": LARGE[number:][:20_000] for number in range(FILES_MAX + 10)}
     for name, content in contents.items():
         (work / name).write_bytes(content)
@@ -108,8 +110,23 @@ def test_many_files_are_read_at_once_and_cannot_be_locked(cluster, work):
         assert first.read() == LARGE[1:]
         assert os.lseek(first.fileno(), 0, os.SEEK_HOLE) == len(LARGE)
         os.fsync(first.fileno())
-        for lock in (fcntl.flock, fcntl.lockf):
-            assert errno_of(lock, first, fcntl.LOCK_SH) == errno.EROFS
+
+
+@pytest.mark.parametrize("mode", ["strict", "coda"])
+def test_sqlite_reads_a_database_in_a_snapshot(cluster, work, mode):
+    """SQLite takes shared locks, and tests for other locks."""
+    with closing(sqlite3.connect(work / "data.db")) as database:
+        database.executescript("create table t(x); insert into t values (7)")
+    cluster.call("snapshot", "create", work, "data")
+    live = cluster.mount("live", "--mode", mode)
+    backup = cluster.mount("backup", "--snapshot", "/work@data")
+    for path in (live / "work/.snapshots/data/data.db", backup / "data.db"):
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as database:
+            assert database.execute("select x from t").fetchall() == [(7,)]
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH)
+            fcntl.flock(file, fcntl.LOCK_UN)
+            assert errno_of(fcntl.flock, file, fcntl.LOCK_EX) == errno.EROFS
 
 
 def test_cached_files_of_a_removed_snapshot_cannot_be_opened(cluster, work):

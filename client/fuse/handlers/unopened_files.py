@@ -1,6 +1,6 @@
 """Handles requests on files that the kernel has opened without a request (FUSE_NO_OPEN_SUPPORT).
 
-Only a snapshot mount permits that: its files never change, and cannot be locked. The kernel passes
+Only a snapshot mount permits that: its files never change, and hold no locks. The kernel passes
 no handle, so the files that were read last stay open in the vfs, which then reads ahead.
 """
 
