@@ -4,6 +4,7 @@ import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.meta import Create, MakeDirectory
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, StartSession
@@ -40,7 +41,7 @@ class Cluster:
     def apply(self, request, payload=b"", *, session=0, slot=0, sequence=0):
         """Apply a request as the next entry and return the reply, which may be an error."""
         self.index += 1
-        fields = unpack(pack(request))
+        fields = unpack(pack(to_wire(request)))
         return self.apply_entry(
             Entry(
                 self.index,

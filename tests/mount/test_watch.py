@@ -164,13 +164,13 @@ def test_each_change_arrives_once_and_in_order_across_two_leader_kills(make_clus
                 os.kill(leader, signal.SIGKILL)
             changes.make(number)
         (here / "end").mkdir()
-        wait_until(lambda: events and events[-1]["path"] == "end")
+        wait_until(lambda: any(event["path"] == "end" for event in reversed(events)))
         process.send_signal(signal.SIGINT)
         reader.join()
         assert (process.wait(), process.stderr.read()) == (0, "")
 
     assert len({event["cursor"] for event in events}) == len(events)
-    of_names = [one for one in events[:-1] if one["event"] in ("create", "delete", "move")]
+    of_names = [one for one in events if one["event"] in ("create", "delete", "move")][:-1]
     assert [
         (one["event"], one.get("old_path"), one["path"]) for one in of_names
     ] == changes.expected
