@@ -17,7 +17,7 @@ WATCH = """if True:
     import json, os, pathlib, subprocess
     from tidefs.tests.mount.watching import Watcher, status
 
-    here, there = pathlib.Path("here"), pathlib.Path("there")
+    here, there = pathlib.Path.cwd() / "here", pathlib.Path.cwd() / "there"
     (there / "closed").mkdir()
     with Watcher(here, here / "closed") as watcher:
         watcher.take(there)
@@ -35,11 +35,12 @@ WATCH = """if True:
 def test_a_change_that_the_user_may_not_make_is_reported_as_missed():
     machine = Machine()
     try:
-        for point in ("here", "there"):
+        points = [machine.directory / name for name in ("here", "there")]
+        for point in points:
             machine.user("mkdir", point)
-            machine.tidefs("mount", "cluster", point)
+            machine.tidefs("mount", machine.directory / "cluster", point)
         events, status = json.loads(machine.user(sys.executable, "-c", WATCH).stdout)
-        for point in ("there", "here"):
+        for point in reversed(points):
             machine.tidefs("umount", point)
     finally:
         machine.close()
