@@ -249,7 +249,7 @@ def mount(source: str, name: str, path: str | None, nowhere: bool) -> None:
     "--force", is_flag=True, help="Delete the volume even if it is not empty, with all its files."
 )
 def remove(source: str, name: str, force: bool) -> None:
-    """Delete the volume NAME.
+    """Delete the volume NAME, with its snapshots and its trash.
 
     SOURCE is the cluster directory, or metaserver addresses (host:port, comma-separated).
 
