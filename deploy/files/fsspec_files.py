@@ -169,7 +169,7 @@ class NewTextFile(io.TextIOWrapper):
     """A text layer that discards its file if an exception ends its ``with``."""
 
     def __init__(self, file: NewFile, **options: Any) -> None:
-        super().__init__(file, **options)  # type: ignore[arg-type]
+        super().__init__(file, **options)
         self._file = file
 
     def __exit__(

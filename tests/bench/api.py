@@ -86,6 +86,8 @@ def _compare(cluster, rounds: int, mib: int) -> bool:
             for name in names[number % len(names) :] + names[: number % len(names)]:
                 found[name].append(_measure(ways[name], f"file-{number}", mib))
                 writer.remove(f"file-{number}")
+                rates = "write {:.0f}, read {:.0f} MiB/s".format(*found[name][-1])
+                sys.stderr.write(f"round {number + 1}, {name}: {rates}\n")
     sys.stdout.write(f"| MiB/s | {' | '.join(ways)} | API / faster mount | target |\n")
     sys.stdout.write("|---|" + "---:|" * (len(ways) + 2) + "\n")
     is_met = True
