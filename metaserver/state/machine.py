@@ -24,6 +24,7 @@ from .records import SlotRecord
 from .tables.catalog import Tables
 from .tables.quotas import ReservedError
 from .tables.sessions import cacheable
+from .versions import CHANGE_FEEDS
 
 _PAST_STATES_MAX = 64
 
@@ -97,6 +98,8 @@ class State(Queries):
     def _execute(self, entry: Entry, effects: list[Effect]) -> Message | TideError:
         try:
             request = logged_request(entry.method, entry.fields)
+            if self.tables.totals.version < CHANGE_FEEDS and getattr(request, "closes", None):
+                raise TideError(Code.MALFORMED, "earlier releases cannot decode closes in a batch")
             perform = decide(self.tables, request, entry.payload, entry.session)
         except TideError as error:
             return error
