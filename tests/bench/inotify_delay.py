@@ -4,7 +4,7 @@
 
 Starts its own cluster (one metaserver, one chunkserver); needs root. Nothing is synced, so the
 delay includes the write-back. It also measures the CPU share of an idle mount, which searches for
-watches, and the rate of events in a burst of new directories.
+watches, and the rate of events in a burst of new directories. --no-idle omits the former.
 """
 
 import argparse
@@ -76,12 +76,13 @@ def main() -> None:
     parser.add_argument("--modes", default="strict,afs,nfs")
     parser.add_argument("--rounds", type=int, default=25)
     parser.add_argument("--burst", type=int, default=2000)
+    parser.add_argument("--no-idle", action="store_true")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
         stage = Stage(Path(directory))
         try:
             cluster = LiveCluster(stage.directory / "cluster").start()
-            for value in ("on", "off"):
+            for value in () if arguments.no_idle else ("on", "off"):
                 point = cluster.mount(value, "-o", f"inotify={value}")
                 write(f"an idle mount with inotify={value}: {idle_share(point):.2%} of a CPU\n")
                 cluster.umount(point)
