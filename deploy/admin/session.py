@@ -61,11 +61,15 @@ def in_session(target: Target, work: Callable[[Session], Awaitable[T]]) -> T:
 
 @asynccontextmanager
 async def open_session(
-    target: Target, addresses: Sequence[str], timeout_ms: int = LEADER_TIMEOUT_MS
+    target: Target,
+    addresses: Sequence[str],
+    timeout_ms: int = LEADER_TIMEOUT_MS,
+    network: ClientNetwork | None = None,
 ) -> AsyncIterator[Session]:
-    """Open a session with the leader, and close it at the end of the block."""
+    """Open a session with the leader, and close it at the end of the block. ``network`` is that
+    of a connection whose identity the session shares."""
     ports = Ports(RealClock(), RealRandomness(), RealDisk("/"), RealNetwork())
-    network = client_network(ports, target.connection_settings.identity)
+    network = network or client_network(ports, target.connection_settings.identity)
     ports = ports._replace(network=network)
     who = SessionOwner(os.uname().nodename, os.getpid(), timeout_ms)
     meta = MetaClient(ports, addresses, who, memory=target.memory())

@@ -31,14 +31,18 @@ class IdentityNetwork:
     """A TLS network that rereads its identity before each connection. If the identity has missed a
     replacement of the authority, the first metaserver that it cannot verify renews it."""
 
-    def __init__(self, ports: Ports, files: IdentityFiles, refusal: bytes = b"") -> None:
-        """``ports`` have no TLS. For ``refusal``, see ``TlsNetwork``. Raises BAD_CONFIG."""
+    def __init__(
+        self, ports: Ports, files: IdentityFiles, refusal: bytes = b"", *, is_fixed: bool = False
+    ) -> None:
+        """``ports`` have no TLS. For ``refusal``, see ``TlsNetwork``. With ``is_fixed``, the files
+        may renew the identity, but not replace it by another. Raises BAD_CONFIG."""
         self.files = files
         self.admits: Callable[[ParsedCertificate], bool] = lambda other: True
         """An additional condition that the peer's certificate must meet."""
         self.metaservers: dict[str, None] = {}
         """The addresses at which this process has reached a metaserver."""
         self._ports = ports
+        self._is_fixed = is_fixed
         self._trust_state = files.read()
         self._is_outdated = self._trust_state.is_outdated()
         self._tls = TlsNetwork(
@@ -89,6 +93,12 @@ class IdentityNetwork:
             trust_state = self.files.read()
             if trust_state == self._trust_state:
                 return
+            if self._is_fixed and trust_state.own().principal != self._trust_state.own().principal:
+                raise TideError(
+                    Code.BAD_CONFIG,
+                    f"{self.files.directory} has the identity of another token now; to use that"
+                    " identity, mount or connect again",
+                )
             self._tls.use(self.files.credentials(trust_state))
         except TideError as error:
             self._once.warn("reload", "the identity in memory stays in use: %s", error.detail)

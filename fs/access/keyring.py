@@ -22,7 +22,7 @@ import msgspec
 import trio
 
 from ..errors import Code, TideError
-from ..messages.access import Enrolled
+from ..messages.access import OWNER, Enrolled
 from ..messages.known_members import FILE, decode
 from ..ports import Ports
 from ..ports.network import Listener, Stream
@@ -69,6 +69,13 @@ class Keyring:
         if directory is None or not (directory / LIMITS).exists():
             return Limits()
         return msgspec.json.decode((directory / LIMITS).read_bytes(), type=Limits)
+
+    def is_of_access(self, directory: Path | None) -> bool:
+        """Whether a directory is in this keyring, and has the identity of an enrolled machine
+        rather than that of a cluster's owner. Raises BAD_CONFIG."""
+        if directory is None or directory.parent != self._directory:
+            return False
+        return IdentityFiles(directory, directory).read().own().principal.number != OWNER
 
     def _directory_for(self, address: str) -> Path | None:
         """Find the newest identity for an address, which another cluster may have used earlier. An
@@ -132,7 +139,11 @@ def credentials_in(directory: Path, authority: str = "") -> Credentials:
 
 class ClientNetwork:
     """The network of a client. Once it finds an identity for an address, it uses TLS for all TCP
-    addresses, because a process uses only one cluster."""
+    addresses, because a process uses only one cluster.
+
+    A client with the identity of an access uses no other credentials, which would escape the limits
+    and the revocation of that access: neither a Unix socket, nor the identity of a later token.
+    """
 
     def __init__(self, ports: Ports, keyring: Keyring, own: Path | None) -> None:
         """``own``: the directory that holds, or will hold, the identity. None: use the keyring."""
@@ -142,14 +153,20 @@ class ClientNetwork:
         self._own = own
         self._secure: IdentityNetwork | None = None
         self._secured = trio.Event()
+        self._is_enrolled = False
 
     async def connect(self, address: str) -> Stream:
-        if self._secure is None and address.startswith("tcp:"):
-            found = self._find(address)
-            if found is not None:
-                directory = Path(found.certificate).parent
-                self._secure = IdentityNetwork(self._ports, IdentityFiles(directory, directory))
-                self._secured.set()
+        if not address.startswith("tcp:"):
+            if self._is_enrolled or self._keyring.is_of_access(self._own):
+                raise TideError(
+                    Code.DISCONNECTED, f"{address}: a client that a token enrolled uses only TCP"
+                )
+        elif self._secure is None and (found := self._find(address)) is not None:
+            directory = Path(found.certificate).parent
+            self._is_enrolled = self._keyring.is_of_access(directory)
+            files = IdentityFiles(directory, directory)
+            self._secure = IdentityNetwork(self._ports, files, is_fixed=self._is_enrolled)
+            self._secured.set()
         return await (self._secure or self._inner).connect(address)
 
     async def keep_renewed(self, addresses: Sequence[str]) -> None:

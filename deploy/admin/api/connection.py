@@ -63,7 +63,8 @@ class Connection:
     async def session(self) -> AsyncIterator[RequestSender]:
         await self._check_reachable()
         addresses = [*dict.fromkeys([*self.target.metaserver_addresses(), *self._members])]
-        async with open_session(self.target, addresses, self._timeout_ms) as session:
+        network = self._client.network
+        async with open_session(self.target, addresses, self._timeout_ms, network) as session:
             if session.cluster != self._client.cluster:
                 raise TideError(
                     Code.WRONG_CLUSTER,
