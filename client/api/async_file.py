@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from ...fs.codec import Buffer
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.limits import API_REQUEST_MAX_BYTES, FILE_MAX_BYTES
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
@@ -206,14 +206,16 @@ class AsyncFile(trio.abc.AsyncResource):
             self._tree.nursery.start_soon(self._close, writes)
 
     async def _close(self, writes: Sequence[tuple[int, bytes]]) -> None:
-        """A failure is reported at once, since the release would wait for the servers again. The
-        file remains among the resources until a caller has received the failure."""
+        """A failure is reported at once, since the release would wait for the servers again. A lack
+        of space is reported after the release, which drops the refused data from the file's size.
+        The file remains among the resources until a caller has received the failure."""
         try:
             try:
                 await self._flush(writes)
             except TideError as error:
                 self._failure = error
-                self._has_ended.set()
+                if error.code not in (Code.OVER_QUOTA, Code.NO_SPACE):
+                    self._has_ended.set()
             else:
                 del self._tree.resources[self]
             await settled(self._vfs.release(self._handle))

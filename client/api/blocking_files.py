@@ -190,7 +190,8 @@ class StagedFile(io.BufferedRandom):
     def discard(self) -> None:
         """Delete the file, unless it was committed."""
         if self._end() and self._connection.is_usable:
-            self._connection.loop.run(self._staged.aclose)
+            loop = self._connection.loop
+            (loop.start if loop.is_current_thread else loop.run)(self._staged.aclose)
 
     def _end(self) -> bool:
         """Drop the buffer. Returns whether the file was still staged."""

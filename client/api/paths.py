@@ -24,6 +24,8 @@ from .permissions import Permissions
 
 AnyPath: TypeAlias = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
+_URL = b"tidefs://"
+
 
 def encoded(path: AnyPath) -> bytes:
     """A path as bytes. Raises TypeError and ValueError as the functions of ``os`` do."""
@@ -109,6 +111,8 @@ class Walker:
     async def walk(self, path: AnyPath, follow: Follow = Follow.ALWAYS) -> Place:
         """Resolve a path. Only its last name may be missing."""
         raw = encoded(path)
+        if raw[: len(_URL)].lower() == _URL:
+            raise ValueError("a URL is not a path: give only the part after host:port")
         names, has_slash = deque(_names_in(raw)), raw.endswith(b"/")
         root, ahead = await self._look_up(self.root, names)
         directories, links = [root], 0

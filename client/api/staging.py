@@ -230,7 +230,7 @@ async def stage(
     if if_version is not None:
         if if_absent:
             raise ValueError("if_absent and if_version exclude each other")
-        if not _VERSION.fullmatch(if_version):
+        if not (isinstance(if_version, str) and _VERSION.fullmatch(if_version)):
             raise ValueError(f"{if_version!r} is not a version: use the `version` of a Stat")
     goal = _Goal(os.fsdecode(path), if_absent, if_version, permissions)
     directory = (await goal.place(tree)).directory

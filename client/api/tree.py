@@ -38,6 +38,8 @@ class Tree:
         self.permissions = Permissions(self.vfs, read_only=view.read_only)
         self.walker = Walker(self.vfs, self.permissions, view.root)
         self.walk = self.walker.walk
+        self.top = view.root
+        """The directory in which the path of the root was resolved."""
         self.resources: dict[trio.abc.AsyncResource, None] = {}
         """The files that ``close`` must close."""
         self.streams: set[object] = set()
@@ -50,7 +52,7 @@ class Tree:
     async def change_root(self, path: AnyPath) -> None:
         """Make a directory the root."""
         place = await self.walk(path)
-        self.walker.root = place.existing_directory().inode
+        self.top, self.walker.root = self.walker.root, place.existing_directory().inode
         self._root_mode = self.mode_at(place._replace(found=None))
 
     async def resolve(self, path: AnyPath, *, follow_symlinks: bool = True) -> Place:

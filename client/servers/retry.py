@@ -35,6 +35,9 @@ _DATA_MISSING = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK})
 """No reachable replica has the data. A server that has it may be starting, but if none appears, an
 application must not hang for ever on lost data."""
 
+SOFT_MOUNT = " (soft mount)"
+"""A part of the message of a timeout."""
+
 
 @contextmanager
 def time_limit(timeout_ms: int | None, describe: Callable[[], str]) -> Iterator[None]:
@@ -124,4 +127,4 @@ def _is_of_full_replica(error: TideError) -> bool:
 
 
 def _timed_out(after_ms: int, reason: str) -> TideError:
-    return TideError(Code.TIMED_OUT, f"no answer within {after_ms} ms (soft mount): {reason}")
+    return TideError(Code.TIMED_OUT, f"no answer within {after_ms} ms{SOFT_MOUNT}: {reason}")

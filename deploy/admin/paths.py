@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from ...fs.access.refusals import NEEDS_FULL_ACCESS
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup
@@ -35,6 +36,8 @@ async def inode_at(leader_client: RequestSender, path: str, top: int = ROOT) -> 
         try:
             inode = (await leader_client.call(Lookup(inode, name))).attributes.inode
         except TideError as error:
+            if error.code is Code.STALE_HANDLE and inode == ROOT:  # hidden, since it always exists
+                raise TideError(Code.WRONG_ROLE, NEEDS_FULL_ACCESS) from None
             raise TideError(
                 error.code, path if error.code in NO_SUCH_PATH else error.detail
             ) from None

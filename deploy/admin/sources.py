@@ -21,8 +21,8 @@ _HOST = (
 _MISTAKES = (
     (
         re.compile(r".*@.*|[a-z2-7]{32,}", re.IGNORECASE),
-        "looks like a token or a login name; copy all of TOKEN@host:port, which only `tidefs mount`"
-        " and `tidefs join` take, or give host:port",
+        "looks like a token or a login name; copy all of TOKEN@host:port, which `tidefs mount`,"
+        " `tidefs join` and the Python API take, or give host:port",
     ),
     (
         re.compile(rf"(.*,)?({_HOST})([,;].*)?|\d+(\.\d+){{3}}\D.*", re.IGNORECASE),

@@ -16,7 +16,7 @@ from fsspec.spec import make_instance
 
 from ...client.api.file_system import FileSystem
 from ...client.api.opening import flags_of
-from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S
+from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top, top_of
 from . import fsspec_patterns as patterns
 from . import fsspec_urls as urls
 from .fsspec_connections import (
@@ -26,7 +26,7 @@ from .fsspec_connections import (
     connection_for,
     forget_connections,
 )
-from .fsspec_files import NewFile, NewTextFile, ReadFile
+from .fsspec_files import NewFile, NewTextFile, ReadFile, WholeFiles
 from .fsspec_info import MISSING, info_of, listing_of, stat_or_none
 
 _TEXT_OPTIONS = ("encoding", "errors", "newline")
@@ -41,6 +41,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     protocol = "tidefs"
     root_marker = "/"
+    transaction_type = WholeFiles
     _working_directory = WorkingDirectory()
     _extra_tokenize_attributes = ("_working_directory",)
 
@@ -58,6 +59,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         auto_mkdir: bool = False,
         **others: Any,
     ) -> None:
+        self._top: int | None = others.pop("_top", None)  # from a pickle: see ``Settings.top``
         check_known(others)
         if source is None:
             raise ValueError(
@@ -78,14 +80,25 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Any, ...]:
         options = {**self._options._asdict(), "auto_mkdir": self.auto_mkdir}
+        options["_top"] = self._top if self._connection is None else top_of(self._connection)
         return make_instance, (type(self), (), options)
+
+    def to_dict(self, *, include_password: bool = True) -> dict[str, Any]:
+        """A token counts as a password."""
+        found: dict[str, Any] = super().to_dict(include_password=include_password)
+        if not include_password:
+            found.pop("token", None)
+            found.update(args=[], source=self._options.source)
+        return found
 
     @property
     def connection(self) -> FileSystem:
         """The object of ``tidefs.connect``, for locks, snapshots, ``locations`` and ``watch``.
         Other instances share it, so do not close it."""
         if self._connection is None:
-            self._connection = connection_for(self._options, None, None)
+            shared = connection_for(self._options, None, None)
+            check_top(self._top, top_of(shared))
+            self._connection = shared
         return self._connection
 
     @property
@@ -213,6 +226,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             raise ValueError("mv takes no maxdepth: a directory moves with all its contents")
         for old, new in patterns.moves(self, path1, path2):
             found = self.connection.lstat(old)
+            if found.is_dir() and os.path.normpath(new).startswith(os.path.normpath(old) + "/"):
+                raise OSError(errno.EINVAL, "a directory cannot move into itself", old, None, new)
             self.makedirs(os.path.dirname(new), exist_ok=True)
             try:
                 self.connection.rename(old, new)
@@ -278,6 +293,8 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.makedirs(os.path.dirname(path), exist_ok=True)
         if not self._is_staged(mode, autocommit):
             return connection.open(path, mode)
+        if self._intrans and "w" not in mode:
+            self.transaction.check_unwritten(path)
         if "a" in mode and connection.exists(path):
             with connection.open(path, "rb") as old:
                 staged = connection.stage(path, if_version=connection.fstat(old).version)
@@ -320,8 +337,14 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
                 while piece := local.read(self.blocksize):
                     callback.relative_update(file.write(piece))
 
-    def cp_file(self, path1: str, path2: str, **_: Any) -> None:
+    def get_file(self, rpath: str, *arguments: Any, roots: Any = None, **options: Any) -> None:
+        if not patterns.omits_link(self, self._path(rpath), roots):
+            super().get_file(rpath, *arguments, **options)
+
+    def cp_file(self, path1: str, path2: str, roots: Any = None, **_: Any) -> None:
         source, destination = self._path(path1), self._path(path2)
+        if patterns.omits_link(self, source, roots):
+            return
         if self.connection.stat(source).is_dir():
             self.makedirs(destination, exist_ok=True)
             return
@@ -332,12 +355,19 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         else:
             self.connection.copy(source, destination)
 
-    def copy(self, path1: Any, path2: Any, *arguments: Any, **options: Any) -> None:
+    def copy(
+        self, path1: Any, path2: Any, recursive: bool = False, *arguments: Any, **options: Any
+    ) -> None:
         paths = patterns.transfer(self, path1, path2, self.isdir)
-        super().copy(*paths, *arguments, **options)
+        roots = set(patterns.matches(self, path1)) if recursive else None
+        super().copy(*paths, recursive, *arguments, roots=roots, **options)
 
-    def get(self, rpath: Any, lpath: Any, *arguments: Any, **options: Any) -> None:
-        super().get(*patterns.transfer(self, rpath, lpath, os.path.isdir), *arguments, **options)
+    def get(
+        self, rpath: Any, lpath: Any, recursive: bool = False, *arguments: Any, **options: Any
+    ) -> None:
+        paths = patterns.transfer(self, rpath, lpath, os.path.isdir)
+        roots = set(patterns.matches(self, rpath)) if recursive else None
+        super().get(*paths, recursive, *arguments, roots=roots, **options)
 
 
 def _writing_mode(mode: str) -> str:

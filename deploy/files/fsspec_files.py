@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import atexit
 import errno
 import inspect
 import io
-import logging
 import os
 import sys
+import warnings
+import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from types import TracebackType
 from typing import IO, TYPE_CHECKING, Any, BinaryIO
 
 from fsspec.spec import AbstractBufferedFile
+from fsspec.transaction import Transaction
 
 from ...client.api.blocking_files import StagedFile
 from ...client.api.file_system import FileSystem
@@ -22,9 +25,9 @@ from ...fs.limits import API_READ_BUFFER_BYTES
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
-log = logging.getLogger(__name__)
-
 LINE_STEP_BYTES = 1024
+
+_new_files: weakref.WeakSet[NewFile] = weakref.WeakSet()
 
 
 class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
@@ -62,7 +65,10 @@ class ReadFile(AbstractBufferedFile):  # type: ignore[misc]
 
 class NewFile(io.BufferedIOBase):
     """A file that appears whole or not at all: at ``close``, or without ``autocommit`` at
-    ``commit``. It is discarded after a failed write, and if an exception ends its ``with``."""
+    ``commit``. It is discarded after a failed write, and if an exception ends its ``with``.
+
+    A file that the program never closes may be incomplete, so it is discarded with a warning.
+    """
 
     def __init__(self, fs: Any, path: str, mode: str, staged: StagedFile, autocommit: bool) -> None:
         self.fs = fs
@@ -74,6 +80,8 @@ class NewFile(io.BufferedIOBase):
         self._pid = os.getpid()
         self._is_ended = False
         self._has_failed = False
+        self._is_wrapper_dropped = False
+        _new_files.add(self)
 
     def compress(self, compressor: Callable[..., IO[bytes]]) -> None:
         """Pass all data through one of fsspec's compressors."""
@@ -86,6 +94,8 @@ class NewFile(io.BufferedIOBase):
         return self._sink is self._staged
 
     def write(self, data: ReadableBuffer, /) -> int:
+        if self._pid != os.getpid():
+            raise ValueError("I/O operation on a file that the parent process has opened")
         count = memoryview(data).nbytes
         self._changing(self._sink.write, data)
         return count
@@ -109,8 +119,15 @@ class NewFile(io.BufferedIOBase):
             self._has_failed = self._has_failed or not self.closed
             raise
 
+    def _dealloc_warn(self, wrapper: object) -> None:
+        """Called by a text or buffer layer of ``io`` before its finalizer closes this file
+        (CPython, Modules/_io/textio.c and bufferedio.c)."""
+        self._is_wrapper_dropped = True
+
     def close(self) -> None:
-        if self.closed:
+        """End the file. A call from the finalizer of a wrapper has no effect."""
+        is_dropped, self._is_wrapper_dropped = self._is_wrapper_dropped, False
+        if self.closed or is_dropped or _is_in_finalizer():
             return
         if self._pid != os.getpid() or _is_leaving_failed_block():
             self.discard()
@@ -157,12 +174,18 @@ class NewFile(io.BufferedIOBase):
         else:
             self.discard()
 
+    def abandon(self) -> None:
+        """Discard a file that the program has left unfinished, with a warning."""
+        if self._is_ended:
+            return
+        omitted = "committed" if self.closed else "closed"
+        self.discard()
+        if self._pid == os.getpid():
+            message = f"tidefs: {self.path} was never {omitted}, so its new data was discarded"
+            warnings.warn(f"{message}; use `with`", RuntimeWarning, stacklevel=3)
+
     def __del__(self) -> None:
-        """Commit, as other fsspec files do: programs write ``dump(value, fs.open(path, "wb"))``."""
-        try:
-            self.close()
-        except (OSError, ValueError, RuntimeError) as error:
-            log.error("tidefs: %s was not closed, and its data is lost: %s", self.path, error)
+        self.abandon()
 
 
 class NewTextFile(io.TextIOWrapper):
@@ -183,6 +206,30 @@ class NewTextFile(io.TextIOWrapper):
         self.close()
 
 
+class WholeFiles(Transaction):  # type: ignore[misc]
+    """A transaction that commits nothing if one of its files is still open."""
+
+    def complete(self, commit: bool = True) -> None:
+        unclosed = [file.path for file in self.files if commit and not file.closed]
+        super().complete(commit and not unclosed)
+        if unclosed:
+            raise ValueError(f"{unclosed[0]} was not closed, so the transaction was discarded")
+
+    def check_unwritten(self, path: str) -> None:
+        """Refuse an append or an exclusive creation that would conflict at the commit."""
+        path = os.path.normpath(path)
+        if any(not one._is_ended and os.path.normpath(one.path) == path for one in self.files):
+            raise ValueError(f"this transaction already writes {path}: only mode w can follow")
+
+
+def _is_in_finalizer() -> bool:
+    """Whether a caller is a ``__del__``, with no ``with`` of its own in between."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name not in ("__del__", "__exit__"):
+        frame = frame.f_back
+    return frame is not None and frame.f_code.co_name == "__del__"
+
+
 def _is_leaving_failed_block() -> bool:
     """Whether a caller is an ``__exit__`` that has received the current exception.
 
@@ -197,3 +244,10 @@ def _is_leaving_failed_block() -> bool:
                     return True
         frame = frame.f_back
     return False
+
+
+@atexit.register
+def _abandon_all() -> None:
+    """Runs before the connections close. The interpreter may never finalize the files."""
+    for file in list(_new_files):
+        file.abandon()

@@ -1,6 +1,7 @@
 """Decides what fsspec's bulk operations do with patterns, lists and names like ``what?``."""
 
 import os
+import warnings
 from collections.abc import Callable, Iterator
 from glob import has_magic
 from typing import Any
@@ -39,10 +40,11 @@ def _ancestors(path: str) -> Iterator[str]:
 def moves(fs: Any, sources: Any, destination: Any) -> list[tuple[str, str]]:
     """The old and new path of each rename that ``mv`` makes."""
     if is_list(destination):
-        olds = sources if is_list(sources) else [sources]
-        return list(
-            zip(*(map(fs._strip_protocol, one) for one in (olds, destination)), strict=True)
-        )
+        olds = fs._strip_protocol(list(sources) if is_list(sources) else [sources])
+        news = fs._strip_protocol(list(destination))
+        if len(olds) != len(news):
+            raise ValueError(f"mv needs a destination for each source: {len(news)} for {len(olds)}")
+        return list(zip(olds, news, strict=True))
     target = fs._strip_protocol(destination)
     if not is_list(sources):
         source = fs._strip_protocol(sources)
@@ -67,3 +69,15 @@ def transfer(
     if has_magic(path) and fs.isfile(path) and not (target.endswith("/") or is_directory(target)):
         return [path], [target]
     return path.rstrip("/") + "/" if os.fspath(source).endswith("/") else path, target
+
+
+def omits_link(fs: Any, path: str, roots: set[str] | None) -> bool:
+    """Warn and return True if a recursive copy of ``roots`` cannot copy a path: a symbolic link
+    that is dangling, or that leads to a directory that the walk has not entered."""
+    if roots is None or not fs.connection.lstat(path).is_symlink():
+        return False
+    if fs.isfile(path) or (path in roots and fs.isdir(path)):
+        return False
+    message = f"tidefs: the symbolic link {path} was not copied; `tidefs cp -r` copies links"
+    warnings.warn(message, RuntimeWarning, stacklevel=5)
+    return True

@@ -63,7 +63,24 @@ def connect(
         text_of(source), os.fsdecode(root), volume, mode, read_only, timeout, connect_timeout, host
     ).checked()
     connection = Connection(partial(_connected, settings, token))
-    return FileSystem(_Reconnect(settings._replace(source=connection.fs.source)), connection)
+    settings = settings._replace(source=connection.fs.source, top=connection.fs._tree.top)
+    return FileSystem(_Reconnect(settings), connection)
+
+
+def top_of(fs: FileSystem) -> int | None:
+    """The ``Settings.top`` of a connection. Sends no request."""
+    assert isinstance(fs._opener, _Reconnect)
+    return fs._opener.settings.top
+
+
+def check_top(expected: int | None, found: int | None) -> None:
+    """Refuse the copy of a connection if its paths would name other files."""
+    if expected not in (None, found):
+        raise PermissionError(
+            errno.EACCES,
+            "paths would start at another directory than in the original connection, because this"
+            " machine has another access or the volume was replaced: connect again",
+        )
 
 
 def connect_async(
@@ -178,6 +195,7 @@ async def _choose_root(tree: Tree, settings: Settings) -> None:
                 reason = f"there is no such volume; there are: {', '.join(roots)}"
                 raise FileNotFoundError(errno.ENOENT, reason, settings.volume)
             tree.walker.root = roots[settings.volume]
+        check_top(settings.top, tree.walker.root)
         try:
             await tree.change_root(settings.root)
         except TideError as error:

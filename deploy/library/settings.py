@@ -19,6 +19,8 @@ class Settings(NamedTuple):
     timeout: float | None
     connect_timeout: float
     host: str | None
+    top: int | None = None
+    """The inode in which the first connection has resolved ``root``. The access determines it."""
 
     def checked(self) -> Self:
         """The settings with the path of a URL as their root. Raises ValueError."""

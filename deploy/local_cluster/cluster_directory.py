@@ -29,7 +29,7 @@ from pathlib import Path
 
 import trio
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.replace_file import replace_file, temporary_path
 from ..exits import Exit, Failure
@@ -85,6 +85,9 @@ def find_cluster(directory: Path) -> bool:
             Exit.FOREIGN,
             f"{directory} has other content ({', '.join(found[:3])}{', ...' if found[3:] else ''})"
             " and no cluster; give a cluster directory, or an empty or new directory",
+            code=Code.NO_ENTRY,
+            in_python=f"there is no cluster in {directory}: give a cluster directory, a mount point"
+            " or host:port",
         )
     return False
 

@@ -150,7 +150,11 @@ class Rights:
     def _check_values(self, request: Request[Any]) -> None:
         if isinstance(request, _CREATING):
             is_own = request.uid == self._user.uid and request.gid in self._user.groups
-            _require(is_own, f"a file of user {request.uid} and group {request.gid}")
+            _require(
+                is_own,
+                f"a file of user {request.uid} and group {request.gid}: the access of this machine"
+                f" is limited to user {self._user.uid} and the groups of that access",
+            )
             if isinstance(request, meta.Create | meta.CreateUnnamed):
                 self._check_new_file(request)
         elif isinstance(request, meta.SetAttributes):

@@ -1,10 +1,14 @@
 """What fsspec's abstract tests omit: URLs, processes, freshness, failed writes, odd names."""
 
+import gc
 import gzip
+import io
 import itertools
 import multiprocessing
 import pickle
 import re
+import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
@@ -90,6 +94,8 @@ def test_threads_share_a_connection_and_a_child_makes_its_own(tide, url, fs):
         file.write(b"parent")
 
         def in_child():
+            with pytest.raises(ValueError, match="parent process"):
+                file.write(b"child")
             file.close()
             tide.pipe(f"{url}/child", b"child")
 
@@ -155,15 +161,61 @@ def test_a_file_appears_whole_or_not_at_all(way, tide, url, fs):
     assert (gzip.decompress if "gzip" in way else bytes)(fs.read_bytes("file")) == b"whole"
 
 
-def test_a_file_that_a_handler_closes_or_that_is_dropped_is_complete(tide, root, fs):
+def test_a_file_that_a_handler_closes_is_complete(tide, root, fs):
     file = tide.open(f"{root}/closed", "wb")
     file.write(b"closed")
     try:
         raise StopIteration
     except StopIteration:
         file.close()
-    tide.open(f"{root}/dropped", "wb").write(b"dropped")
-    assert [fs.read_bytes(name) for name in fs.listdir()] == [b"closed", b"dropped"]
+    assert fs.read_bytes("closed") == b"closed"
+
+
+class ClosingWrapper:
+    def __init__(self, file):
+        self.write, self.close = file.write, file.close
+
+    def __del__(self):
+        self.close()
+
+
+UNCLOSED = {
+    **{way: OPENERS[way] for way in ("binary", "text", "gzip")},
+    "fsspec.open": lambda tide, url: fsspec.open(url, "w").open(),
+    "buffer": lambda tide, url: io.TextIOWrapper(io.BufferedWriter(tide.open(url, "wb"))),
+    "finalizer": lambda tide, url: ClosingWrapper(tide.open(url, "wb")),
+}
+
+
+@pytest.mark.parametrize("way", UNCLOSED)
+def test_a_dropped_file_is_discarded_with_a_warning(way, tide, url, fs):
+    def drop():
+        file = UNCLOSED[way](tide, f"{url}/file")
+        file.write("half" if hasattr(file, "encoding") else b"half")
+        del file
+        gc.collect()
+
+    fs.put("file", b"old")
+    with pytest.warns(RuntimeWarning, match="file was never closed"):
+        drop()
+    assert fs.read_bytes("file") == b"old"
+
+
+def test_a_dropped_wrapper_leaves_the_file_to_its_owner(tide, url, fs):
+    with tide.open(f"{url}/file", "wb") as file:
+        io.TextIOWrapper(file).write("whole")
+    assert fs.read_bytes("file") == b"whole"
+
+
+def test_an_exit_discards_unclosed_files_with_a_warning(url, fs):
+    program = (
+        "import fsspec, sys; fs, path = fsspec.url_to_fs(sys.argv[1]);"
+        " a, b = fs.open(path + '/a', 'w'), fs.open(path + '/b', 'wb'); a.write('a'); b.write(b'b')"
+    )
+    command = [sys.executable, "-P", "-c", program, url]
+    said = subprocess.run(command, capture_output=True, text=True, check=True).stderr
+    assert sorted(re.findall(r"/(\w) was never closed", said)) == ["a", "b"]
+    assert ("Traceback" in said, fs.listdir()) == (False, [])
 
 
 def test_a_file_is_not_committed_after_a_failed_write(tide, root, fs):
@@ -209,6 +261,12 @@ def test_transactions(tide, root, fs):
         change(lambda: tide.open(f"{root}/log", "r+b"))
     with pytest.raises(tidefs.ConflictError):
         change(lambda: fs.put("log", b"log"))
+    for mode in ("ab", "xb"):
+        with pytest.raises(ValueError, match="already writes"):
+            change(lambda mode=mode: tide.open(f"{root}/new", mode))
+    with pytest.raises(ValueError, match="not closed"):
+        change(lambda: tide.open(f"{root}/open", "w").write("half"))
+    assert not tide._intrans
     change(lambda: None)
     found = {name: fs.read_bytes(name) for name in fs.listdir()}
     assert found == {"log": b"log+", "new": b"new", "copy": b"log"}
@@ -241,7 +299,24 @@ def test_mv_renames(tide, root, fs):
     with pytest.raises(FileNotFoundError):
         tide.mv(f"{root}/none*", f"{root}/other/")
     with pytest.raises(OSError, match="into itself"):
-        tide.mv(f"{root}/below", f"{root}/below/inner")
+        tide.mv(f"{root}/below", f"{root}/below/inner/most")
+    assert fs.listdir("below") == ["file"]
+    with pytest.raises(ValueError, match="for each source"):
+        tide.mv([f"{root}/a", f"{root}/b"], [f"{root}/c"])
+
+
+def test_a_recursive_copy_names_the_links_that_it_omits(tide, root, fs, tmp_path):
+    fs.makedirs("tree/below")
+    fs.put("tree/below/file", b"data")
+    for name, target in (("alias", "below/file"), ("link", "below"), ("dangling", "none")):
+        fs.symlink(target, f"tree/{name}")
+    fs.symlink("tree", "source")
+    for method, destination in ((tide.copy, f"{root}/copy"), (tide.get, str(tmp_path / "copy"))):
+        with pytest.warns(RuntimeWarning, match="/(link|dangling) was not copied") as caught:
+            method(f"{root}/source", destination, recursive=True)
+        assert len(caught) == 2
+    local = sorted(one.name for one in (tmp_path / "copy").iterdir())
+    assert sorted(fs.listdir("copy")) == local == ["alias", "below"]
 
 
 def test_no_walk_and_no_removal_follows_a_link(tide, root, fs):

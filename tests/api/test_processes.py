@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 import tidefs
+from tidefs import admin
 from tidefs.fs.limits import MIB
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.posix import failed
@@ -225,7 +226,7 @@ def test_calls_time_out_and_an_exit_ends_while_the_servers_hang(connect, live, s
     )
     assert said(child) == "ready"
     with stopped(*live.pids().values()):
-        with pytest.raises(TimeoutError, match="tidefs status"):
+        with pytest.raises(TimeoutError, match=r"within \d+ ms: .*tidefs status"):
             fs.exists("file")
         assert "are lost" in child.communicate("\n")[1]
     wait_until(lambda: not failed(fs.exists, "file"))
@@ -256,6 +257,31 @@ def test_put_honours_volumes_quotas_and_the_trash(live):
         assert fs.listdir(hour) == ["file"]
         fs.rename(f"{hour.path}/file", "restored")
         assert fs.read_bytes("restored") == b"old"
+
+
+def test_the_size_after_a_refused_write_is_that_of_the_stored_data(live):
+    live.call("volume", "create", live.directory, "tight", "--quota", "1MiB")
+    with tidefs.connect(live.directory) as fs:
+        with pytest.raises(OSError, match="quota"), fs.open("tight/file", "wb") as file:
+            file.write(bytes(3 * MIB))
+        assert fs.stat("tight/file").st_size == len(fs.read_bytes("tight/file")) <= MIB
+        fs.remove("tight/file")
+        fs.put("tight/retry", bytes(900_000))
+        with pytest.raises(OSError, match="different volumes: copy"):
+            fs.rename("tight/retry", "retry")
+
+
+def test_mistaken_arguments_name_their_remedy(fs, url, live, tmp_path):
+    with pytest.raises(ValueError, match="a URL is not a path"):
+        fs.makedirs(f"{url}/below")
+    with pytest.raises(ValueError, match="`version` of a Stat"):
+        fs.put("file", b"", if_version=fs.stat("/"))
+    (tmp_path / "other").touch()
+    with pytest.raises(FileNotFoundError, match="a mount point or host:port"):
+        tidefs.connect(tmp_path)
+    with pytest.raises(ValueError, match="list of session ids"):
+        admin.evict_clients(live.directory, "12", force=True)
+    assert fs.listdir() == []
 
 
 @pytest.mark.mount

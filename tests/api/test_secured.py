@@ -4,8 +4,10 @@ import os
 import pickle
 import re
 
+import fsspec
 import pytest
 import tidefs
+from tidefs import admin
 from tidefs.tests.api.random_calls import acting_as
 from tidefs.tests.mount.posix import failed
 from tidefs.tests.waiting import wait_until
@@ -36,8 +38,7 @@ def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secure
     token, _, address = source.partition("@")
     with pytest.raises(PermissionError, match="token"):
         tidefs.connect(address)
-    # Under this machine's name, the client would turn to the Unix sockets, which need no identity.
-    with tidefs.connect(f"tidefs://{source}/", host="notebook") as limited:
+    with tidefs.connect(f"tidefs://{source}/") as limited:  # the Unix sockets are within reach
         version = limited.put("file", b"old").version
         limited.put("/../file", LARGE, if_version=version)
         assert fs.read_bytes("file") == limited.read_bytes("file") == LARGE
@@ -55,6 +56,34 @@ def test_a_machine_is_enrolled_limited_to_a_directory_and_revoked(invite, secure
         tidefs.connect(address)
 
 
+def test_a_second_token_changes_no_connection_and_no_pickle(invite, secured, fs, root):
+    fs.mkdir("own")
+    source = invite("first", "--path", f"{root}/own")
+    token, _, address = source.partition("@")
+    tide = fsspec.filesystem("tidefs", source=source, skip_instance_cache=True)
+    other = fsspec.filesystem("tidefs", source=address, token=token, skip_instance_cache=True)
+    assert token not in "".join(one.to_json(include_password=False) for one in (tide, other))
+    with tidefs.connect(address) as first, admin.connect(address) as cluster, tide.connection:
+        assert pickle.loads(pickle.dumps(tide)).ls("/") == []
+        pickles = [pickle.dumps(one) for one in (first, other)]
+        other.connection.close()
+        type(tide).clear_instance_cache()
+        with pytest.raises(PermissionError, match="unlimited access"):
+            cluster.create_volume("refused")
+        with pytest.raises(PermissionError, match="unlimited access"):
+            cluster.list_locks("/file")
+
+        tidefs.connect(invite("second")).close()
+        for pickled in pickles:
+            with pytest.raises(PermissionError, match="another directory"):
+                pickle.loads(pickled).exists("/")
+        type(tide).clear_instance_cache()
+        with pytest.raises(PermissionError, match="unlimited access"):
+            cluster.create_volume("refused")
+        secured.call("access", "remove", secured.directory, "first")
+        assert wait_until(lambda: failed(first.listdir)) == "EACCES"
+
+
 def test_read_only_access(invite, fs, root):
     fs.put("file", LARGE)
     with tidefs.connect(invite("reader", "--read-only"), root=root, host="reader") as reader:
@@ -67,6 +96,8 @@ def test_the_servers_restrain_a_machine_of_one_user(invite, fs, root):
     fs.put("secret", b"root's", permissions=0o600)
     with tidefs.connect(invite("laptop", "--user", "1001:1001"), root=root) as limited:
         assert failed(limited.read_bytes, "secret") == "EACCES", "root passes the local checks"
+        with pytest.raises(PermissionError, match="limited to user 1001"):
+            limited.put("new", b"")
         with acting_as(1001, 1001):
             limited.put("own", b"one")
             assert limited.put("own", b"two").st_uid == 1001

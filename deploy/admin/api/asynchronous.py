@@ -273,7 +273,7 @@ class AsyncAdmin:
         The clients may lose writes that are not synced, so ``force`` must be True. If a client does
         not confirm, ``on_wait`` receives the seconds until its session lease ends.
         """
-        if isinstance(sessions, bytes) or not isinstance(sessions, Iterable):
+        if isinstance(sessions, str | bytes) or not isinstance(sessions, Iterable):
             raise check.bad(f"sessions must be a list of session ids, not {sessions!r}")
         ids = [check.number("a session id", one) for one in sessions]
         if not check.flag("force", force):
