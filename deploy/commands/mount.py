@@ -8,8 +8,9 @@ mounted the file system. Each of the two processes holds a reference to the clus
 import os
 import select
 import shutil
+import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 from urllib.parse import quote
 
@@ -36,7 +37,6 @@ from ..admin.remount import REMOUNT, remount
 from ..admin.sources import HELP, Source, parse_source
 from ..admin.target import Target, readdressed
 from ..admin.unsent_work import caches, notices
-from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
 from ..local_cluster.cluster_directory import is_cluster, os_failures
@@ -103,7 +103,7 @@ def mount(
     if REMOUNT in split_words(words):
         given = {"mode": mode, "volume": volume, "snapshot": snapshot}
         more = [f"{option}={value}" for option, value in given.items() if value]
-        click.echo(remount(mount_point, [*split_words(words), *more]))
+        _print(remount(mount_point, [*split_words(words), *more]))
         return
     if volume is not None:
         words = (*words, f"volume={volume}")
@@ -147,12 +147,27 @@ def mount(
             _serve_in_background([name, point, *asked], _log_of(source, point))
             is_limited = limits.read_only and not options.snapshot
             only = ", read-only, as this machine has read-only access" * is_limited
-            click.echo(f"mounted {name} on {point} ({_shown(options)}{only})")
+            _print(f"mounted {name} on {point} ({_shown(options)}{only})")
             if chosen.mode.disconnects:
                 _report_offline_state(point)
             for line in notices(caches(), except_mounted=[point]):
-                click.echo(line)
-            click.echo(f"unmount with: tidefs umount {point}")
+                _print(line)
+            _print(f"unmount with: tidefs umount {point}")
+
+
+def _print(text: str, *, err: bool = False) -> None:
+    """Print a line. An output that has become unusable must not interrupt the mount."""
+    try:
+        click.echo(text, err=err)
+    except OSError:
+        # Python flushes the stream again at exit (the signal module's documentation, "Note on
+        # SIGPIPE").
+        with open(os.devnull, "wb") as nowhere:
+            os.dup2(nowhere.fileno(), (sys.stderr if err else sys.stdout).fileno())
+
+
+def _note(text: str) -> None:
+    _print(text, err=True)
 
 
 def _shown(options: MountOptions) -> str:
@@ -183,13 +198,13 @@ def _options(
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     if warning := fallback_warning(options):
-        echo(warning)
+        _note(warning)
     if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
-        echo(warning)
+        _note(warning)
     for command in options.on_conflict[:1]:
         # The mount runs the command in the root directory.
         if shutil.which(os.path.join("/", command) if "/" in command else command) is None:
-            echo(
+            _note(
                 f"warning: on_conflict: {click.format_filename(command)} is not an executable file"
             )
     return options
@@ -217,20 +232,16 @@ def _report_offline_state(point: str) -> None:
     if status is None:
         return
     if status.order != Order.NONE.value:
-        click.echo(
+        _print(
             f"{status.order}, as requested with `tidefs disconnect`; {describe_backlog(status)}."
             f" Connect it with: tidefs reconnect {point}"
         )
     elif status.state == State.DISCONNECTED.value:
-        click.echo(
-            f"no server answers: cached files are available offline; {describe_backlog(status)}"
-        )
+        _print(f"no server answers: cached files are available offline; {describe_backlog(status)}")
     elif status.changes:
-        click.echo(
-            f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent"
-        )
+        _print(f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent")
     if status.conflicts:
-        click.echo(
+        _print(
             f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list {point}` shows"
             " what happened"
         )
@@ -267,7 +278,7 @@ def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Pa
         identity = Keyring(keyring_directory()).directory_for(source.addresses)
         yield source.addresses, ",".join(source.addresses), identity
         return
-    with use_cluster(source.directory, Path(point), echo) as cluster:
+    with use_cluster(source.directory, Path(point), _note) as cluster:
         yield cluster.metaserver_addresses(), str(cluster.directory), cluster.identity
 
 
@@ -276,9 +287,10 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
 
     def on_ready() -> None:
         if ready_descriptor is None:
-            echo(f"mounted {request.name} on {request.point} ({_shown(options)})")
+            _note(f"mounted {request.name} on {request.point} ({_shown(options)})")
         else:
-            os.write(ready_descriptor, b"mounted\n")
+            with suppress(BrokenPipeError):  # the command that started this process has ended
+                os.write(ready_descriptor, b"mounted\n")
             os.close(ready_descriptor)
 
     set_up()
@@ -309,7 +321,7 @@ def _serve_in_background(arguments: list[str], log: Path) -> None:
             _wait_readable(reader)
             mounted = bool(os.read(reader, 1))
         except KeyboardInterrupt:
-            stop_processes({"the client": process.pid}, echo)
+            stop_processes({"the client": process.pid}, _note)
             raise
         if not mounted:
             reason = last_log_line(log, log_start_bytes)
@@ -321,5 +333,5 @@ def _wait_readable(reader: int) -> None:
     poll = select.poll()
     poll.register(reader, select.POLLIN)
     if not poll.poll(PROGRESS_AFTER_MS):
-        echo("waiting for the metaserver ...")
+        _note("waiting for the metaserver ...")
         poll.poll()

@@ -11,7 +11,7 @@ import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.mount_refs import live_refs
 from tidefs.deploy.local_cluster.processes import wait_for_end
-from tidefs.tests.conftest import call
+from tidefs.tests.conftest import TIDEFS, call
 
 pytestmark = [pytest.mark.mount, pytest.mark.timeout(400)]
 
@@ -42,6 +42,35 @@ def test_mount_messages(embedded, tidefs_command):
     assert f"created a new file system in {embedded.directory}" in done.stderr
     assert f"mounted {embedded.directory} on {point}" in done.stdout
     assert f"tidefs umount {point}" in done.stdout
+
+
+@pytest.fixture
+def closed_pipe():
+    reader, writer = os.pipe()
+    os.close(reader)
+    yield writer
+    os.close(writer)
+
+
+def test_a_closed_output_does_not_interrupt_the_mount(embedded, closed_pipe):
+    point = embedded.directory.parent / "mnt"
+    point.mkdir()
+    words = [*TIDEFS, "mount", embedded.directory, point]
+    subprocess.run(words, stdout=closed_pipe, stderr=closed_pipe, check=True)
+    assert os.getxattr(point, "user.tidefs.stats")
+
+
+def test_a_client_outlives_the_command_that_has_started_it(embedded, closed_pipe):
+    point = embedded.directory.parent / "mnt"
+    point.mkdir()
+    words = [*TIDEFS, "mount", embedded.directory, point, "--foreground"]
+    words += ["--ready-descriptor", str(closed_pipe)]
+    client = subprocess.Popen(words, pass_fds=[closed_pipe], stderr=subprocess.PIPE, text=True)
+    assert any("mounted on" in line for line in client.stderr)
+    assert os.getxattr(point, "user.tidefs.stats")
+    embedded.umount(point)
+    said = client.communicate()[1]
+    assert client.returncode == 0, said
 
 
 def test_the_last_unmount_stops_the_cluster(embedded):
