@@ -27,7 +27,7 @@ def watched_volume(state: State, watcher: Watcher) -> int:
         raise TideError(Code.INVALID, "snapshots and the trash have no change feed")
     directory = state.tables.inodes.directory(watcher.directory)
     if not directory.links:
-        raise _removed()
+        raise _removed(watcher)
     if View(state, watcher, directory.volume, keys.NUMBER_MAX).listed(directory.number) is None:
         raise TideError(Code.ACCESS_DENIED, "no permission to list the watched directory")
     return directory.volume
@@ -50,18 +50,19 @@ def read_page(state: State, watcher: Watcher, text: str) -> tuple[int, FeedPage]
     volume = watched_volume(state, watcher) if exists else cursor.volume
     view = View(state, watcher, volume, cursor.position.number)
     if not state.tables.volumes.exists(volume):
-        raise _removed()
+        raise _removed(watcher)
     feed = feed_of(state.tables, cursor, volume)
     page = _Page(state, watcher, feed, view, cursor.position).read()
     if page.end and not exists:
         if not page.events:
-            raise _removed()
+            raise _removed(watcher)
         page = replace(page, end=False)
     return volume, page
 
 
-def _removed() -> TideError:
-    return TideError(Code.STALE_HANDLE, REMOVED)
+def _removed(watcher: Watcher) -> TideError:
+    detail = "the watched directory was removed" if watcher.access is None else REMOVED
+    return TideError(Code.STALE_HANDLE, detail)
 
 
 class _Page:

@@ -22,6 +22,7 @@ from ..tables.feeds import DirectoryState, EntryState, Recorded
 from .recording import present_state
 
 REMOVED = "the watched directory was removed, or is out of this machine's reach"
+"""For a machine with limited access, which must not learn what exists outside its limits."""
 
 
 class Watcher(NamedTuple):

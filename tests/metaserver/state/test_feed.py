@@ -331,6 +331,7 @@ def test_the_watch_follows_its_directory_and_ends_with_it(cluster):
     page = watch.page()
     assert [*map(line, page.events)] == ["move .", "create file", "delete file", "delete ."]
     assert watch.error(page.cursor).code is Code.STALE_HANDLE
+    assert watch.error(page.cursor).detail == "the watched directory was removed"
 
 
 def test_a_page_is_bounded_although_it_shows_nothing(cluster, monkeypatch):
