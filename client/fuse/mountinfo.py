@@ -3,6 +3,7 @@
 Nothing here accesses a mount itself, which would not respond if its servers were unreachable.
 """
 
+import errno
 import os
 import re
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ TYPE = "fuse.tidefs"
 SOURCE_PREFIX = "tidefs:"
 FUSERMOUNT = "fusermount3"
 _ON_ROOT = re.compile(rb"^(?:\S+ ){4}/ ", re.MULTILINE)
+_EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 class Mount(NamedTuple):
@@ -78,7 +80,8 @@ def locations(device: str) -> set[MountLocation]:
 
 
 def points_in(device: str) -> set[str]:
-    """The mount points inside a file system, as paths from its root, in all mount namespaces."""
+    """The mount points inside a file system, as paths from its root, in all mount namespaces.
+    Raises OSError if this process lacks the resources to read a mount table."""
     found: set[str] = set()
     scanned: set[str] = set()
     parsed: set[bytes] = set()
@@ -92,7 +95,9 @@ def points_in(device: str) -> set[str]:
         try:
             with open(f"/proc/{process}/mountinfo", "rb") as table:
                 text = table.read()
-        except OSError:
+        except OSError as error:
+            if error.errno in _EXHAUSTED:
+                raise
             continue  # the process has exited
         if wanted in text and text not in parsed:
             parsed.add(text)

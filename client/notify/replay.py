@@ -204,7 +204,13 @@ class Replay:
         event, inodes = change.event, self._inodes
         if event.file_kind is not Kind.DIRECTORY and event.inode not in self._backlog.nodes:
             return False
-        if old.directory is None or new.directory is None or self._may_hold(old.name[0]):
+        if old.directory is None or new.directory is None:
+            return False
+        if event.file_kind is Kind.DIRECTORY:
+            # The lookup of the old name moves the cached entry there, and only then replaces its
+            # time to live (fs/fuse/dir.c, ``fuse_lookup``).
+            await inodes.expire_name(*new.name)
+        if self._may_hold(old.name[0]):
             return False
         now = await inodes.lookup(new.directory, new.name[1])
         left = await inodes.lookup(old.directory, old.name[1])

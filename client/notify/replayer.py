@@ -15,7 +15,7 @@ from collections.abc import Sequence
 
 import trio
 
-from ...fs.limits import INOTIFY_CALL_TIMEOUT_MS
+from ...fs.limits import INOTIFY_CALL_TIMEOUT_MS, INOTIFY_RETRY_MS
 from ..fuse.dispatch import Dispatcher
 from . import replayer_process
 from .gate import Gate
@@ -60,7 +60,10 @@ class Replayer:
         return process
 
     async def stop(self) -> None:
-        """End the process. A call in progress ends with its reply, or with the mount."""
+        """End the process. A call in progress ends with its reply, or with the mount.
+
+        A call on a file system that covers the mount point may never end. So the wait ends once the
+        dispatcher refuses all requests, and the shutdown proceeds to its write-back."""
         process, self._process = self._process, None
         if process is None:
             return
@@ -68,7 +71,11 @@ class Replayer:
         assert process.stdout is not None
         with trio.CancelScope(shield=True):
             process.kill()
-            await process.wait()
+            while process.returncode is None:
+                with trio.move_on_after(INOTIFY_RETRY_MS / 1000):
+                    await process.wait()
+                if self._dispatcher.refuses:
+                    break
             self._dispatcher.divert = None
             await process.stdin.aclose()
             await process.stdout.aclose()

@@ -18,6 +18,7 @@ from ...fs.limits import (
     INOTIFY_SCAN_MS,
     INOTIFY_WATCH_LINGER_MS,
 )
+from ...fs.log import WarningLimiter
 from ...fs.messages.feed import EventKind
 from ...fs.ports.randomness import Randomness
 from ..client import Client
@@ -33,7 +34,7 @@ from .replay import MissedError, Replay
 from .replayer import Replayer
 from .report import Report
 from .submounts import Submounts
-from .watches import WatchScanner
+from .watches import Scan, WatchScanner
 
 log = logging.getLogger(__name__)
 
@@ -60,7 +61,7 @@ async def serve_inotify(
             if options.read_only
             else "the pyfuse3 driver cannot raise them"
         )
-    except Exception:  # a bug must not end the mount
+    except* Exception:  # a bug must not end the mount, or disturb its shutdown
         log.exception("inotify has failed")
         report.trouble("an internal error has stopped them; mount again")
 
@@ -70,6 +71,7 @@ class _Scans:
 
     def __init__(self, device: str) -> None:
         self._scanner = WatchScanner(device)
+        self._once = WarningLimiter(log)
         self._paid_s = 0.0
         """The time from which another scan is within the share."""
         self.began_s = self.previous_s = trio.current_time()
@@ -78,10 +80,22 @@ class _Scans:
         """Wait for the next scan, and return the watched nodes."""
         await trio.sleep_until(max(self.began_s + INOTIFY_SCAN_MS / 1000, self._paid_s))
         self.previous_s, self.began_s = self.began_s, trio.current_time()
-        nodes, cost_s = await trio.to_thread.run_sync(self._scanner.scan, abandon_on_cancel=True)
+        nodes, cost_s = await self._scan()
         earliest_s = self.began_s - _SCAN_CREDIT_S * INOTIFY_SCAN_CPU_DIVISOR
         self._paid_s = max(self._paid_s, earliest_s) + cost_s * INOTIFY_SCAN_CPU_DIVISOR
         return nodes
+
+    async def _scan(self) -> Scan:
+        """Outlast a shortage of descriptors or threads."""
+        while True:
+            try:
+                scan = await trio.to_thread.run_sync(self._scanner.scan, abandon_on_cancel=True)
+            except (OSError, RuntimeError) as error:
+                self._once.warn("scan", "inotify cannot search for watches: %s", error)
+                await trio.sleep(INOTIFY_RETRY_MS / 1000)
+            else:
+                self._once.recovered("scan", "inotify can search for watches again")
+                return scan
 
 
 class _Service:

@@ -5,13 +5,17 @@ every namespace (fs/dcache.c, ``d_invalidate``). The answers to the replayer do 
 names, so each is preceded by a check.
 """
 
+import logging
 import os
 from collections.abc import Iterable
 
 import trio
 
+from ...fs.log import WarningLimiter
 from ..fuse import mountinfo
 from .backlog import Names, names_of
+
+log = logging.getLogger(__name__)
 
 
 class Submounts:
@@ -19,14 +23,15 @@ class Submounts:
 
     def __init__(self, device: str) -> None:
         self._device = device
+        self._once = WarningLimiter(log)
         self._removed: set[Names] = set()
         """Paths that other machines have removed or renamed, and that may lead to a mount point.
         Even a truthful lookup of such a path would unmount it."""
 
     async def are_below(self, paths: Iterable[Names]) -> bool:
-        """Whether something is mounted on or below one of these paths now."""
+        """Whether something may be mounted on or below one of these paths now."""
         occupied = await self._occupied()
-        return not occupied.isdisjoint(paths)
+        return occupied is None or not occupied.isdisjoint(paths)
 
     def note_removed(self, path: Names) -> None:
         """Record that the kernel's name at this path may be outdated."""
@@ -44,12 +49,18 @@ class Submounts:
         await self._occupied()
         return is_suspect()
 
-    async def _occupied(self) -> set[Names]:
-        """The paths of all mount points, and of the directories above them."""
+    async def _occupied(self) -> set[Names] | None:
+        """The paths of all mount points, and of the directories above them; None if unknown. An
+        exception would become an error of a lookup, at which the kernel drops the name."""
         removed = set(self._removed)
-        points = await trio.to_thread.run_sync(
-            mountinfo.points_in, self._device, abandon_on_cancel=True
-        )
+        try:
+            points = await trio.to_thread.run_sync(
+                mountinfo.points_in, self._device, abandon_on_cancel=True
+            )
+        except (OSError, RuntimeError) as error:  # RuntimeError: no thread can be started
+            self._once.warn("tables", "inotify cannot read the mount tables: %s", error)
+            return None
+        self._once.recovered("tables", "inotify can read the mount tables again")
         paths = [names_of(os.fsencode(point)) for point in points]
         occupied = {path[: n + 1] for path in paths for n in range(len(path))}
         self._removed -= removed - occupied
