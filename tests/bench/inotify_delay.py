@@ -4,11 +4,13 @@
 
 Starts its own cluster (one metaserver, one chunkserver); needs root. Nothing is synced, so the
 delay includes the write-back. It also measures the CPU share of an idle mount, which searches for
-watches, and the rate of events in a burst of new directories. --no-idle omits the former.
+watches, and the rate of events in a burst of new directories. --no-idle omits the former, and
+--burst 0 the latter.
 """
 
 import argparse
 import select
+import signal
 import statistics
 import sys
 import tempfile
@@ -22,7 +24,11 @@ from tidefs.tests.mount.watching import Watcher, status
 
 PAUSE_S = 0.15
 IDLE_S = 5
-write = sys.stdout.write
+
+
+def write(text: str) -> None:
+    sys.stdout.write(text)
+    sys.stdout.flush()
 
 
 def delay_s(watcher: Watcher, event: str) -> float:
@@ -64,7 +70,8 @@ def measure(here: Path, there: Path, rounds: int, burst: int) -> str:
         began_s = time.monotonic()
         for number in range(burst):
             (there / f"d{number}").mkdir()
-        delay_s(watcher, f"CREATE|ISDIR d{burst - 1}")
+        if burst:
+            delay_s(watcher, f"CREATE|ISDIR d{burst - 1}")
         rate = burst / (time.monotonic() - began_s)
     medians = "".join(f"{1000 * statistics.median(one):>9.0f}" for one in delays.values())
     longest_ms = 1000 * max(map(max, delays.values()))
@@ -78,6 +85,7 @@ def main() -> None:
     parser.add_argument("--burst", type=int, default=2000)
     parser.add_argument("--no-idle", action="store_true")
     arguments = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stops the cluster after timeout(1)
     with tempfile.TemporaryDirectory() as directory:
         stage = Stage(Path(directory))
         try:

@@ -164,7 +164,7 @@ def test_each_change_arrives_once_and_in_order_across_two_leader_kills(make_clus
                 os.kill(leader, signal.SIGKILL)
             changes.make(number)
         (here / "end").mkdir()
-        wait_until(lambda: any(event["path"] == "end" for event in reversed(events)))
+        wait_until(lambda: not reader.is_alive() or any(one["path"] == "end" for one in events))
         process.send_signal(signal.SIGINT)
         reader.join()
         assert (process.wait(), process.stderr.read()) == (0, "")
