@@ -42,6 +42,8 @@ class Progress:
                 self.status_file.update(
                     write_back_state.unwritten_bytes, write_back_state.waits_for
                 )
+                if self._clients.own.meta.counters.inotify.trouble:
+                    self.status_file.set_missed_events()
             if self._ending:
                 polls += 1
                 if polls % LOG_EACH == 0:

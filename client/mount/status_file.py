@@ -50,6 +50,8 @@ class Status(msgspec.Struct, frozen=True):
     conflicts: int = 0
     """On exit: the number of unresolved conflicts, including ``refused``."""
     refused: int = 0
+    has_missed_events: bool = False
+    """Whether inotify has missed changes of other machines."""
 
 
 class StatusFile:
@@ -70,6 +72,10 @@ class StatusFile:
     def update(self, unwritten_bytes: int, waits_for: str) -> None:
         """Write the current write-back state."""
         self._change(unwritten_bytes=unwritten_bytes, waits_for=waits_for[:1_000])
+
+    def set_missed_events(self) -> None:
+        """Record that inotify has missed changes."""
+        self._change(has_missed_events=True)
 
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""

@@ -13,6 +13,7 @@ from ...fs.limits import INOTIFY_FEEDS_MAX, INOTIFY_RETRY_MS
 from ...fs.messages.feed import Event, EventKind
 from ...fs.messages.volumes import ListVolumes
 from ..client import Client
+from ..coda.reintegration.conflict_names import is_conflict_name
 from ..feed.reader import FeedReader, open_feed
 from .backlog import Change, Names, names_of
 from .inodes import Inodes
@@ -124,11 +125,16 @@ class Feeds:
     def _deliver(self, events: list[Event], top: Names) -> None:
         now_s, own = trio.current_time(), set(self._meta.counters.sessions)
         for event in events:
-            if event.session not in own and not event.is_implied:
+            if event.is_implied:
+                continue
+            path = top + names_of(event.path)
+            if event.session not in own:
                 has_old = event.kind in (EventKind.MOVE, EventKind.EXCHANGE)
                 old_path = top + names_of(event.old_path) if has_old else ()
-                path = top + names_of(event.path)
                 self._receive(Change(self._renumbered(event), path, old_path, now_s))
+            elif self._numbers is not None and _adds_conflict_copy(event):
+                created = replace(event, kind=EventKind.CREATE, old_directory=0)
+                self._receive(Change(self._renumbered(created), path, (), now_s))
 
     def _renumbered(self, event: Event) -> Event:
         """The event with the numbers that this mount gave to inodes while it was offline."""
@@ -138,3 +144,14 @@ class Feeds:
         return replace(
             event, **{one: self._numbers.to_local(getattr(event, one)) for one in fields}
         )
+
+
+def _adds_conflict_copy(event: Event) -> bool:
+    """Whether an own change adds a name that the reintegration has chosen, and for which no local
+    call has raised an event."""
+    return (
+        event.kind in (EventKind.CREATE, EventKind.MOVE)
+        and not event.replaced
+        and is_conflict_name(event.name)
+        and not is_conflict_name(event.old_name)
+    )

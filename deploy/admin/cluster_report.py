@@ -238,6 +238,18 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
                 report.mounts.append(Mount(mount.point, note.pid, note.driver, _connection(mount)))
 
 
+def add_missed_events(report: Report) -> None:
+    """Add a note for each mount of the report on which inotify has missed changes."""
+    for point in (one.mount_point for one in report.mounts):
+        mount = mountinfo.mount_at(point)
+        status = None if mount is None else status_file.status_of(mount)
+        if status is not None and status.has_missed_events:
+            report.notes.append(
+                f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
+                " says why"
+            )
+
+
 def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:
     """Return an alert, with the command to run, for a local metaserver that is not a member of the
     leader's group."""

@@ -5,7 +5,14 @@ import trio
 from ...fs.errors import TideError
 from ...fs.messages import meta
 from ..local_cluster.mount_refs import live_refs
-from .cluster_report import add_full_disks, add_local, add_mounts, report_of, report_without_leader
+from .cluster_report import (
+    add_full_disks,
+    add_local,
+    add_missed_events,
+    add_mounts,
+    report_of,
+    report_without_leader,
+)
 from .group_view import GroupObserver, GroupView, leader_status
 from .overview import name_servers
 from .results import Status
@@ -33,4 +40,5 @@ def _status(target: Target, answer: meta.Status | TideError, view: GroupView) ->
     else:
         add_mounts(report, target.addresses)
     name_servers(report, target)
+    add_missed_events(report)
     return report.status()

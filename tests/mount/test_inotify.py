@@ -314,6 +314,8 @@ def test_a_mount_that_cannot_raise_events_reports_a_watch(standing, option):
     with Watcher(point):
         trouble = wait_until(lambda: status(point)["trouble"])
     assert ("read-only" if option == "ro" else "pyfuse3") in trouble
+    note = f"inotify on {point} has missed changes"
+    wait_until(lambda: any(note in one for one in standing.cluster.status()["notes"]))
 
 
 def test_the_replayer_leaves_a_file_system_that_covers_the_mount_alone(standing):
@@ -386,3 +388,21 @@ def test_an_offline_mount_reports_the_changes_after_it_reconnects(standing):
         assert watcher.take(there) == ["CREATE|ISDIR own", "CREATE|ISDIR meanwhile"]
         watcher.add(here / "own")  # it has another number on the servers
         watcher.take(there / "own")
+
+
+def test_a_mount_reports_its_own_conflict_copies(standing):
+    here, there = in_mode(standing, "coda")
+    (here / "old").write_text("base")
+    sync_directory(here)
+    with watching(here, there) as watcher:
+        os.listdir(here)
+        call("disconnect", here.parent)
+        for name in ("old", "new"):
+            (here / name).write_text("here")
+            (there / name).write_text("there")
+        sync_directory(there)
+        call("reconnect", here.parent)
+        copies = [name for name in os.listdir(there) if "(conflict" in name]
+        events = [event for event in watcher.take(there) if "(conflict" in event]
+    assert len(copies) == 2
+    assert sorted(events) == sorted(f"CREATE {name}" for name in copies)

@@ -26,6 +26,11 @@ def conflict_name(
     return _shortened(stem, space) + note + dot + suffix
 
 
+def is_conflict_name(name: bytes) -> bool:
+    """Whether a name has one of the forms of ``conflict_name``."""
+    return b" (conflict, " in name or b".conflict-" in name
+
+
 def _shortened(stem: bytes, length: int) -> bytes:
     """At most ``length`` bytes, without splitting a UTF-8 sequence."""
     while 0 < length < len(stem) and stem[length] & 0xC0 == 0x80:

@@ -3,7 +3,7 @@
 import subprocess
 
 import pytest
-from tidefs.client.coda.reintegration.conflict_names import conflict_name
+from tidefs.client.coda.reintegration.conflict_names import conflict_name, is_conflict_name
 from tidefs.fs.limits import NAME_MAX_BYTES
 
 
@@ -36,3 +36,9 @@ async def test_copies_in_a_git_directory_differ_by_the_time(autojump_clock, two)
         await anna.come_back()
         (conflict,) = anna.conflicts()
         assert conflict.ours.startswith("/g/refs/main.conflict-anna-2023-11-14-2213")
+
+
+def test_a_conflict_name_is_recognised():
+    assert not is_conflict_name(b"conflict.txt")
+    for is_ref in (False, True):
+        assert is_conflict_name(conflict_name(b"a" * 255, "laptop", "2026-12-21", 2, is_ref=is_ref))
