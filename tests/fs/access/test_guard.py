@@ -19,6 +19,7 @@ from tidefs.fs.messages import (
     access,
     chunk,
     disks,
+    feed,
     leases,
     locks,
     meta,
@@ -43,7 +44,7 @@ BETWEEN_SERVERS = {
 }
 IN_THE_LOG = {one for one in METHODS.values() if one.__module__ == entries.__name__}
 TO_CLIENTS = {locks.LocksGranted, leases.Recall, leases.Downgrade, raft.MembersAre}
-TO_CLIENTS |= {monitoring.GetTransfers}
+TO_CLIENTS |= {monitoring.GetTransfers, feed.AnnounceFeeds, feed.FeedGrew, feed.FileIsIn}
 for _module in pkgutil.iter_modules(messages.__path__):
     import_module(f"{messages.__name__}.{_module.name}")
 
