@@ -11,6 +11,8 @@ WITHIN = "usage never exceeds a quota"
 JUSTIFIED = "EDQUOT comes only when a quota is used up"
 RELEASE_S = 0.5
 """The kernel releases a closed file in the background, and an open file retains its space."""
+REPORT_S = 3.0
+"""How long a mount may take to report a close (docs/reference/volumes.md, "Deleting")."""
 STEPS_MAX = 11
 
 
@@ -80,13 +82,13 @@ def check_refusals(
     quotas: Sequence[Quota], charges: Sequence[Charge], faults: Sequence[Fault]
 ) -> int:
     """Return the number of refused writes, or raise ViolationError. During a fault, the session of
-    a mount can hold files that were removed since the fault began."""
+    a mount can hold removed files whose close it had not reported when the fault began."""
     refused = [charge for charge in charges if charge.refused]
     for charge in refused:
         step = charge.write.step
         ended_s = inf if step.ended_s is None else step.ended_s
         near = faults_near(faults, step.began_s, ended_s)
-        began_s = min([step.began_s, *(fault.began_s for fault in near)])
+        began_s = min([step.began_s, *(fault.began_s - REPORT_S for fault in near)])
         others = [one for one in charges if one is not charge and one.may_count(began_s, ended_s)]
         if not any(
             sum(_bytes_max(one) for one in [*others, charge] if quota.covers(one.user))

@@ -141,6 +141,8 @@ def test_files_that_exist_at_once_must_fit_into_each_quota():
         (2, 71, inf, [], True),
         (2, 71, 5, [], False),
         (2, 71, 5, [Fault("test", "", 4, 8)], True),
+        (2, 71, 5, [Fault("test", "", 8, 9)], True),
+        (2, 71, 2, [Fault("test", "", 8, 9)], False),
     ],
 )
 def test_a_refusal_needs_a_used_quota(user, size, removed_s, faults, is_allowed):
