@@ -152,6 +152,18 @@ def test_a_listing_ends_although_it_grows_and_is_read_by_others(pair):
         assert len(list(iter(lambda: read(opened), None))) == 2 * count
 
 
+def next_names(opened):
+    """The names from one small getdents64(2). readdir(3) would buffer the whole listing."""
+    buffer = ctypes.create_string_buffer(4096)
+    size = LIBC.getdents64(LIBC.dirfd(ctypes.c_void_p(opened)), buffer, len(buffer))
+    assert size >= 0
+    rest, names = buffer.raw[:size], []
+    while rest:  # struct linux_dirent64: d_reclen at 16, d_name at 19
+        names.append(rest[19:].partition(b"\0")[0].decode())
+        rest = rest[ctypes.c_uint16.from_buffer_copy(rest, 16).value :]
+    return names
+
+
 def test_a_reader_misses_nothing_if_a_new_listing_fills_its_last_page(pair, wait_until):
     here, _ = pair
     count = (64 << 10) // 32 - 2  # with "." and "..", whole pages of entries of 32 bytes
@@ -161,12 +173,13 @@ def test_a_reader_misses_nothing_if_a_new_listing_fills_its_last_page(pair, wait
     wait_until(lambda: is_kept(here))
     last = os.listdir(here)[-1]
     with stream(here) as early:
-        seen = [read(early)]
+        seen = next_names(early)
         (here / last).unlink()  # all offsets change
         for _ in range(4):
             listed(here)
-        seen += iter(lambda: read(early), None)
-    assert set(seen) == names - {last}
+        while more := next_names(early):
+            seen += more
+    assert set(seen) == names - {last} | {".", ".."}
 
 
 def test_a_kept_listing_shows_the_new_parent_and_updates_the_atime(pair, wait_until):
