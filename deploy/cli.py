@@ -59,6 +59,7 @@ COMMANDS = {
     "clients": (".commands.clients", "List the clients of a cluster, or evict one"),
     "stats": (".commands.stats", "Show the request counts and cache hit rates of a mount"),
     "top": (".commands.top", "Show operations, bytes and latency by client and by volume, live"),
+    "dashboard": (".commands.dashboard", "Show a cluster in a web browser"),
     "why": (
         ".commands.why",
         "Show what a mount has cached about a file, and how long that is valid",

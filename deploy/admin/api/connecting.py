@@ -24,6 +24,15 @@ async def connect_async(
     source: Source, *, token: str | None = None, timeout: float = TIMEOUT_S
 ) -> AsyncIterator[AsyncAdmin]:
     """Like ``connect``, for trio: ``async with connect_async(source) as admin``."""
+    async with open_connection(source, token=token, timeout=timeout) as connection:
+        yield AsyncAdmin(connection)
+
+
+@asynccontextmanager
+async def open_connection(
+    source: Source, *, token: str | None = None, timeout: float = TIMEOUT_S
+) -> AsyncIterator[Connection]:
+    """Open the connection on which an ``AsyncAdmin`` works."""
     reactor.decline()
     with library_errors():
         timeout_ms = math.ceil(arguments.seconds("timeout", timeout) * 1000)
@@ -33,6 +42,6 @@ async def connect_async(
         connection = Connection(target, client, timeout_ms)
         nursery.start_soon(client.network.keep_renewed, target.metaserver_addresses())
         try:
-            yield AsyncAdmin(connection)
+            yield connection
         finally:
             connection.is_closed = True

@@ -1,0 +1,1 @@
+"""The web server of ``tidefs dashboard``. Needs the extra ``dashboard``."""

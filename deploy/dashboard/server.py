@@ -1,0 +1,79 @@
+"""Runs the dashboard on a port of 127.0.0.1 until a signal arrives."""
+
+import contextlib
+import errno
+import logging
+import os
+import socket
+from collections.abc import Callable
+from typing import Any, cast
+
+import trio
+from hypercorn.config import Config
+from hypercorn.trio import serve
+
+from ...fs.ports.clock import RealClock
+from ...fs.ports.randomness import RealRandomness
+from ..admin.api.asynchronous import AsyncAdmin
+from ..admin.api.connecting import open_connection
+from ..admin.rpc_client import background
+from ..exits import Exit, Failure
+from ..interruption import SIGNALS
+from .app import application
+from .context import Context
+from .feeds import Feeds
+from .guard import Secret
+
+HOST = "127.0.0.1"
+LEADER_TIMEOUT_S = 5
+"""A user waits for each request, and can repeat it."""
+
+
+def listen(port: int | None, default: int) -> socket.socket:
+    """Listen on ``port``. Without one, listen on ``default``, or on any port if that is in use."""
+    try:
+        return socket.create_server((HOST, default if port is None else port))
+    except OSError as error:
+        is_taken = error.errno == errno.EADDRINUSE
+        if is_taken and port is None:
+            return listen(0, default)
+        raise Failure(
+            Exit.BUSY if is_taken else Exit.MISSING_PREREQUISITE,
+            f"cannot listen on {HOST}:{default if port is None else port}:"
+            f" {os.strerror(error.errno or errno.EIO)}; choose another port with --port",
+        ) from None
+
+
+async def run(
+    source: str, listener: socket.socket, *, allow_changes: bool, on_ready: Callable[[str], None]
+) -> None:
+    """Serve until SIGINT, SIGTERM or SIGHUP. ``on_ready`` receives the URL with the secret."""
+    secret, address = Secret(RealRandomness(), RealClock()), listener.getsockname()
+    config = Config()
+    config.errorlog = logging.getLogger(__name__)
+    config.include_server_header = False
+    async with open_connection(source, timeout=LEADER_TIMEOUT_S) as connection:
+        with trio.open_signal_receiver(*SIGNALS) as signals:
+            async with background() as nursery:
+                context = Context(AsyncAdmin(connection), connection, Feeds(nursery), nursery)
+                app = application(context, secret, allow_changes=allow_changes)
+                config.bind = [f"fd://{os.dup(listener.fileno())}"]
+                await nursery.start(serve, cast(Any, app), config)
+                try:
+                    on_ready(f"http://{HOST}:{address[1]}/?secret={secret.text}")
+                    await anext(signals)
+                finally:
+                    nursery.cancel_scope.cancel()
+                    _shut_down_sockets(address)
+
+
+def _shut_down_sockets(address: tuple[str, int]) -> None:
+    """Shut down all connections to an address. Hypercorn shields each send from cancellation
+    (hypercorn/trio/tcp_server.py), so a paused download or a frozen tab would prevent the exit."""
+    for name in os.listdir("/proc/self/fd"):
+        with contextlib.suppress(OSError):
+            if not os.readlink(f"/proc/self/fd/{name}").startswith("socket:"):
+                continue
+            with socket.socket(fileno=os.dup(int(name))) as one:
+                if one.getsockname() == address and one.getpeername():
+                    one.shutdown(socket.SHUT_RDWR)

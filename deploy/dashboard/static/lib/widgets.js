@@ -1,0 +1,47 @@
+// The small parts of pages. A tone is "good", "warn", "bad", "info" or "plain".
+
+import { h } from "./dom.js";
+import { printable } from "./format.js";
+import { icon } from "./icons.js";
+
+/** The title of a page, with buttons at its right. */
+export const heading = (title, ...actions) =>
+  h("div", { class: "heading" }, h("h1", {}, title), h("div", { class: "actions" }, actions));
+
+export const card = (title, ...children) =>
+  h("section", { class: "card" }, title && h("h2", {}, title), children);
+
+export const badge = (tone, text) => h("span", { class: `badge ${tone}` }, text);
+
+/** Text that a user has chosen, such as a file name. */
+export const name = (text) => h("bdi", { class: "name" }, printable(text));
+
+export const empty = (text) => h("p", { class: "empty" }, text);
+
+/** `kind` is "primary", "danger", "small" or several of them. */
+export const button = (text, onclick, kind = "", attributes = {}) =>
+  h("button", { type: "button", class: `button ${kind}`, onclick, ...attributes }, text);
+
+/** A message of the server as a sentence; the parts between backticks are shown as code. */
+export function sentence(text) {
+  const parts = text.replace(/^[a-z]+(?=[ ,])/, (word) => word[0].toUpperCase() + word.slice(1)).split(/`([^`]*)`/);
+  return parts.map((part, index) => (index % 2 ? h("code", {}, part) : part));
+}
+
+/** A coloured box. `message` is a string for `sentence`, or nodes. */
+export const notice = (tone, message) =>
+  h("div", { class: `notice ${tone}` }, icon(tone), h("div", {}, typeof message === "string" ? sentence(message) : message));
+
+export const errorBox = (error) => h("div", { role: "alert" }, notice("bad", error.message));
+
+/** A list of [term, value] pairs. */
+export const facts = (pairs) =>
+  h("dl", { class: "facts" }, pairs.filter(Boolean).map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value))));
+
+/** A bar for `used` of `total`. Without a tone, it changes its colour when it is nearly full. */
+export function meter(used, total, label, tone) {
+  const percent = Number(total) ? Math.min(100, (100 * used) / total) : 0;
+  tone ??= percent >= 95 ? "bad" : percent >= 85 ? "warn" : "info";
+  const attributes = { class: `meter ${tone}`, role: "meter", "aria-label": label, "aria-valuenow": Math.round(percent) };
+  return h("div", attributes, h("span", { style: { width: `${percent}%` } }));
+}

@@ -1,0 +1,7 @@
+// The Overview page.
+
+import { heading } from "../lib/widgets.js";
+
+export function show(root) {
+  root.append(heading("Overview"));
+}
