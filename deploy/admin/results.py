@@ -1,6 +1,6 @@
 """The values that ``tidefs.admin`` returns and the commands print. Pure."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from ...fs.messages import health
 
@@ -117,7 +117,7 @@ class Volume:
     ``path`` is empty if the volume is detached, ``mode`` if it has no mode of its own. A quota of 0
     means unlimited; ``replicas`` 0 means the replica count of the cluster. ``removed``: the volume
     is being deleted. ``path_known`` is false, and ``path`` empty, if the limited access of this
-    machine hides the location.
+    machine hides the location. ``inode`` is the inode number of its root directory.
     """
 
     name: str
@@ -130,6 +130,7 @@ class Volume:
     mode: str
     removed: bool
     path_known: bool
+    inode: int = field(default=0, compare=False)
 
 
 @dataclass(frozen=True)

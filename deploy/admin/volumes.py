@@ -21,7 +21,7 @@ from .batching import RequestSender
 from .paths import NO_SUCH_PATH, directory_path, inode_at, shown
 
 ROOT_MODE = 0o755
-"""The mode of the root directory of a new volume. Its owner is the user who creates it."""
+"""The default mode of the root directory of a new volume. Its owner is the user who creates it."""
 
 
 async def reports(session: RequestSender) -> list[results.Volume]:
@@ -41,11 +41,15 @@ def _sees_root(volumes: list[Volume]) -> bool:
 
 
 async def create(
-    session: RequestSender, name: str, path: str | None, settings: Settings
+    session: RequestSender,
+    name: str,
+    path: str | None,
+    settings: Settings,
+    permissions: int = ROOT_MODE,
 ) -> results.Volume:
     """Create a volume at ``path``, or a detached volume if ``path`` is None."""
     parent, entry = await _free_entry(session, path)
-    request = CreateVolume(name, parent, entry, ROOT_MODE, os.getuid(), os.getgid(), settings)
+    request = CreateVolume(name, parent, entry, permissions, os.getuid(), os.getgid(), settings)
     try:
         return await _report(session, await session.call(request))
     except TideError as error:
@@ -160,6 +164,7 @@ async def _report(
         mode=volume.mode,
         removed=volume.removed,
         path_known=path is not None,
+        inode=volume.root,
     )
 
 

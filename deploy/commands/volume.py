@@ -171,6 +171,8 @@ def list_(source: str, as_json: bool) -> None:
     found = with_session(Target(source), lambda admin: admin.list_volumes())
     if as_json:
         rows = [as_json_fields(one, replicas="copies") for one in found]
+        for row in rows:
+            del row["inode"]  # only the library reports it
         click.echo(json.dumps({"volumes": rows}, indent=2))
     else:
         click.echo("\n".join(table([HEADING, *(_row(one) for one in found)])))

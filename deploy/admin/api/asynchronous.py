@@ -88,18 +88,23 @@ class AsyncAdmin:
         inodes_max: int | None = None,
         replicas: int | None = None,
         mode: str | None = None,
+        permissions: int = volumes.ROOT_MODE,
     ) -> Volume:
         """Create a volume at ``path`` (default: /NAME), or in no directory if ``detached``.
+        ``permissions``: the mode bits of its root directory.
 
         FileExistsError if the name or the path is taken.
         """
         check.text("name", name)
         settings = check.settings(mode, replicas, bytes_max, inodes_max)
+        check.number("permissions", permissions, 0o10000)
         if check.flag("detached", detached) and path is not None:
             raise check.bad("give either path or detached=True")
         where = f"/{name}" if path is None else check.path_text("path", path)
         async with self._route.session() as session:
-            return await volumes.create(session, name, None if detached else where, settings)
+            return await volumes.create(
+                session, name, None if detached else where, settings, permissions
+            )
 
     @_operation
     async def set_volume(
