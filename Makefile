@@ -23,6 +23,7 @@ help:
 	@echo 'make check      style, types, import rules, and the manual'
 	@echo 'make docs       build the manual as a site in build/site'
 	@echo 'make reference  regenerate the reference pages from the code'
+	@echo 'make csi-spec   compile the vendored interface definition of CSI'
 	@echo 'make simulate   a cluster with faults, in one process: SEEDS=$(SEEDS)'
 	@echo 'make campaign   hours of real programs and real kills on real mounts (root; fio, stress-ng)'
 	@echo 'make bench      measure $(MNT) beside a local directory: BENCH="--quick" for a short one'
@@ -69,6 +70,11 @@ docs: $(READY_TO_TEST)
 reference: $(READY_TO_TEST)
 	$(BIN)/python tests/docs/reference.py
 
+csi-spec: | .venv/bin/python
+	$(BIN)/pip install -q grpcio-tools==1.86.0
+	$(BIN)/python -m grpc_tools.protoc --proto_path=deploy/csi/spec \
+	    --descriptor_set_out=deploy/csi/spec/csi.binpb csi.proto
+
 simulate: $(READY_TO_TEST)
 	$(BIN)/python tests/sim/run.py --seeds $(SEEDS)
 
@@ -111,4 +117,4 @@ $(READY_TO_TEST_FULL): $(READY_TO_TEST)
 	@deploy/install-into $(BIN)/python '.[test,test-full]'
 	@touch $@
 
-.PHONY: help mount mounted umount test test-full check docs reference simulate campaign bench
+.PHONY: help mount mounted umount test test-full check docs reference csi-spec simulate campaign bench

@@ -84,6 +84,7 @@ nav:
       - reference/fsspec.md
       - reference/commands.md
       - reference/admin-api.md
+      - reference/csi.md
       - reference/mount-options.md
       - reference/configuration.md
       - reference/health-checks.md

@@ -90,6 +90,7 @@ COMMANDS = {
         ".commands.stress",
         "Run workloads under injected faults, and check that all guarantees hold",
     ),
+    "csi": (".commands.csi", "Run the CSI driver, which provides volumes to Kubernetes"),
     "install-helpers": (
         ".commands.install_helpers",
         "Install the helpers for mount(8) and /etc/fstab, or a systemd service",

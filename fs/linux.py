@@ -21,6 +21,7 @@ _RENAME_NOREPLACE = 0x1
 _RENAME_EXCHANGE = 0x2
 """include/uapi/linux/fs.h"""
 _AT_FDCWD = -100
+_PR_SET_CHILD_SUBREAPER = 36
 """include/uapi/linux/fcntl.h"""
 
 _PIDFD_SEND_SIGNAL = 424
@@ -106,6 +107,11 @@ def fallocate(descriptor: int, mode: int, offset: int, length: int) -> None:
 def syncfs(descriptor: int) -> None:
     """syncfs(2), which no CPython has."""
     _call("syncfs", ctypes.c_int, descriptor)
+
+
+def become_subreaper() -> None:
+    """Make this process the parent of its descendants whose own parents exit (prctl(2))."""
+    _call("prctl", ctypes.c_int, *map(ctypes.c_ulong, (_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)))
 
 
 def _pread_nowait_by_os(descriptor: int, buffer: memoryview, offset: int) -> int:

@@ -75,6 +75,8 @@ class MountRequest(NamedTuple):
     any."""
     memory: MembersFile | None = None
     """The member addresses that this machine has stored."""
+    words: Sequence[str] = ()
+    """The text of ``options``, for the status file."""
 
 
 async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None:
@@ -298,7 +300,7 @@ class _Mounting:
         point, driver = self._request.point, self._open_driver(name)
         mount = mountinfo.mount_at(point)
         if mount is not None:
-            self._progress.status_file = StatusFile(mount, name)
+            self._progress.status_file = StatusFile(mount, name, self._request.words)
         self._end.mounted = True
         unusable: TideError | None = None
         with ExitStack() as ending:

@@ -12,8 +12,9 @@ import contextlib
 import os
 import stat
 import tempfile
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
+from urllib.parse import quote
 
 import msgspec
 
@@ -24,6 +25,8 @@ from ..fuse.mountinfo import Mount
 
 STATUS_MAX_BYTES = 4096
 """The status is padded with spaces and written in one call, so readers see it atomically."""
+
+OPTIONS_MAX_BYTES = 1_000
 
 SOCKET = ".sock"
 
@@ -52,17 +55,21 @@ class Status(msgspec.Struct, frozen=True):
     refused: int = 0
     has_missed_events: bool = False
     """Whether inotify has missed changes of other machines."""
+    options: tuple[str, ...] = ()
+    """The mount options as given, including ``volume=``; empty if they do not fit."""
 
 
 class StatusFile:
     """The status file of a mount that this process serves. Each change is written at once."""
 
-    def __init__(self, mount: Mount, driver: str) -> None:
+    def __init__(self, mount: Mount, driver: str, options: Sequence[str] = ()) -> None:
         pid = os.getpid()
         self._path = runtime_directory() / _name_of(mount)
         self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
         """The path of this process's control socket (`client/mount/control.py`)."""
         self._status = Status(pid, began(pid) or 0, mount.point, driver, socket=self.socket.name)
+        if fits(options):
+            self._status = msgspec.structs.replace(self._status, options=tuple(options))
         _remove_socket_of_killed(self._path)
         new = self._path.with_suffix(f".{pid}")
         self._file = os.open(new, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
@@ -110,6 +117,14 @@ class StatusFile:
         os.pwrite(self._file, msgspec.json.encode(self._status).ljust(STATUS_MAX_BYTES), 0)
 
 
+def fits(options: Sequence[str]) -> bool:
+    """Whether a status can hold these mount options."""
+    try:
+        return len(msgspec.json.encode(options)) <= OPTIONS_MAX_BYTES
+    except UnicodeEncodeError:
+        return False
+
+
 def socket_of(mount: Mount) -> Path:
     """The path of the control socket of one of this user's mounts."""
     path = runtime_directory() / _name_of(mount)
@@ -147,6 +162,36 @@ def status_of(mount: Mount) -> Status | None:
         return _if_running(mount, file)
     finally:
         os.close(file)
+
+
+def last_status_of(mount: Mount) -> Status | None:
+    """The status of one of this user's mounts, even if its process was killed or runs in another
+    pid namespace. A bind mount has none."""
+    status = _read_file(runtime_directory() / _name_of(mount))
+    return status if status is not None and status.point == mount.point else None
+
+
+def statuses_for(point: str) -> dict[str, Status]:
+    """The last status of each of this user's mounts on ``point`` by device, even after an
+    unmount."""
+    found = {path.stem: _read_file(path) for path in runtime_directory().glob("mount-*.json")}
+    return {
+        name.removeprefix("mount-").replace("-", ":"): status
+        for name, status in found.items()
+        if status is not None and status.point == point
+    }
+
+
+def log_name(point: str) -> str:
+    """The name of the log file of a client process in the background."""
+    return f"{quote(point, safe='')[-200:]}.log"
+
+
+def _read_file(path: Path) -> Status | None:
+    try:
+        return _read(path.read_bytes())
+    except FileNotFoundError:
+        return None
 
 
 def _if_running(mount: Mount, file: int) -> Status | None:

@@ -69,7 +69,7 @@ def _register(parent: str, point: str) -> None:
             links.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             links.mkdir(mode=0o700, exist_ok=True)
             with suppress(FileExistsError):
-                (links / hashlib.sha256(os.fsencode(parent)).hexdigest()[:32]).symlink_to(parent)
+                (links / _link_name(parent)).symlink_to(parent)
         except OSError as error:
             reason = error.strerror or str(error)
         else:
@@ -79,6 +79,16 @@ def _register(parent: str, point: str) -> None:
         " in `tidefs salvage %s`",
         *(parent, links, reason, parent),
     )
+
+
+def unregister(directory: str) -> None:
+    """Forget a ``-o cache_dir=`` path that has been removed."""
+    with suppress(OSError):
+        Path(default_directory(), ELSEWHERE, _link_name(os.path.realpath(directory))).unlink()
+
+
+def _link_name(parent: str) -> str:
+    return hashlib.sha256(os.fsencode(parent)).hexdigest()[:32]
 
 
 def all_directories(directory: str | None = None) -> list[Path]:

@@ -12,7 +12,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
-from urllib.parse import quote
 
 import click
 import trio
@@ -24,7 +23,7 @@ from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile
 from ...client.mount.point import check_machine, free_point
 from ...client.mount.process import MountRequest, run_mount
-from ...client.mount.status_file import runtime_directory
+from ...client.mount.status_file import log_name, runtime_directory
 from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
@@ -135,7 +134,7 @@ def mount(
             readdress = None if source.directory is None else readdressed(source.directory)
             memory = Target(name).memory()
             request = MountRequest(
-                addresses, point, name, options, readdress, chosen.root, identity, memory
+                addresses, point, name, options, readdress, chosen.root, identity, memory, words
             )
             _serve(request, options, ready_descriptor)
         else:
@@ -302,7 +301,7 @@ def _log_of(source: Source, point: str) -> Path:
     directory = (
         runtime_directory() if source.directory is None else source.directory / REFS_DIRECTORY
     )
-    return directory / f"{quote(point, safe='')[-200:]}.log"
+    return directory / log_name(point)
 
 
 def _serve_in_background(arguments: list[str], log: Path) -> None:
