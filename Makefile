@@ -53,6 +53,7 @@ test: $(READY_TO_TEST)
 
 test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages watchers
+	@PYTHON=$(BIN)/python deploy/system-packages exports build/exports
 	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs

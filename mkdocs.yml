@@ -31,6 +31,8 @@ nav:
       - guides/snapshots.md
       - guides/directory-size.md
       - guides/watch.md
+      - guides/samba.md
+      - guides/nfs-ganesha.md
       - guides/work-offline.md
       - guides/resolve-conflicts.md
       - guides/export-unsent-work.md
