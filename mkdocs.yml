@@ -106,6 +106,7 @@ nav:
       - design/failover.md
       - design/offline-operation.md
       - design/inotify.md
+      - design/takeover.md
       - design/invariants.md
       - design/simulator.md
       - design/source-tree.md

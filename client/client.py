@@ -31,8 +31,10 @@ from .options import AccessTimes, MountOptions
 from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
+from .servers.deferred_tasks import Starter
 from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
+from .takeover_record import OfflineRecord
 from .vfs.core import Core, Environment
 from .vfs.paged_files import PagedFiles
 from .vfs.vfs import Vfs
@@ -79,6 +81,7 @@ class Disconnection(NamedTuple):
     hoard: Hoard
     overview: Overview
     guarded: Guarded
+    sessions: ReintegrationSessions
 
     def order(self, order: Order) -> None:
         """Apply a connectivity order. Later mounts follow it too, once the journal is committed."""
@@ -88,12 +91,24 @@ class Disconnection(NamedTuple):
         self.servers.decide()
 
 
+class Foundation(NamedTuple):
+    """What a client opens or inherits before its other components are created. ``tasks`` stays open
+    until the client is closed."""
+
+    meta: MetaClient
+    cluster: str
+    local: Local | None
+    containers: Containers | None
+    tasks: trio.Nursery
+
+
 class Client:
     """A running client, created by ``open_client``."""
 
     def __init__(
         self,
         meta: MetaClient,
+        cluster: str,
         connections: Connections,
         chunks: ChunkClient,
         vfs: Vfs,
@@ -102,10 +117,12 @@ class Client:
     ) -> None:
         self.disconnection = disconnection
         self.meta = meta
+        self.cluster = cluster
+        """The id of the cluster, which is that of the cache if no server has answered."""
         self.vfs = vfs
         self._connections = connections
-        self._chunks = chunks
-        self._tasks = tasks
+        self.chunks = chunks
+        self.tasks = tasks
 
     @property
     def trouble(self) -> str:
@@ -139,8 +156,8 @@ class Client:
             with trio.CancelScope(shield=True):
                 await self.meta.close()
             self._connections.close()
-            self._chunks.close()
-            self._tasks.cancel_scope.cancel()
+            self.chunks.close()
+            self.tasks.cancel_scope.cancel()
 
 
 async def open_client(
@@ -163,13 +180,8 @@ async def open_client(
     the refusal is permanent.
     """
     mode = options.mode
-    owner = SessionOwner(
-        identity.host, identity.pid, options.timeout_ms, leases=write_leases or mode.leases
-    )
-    meta = MetaClient(
-        ports, identity.addresses, owner, identity.readdress, counters, identity.memory
-    )
-    tasks: trio.Nursery = await nursery.start(_hold_tasks)
+    meta = new_meta(ports, identity, options, counters, write_leases=write_leases)
+    tasks: trio.Nursery = await nursery.start(hold_tasks)
     tasks.start_soon(meta.run)
     try:
         cluster = await _find_cluster(ports, meta, mode, timeout_ms)
@@ -182,9 +194,44 @@ async def open_client(
     except BaseException:
         tasks.cancel_scope.cancel()
         raise
+    parts = Foundation(meta, cluster, local, containers, tasks)
+    return assemble(ports, identity, options, parts, tasks, write_leases=write_leases)
+
+
+def new_meta(
+    ports: Ports,
+    identity: Identity,
+    options: MountOptions,
+    counters: Counters | None,
+    *,
+    write_leases: bool = False,
+) -> MetaClient:
+    """A metaserver client that does not run yet."""
+    leases = write_leases or options.mode.leases
+    owner = SessionOwner(identity.host, identity.pid, options.timeout_ms, leases=leases)
+    return MetaClient(
+        ports, identity.addresses, owner, identity.readdress, counters, identity.memory
+    )
+
+
+def assemble(
+    ports: Ports,
+    identity: Identity,
+    options: MountOptions,
+    foundation: Foundation,
+    starter: Starter,
+    *,
+    write_leases: bool = False,
+    inherited: OfflineRecord | None = None,
+) -> Client:
+    """Create the other components of a client. ``starter`` gets their background tasks."""
+    meta, cluster, local, containers, tasks = foundation
+    mode = options.mode
     servers = None if local is None else local.servers(ports, meta, meta.history)
     overview, feed = None, FeedLink(meta)
     if local is not None and servers is not None:
+        if inherited is not None:
+            servers.inherit(inherited)
         feed = FeedLink(meta, servers.numbers.to_remote, local.log.touches)
         overview = Overview(local, servers, ports.clock)
     connections = Connections(ports, identity.host, cluster, tasks)
@@ -193,7 +240,7 @@ async def open_client(
         paces=mode.sessions or write_leases,
         meter=meta.transfer_meter,
     )
-    tasks.start_soon(chunks.run)
+    starter.start_soon(chunks.run)
     environment = Environment(
         servers or meta,
         chunks,
@@ -212,10 +259,10 @@ async def open_client(
         feed=feed,
     )
     vfs = new_vfs(environment, containers)
-    tasks.start_soon(vfs.run)
+    starter.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
-        sessions = _ReintegrationSessions(ports, identity, options, tasks, meta.counters)
+        sessions = ReintegrationSessions(ports, identity, options, tasks, meta.counters)
         metadata = vfs.core.metadata
         sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
         sender.closes = vfs.core.closes
@@ -227,19 +274,21 @@ async def open_client(
             await verify(containers)  # never send corrupt data
             await sender.run()
 
-        tasks.start_soon(local.journal.run)
-        tasks.start_soon(servers.run)
-        tasks.start_soon(send)
-        tasks.start_soon(lost.run)
-        tasks.start_soon(watch_uplink, servers, vfs.core.files, chunks)
-        hoard = open_hoard(local, servers, containers, vfs, tasks)
+        starter.start_soon(local.journal.run)
+        starter.start_soon(servers.run)
+        starter.start_soon(send)
+        starter.start_soon(lost.run)
+        starter.start_soon(watch_uplink, servers, vfs.core.files, chunks)
+        hoard = open_hoard(local, servers, containers, vfs, starter, is_inherited=bool(inherited))
         guarded = Guarded(vfs, servers, containers, ports.disk, sessions.open)
-        disconnection = Disconnection(local, servers, containers, sender, hoard, overview, guarded)
-        return Client(meta, connections, chunks, vfs, tasks, disconnection)
-    return Client(meta, connections, chunks, vfs, tasks)
+        disconnection = Disconnection(
+            local, servers, containers, sender, hoard, overview, guarded, sessions
+        )
+        return Client(meta, cluster, connections, chunks, vfs, tasks, disconnection)
+    return Client(meta, cluster, connections, chunks, vfs, tasks)
 
 
-class _ReintegrationSessions:
+class ReintegrationSessions:
     """Opens the reintegration sessions of a mount, which send or plan its offline log."""
 
     def __init__(
@@ -255,6 +304,11 @@ class _ReintegrationSessions:
             open_client, ports, identity, options, tasks, counters=counters, write_leases=True
         )
         self._running: list[Client] = []
+
+    @property
+    def are_open(self) -> bool:
+        """Whether any session is in use."""
+        return bool(self._running)
 
     def obstacle(self, failure: str) -> str:
         """Why changes are not being sent. ``failure`` is the error of the last attempt. It is
@@ -301,7 +355,7 @@ def new_vfs(environment: Environment, containers: Containers | None = None) -> V
     return Vfs(core, PagedFiles(core) if containers is None else WholeFiles(core, containers))
 
 
-async def _hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+async def hold_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
     """Provide a nursery that stays open until it is cancelled."""
     async with trio.open_nursery() as nursery:
         task_status.started(nursery)

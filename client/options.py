@@ -381,6 +381,11 @@ def parse_options(
     return _for_snapshot(options, given) if options.snapshot else options
 
 
+def given_fields(texts: Iterable[str]) -> frozenset[str]:
+    """The fields of ``MountOptions`` that these valid options set."""
+    return frozenset(OPTIONS[word.partition("=")[0]].field for word in split_words(texts))
+
+
 def _check_combination(given: dict[str, str]) -> None:
     for one, other in combinations(given, 2):
         if _contradict(one, other):

@@ -501,6 +501,15 @@ INOTIFY_WARNING_INTERVAL_MS = 60_000
 """The shortest interval between two log lines about inotify events missed for the same reason."""
 MOUNT_CONNECT_TIMEOUT_MS = 20_000
 """The time within which a new mount must reach a metaserver. Otherwise mounting fails."""
+TAKEOVER_PREPARE_MS = 20_000
+"""How long a mount writes back its changes, while it still serves, before it pauses for a takeover.
+If that does not suffice, the takeover is refused."""
+TAKEOVER_DRAIN_MS = 5_000
+"""How long a mount that has paused for a takeover waits for the calls in progress and their
+write-back. It then resumes, and the takeover is refused."""
+TAKEOVER_COMMIT_MS = 5_000
+"""How long a paused mount waits for its successor to accept the record, or half of the remaining
+session lease if that is shorter. It then resumes."""
 READ_HEDGE_MS = 500
 """How long a client waits for a replica to answer a read before it also sends the read to another
 replica."""

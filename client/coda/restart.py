@@ -18,10 +18,11 @@ import logging
 from collections.abc import Iterable
 from functools import partial
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
 from ...fs.messages.meta import Publish
 from ...fs.ports import Ports
 from ...fs.ports.disk import Disk
+from ..takeover_record import StoreRecord
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.idle import AllOrNone
 from ..wholefile.store import (
@@ -38,7 +39,7 @@ from .disconnected.conflicts import Conflict, Kind
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.hoard_list import hoard_entries
-from .disconnected.local import Local, open_local, quarantine_log, stored_files
+from .disconnected.local import Local, load_local, open_local, quarantine_log, stored_files
 from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
 
 log = logging.getLogger(__name__)
@@ -97,6 +98,24 @@ async def open_cache(ports: Ports, cluster: str, capacity_bytes: int) -> tuple[L
     return local, containers
 
 
+async def inherit_cache(
+    ports: Ports, capacity_bytes: int, record: StoreRecord
+) -> tuple[Local, Containers]:
+    """Read the cache directory of a paused predecessor. It needs no recovery, and is not
+    changed."""
+    local = await load_local(ports)
+    if local.journal.damage is not None:
+        raise TideError(Code.CORRUPT, "the journal in the cache directory is damaged")
+    ancestors = Ancestors(ports.disk, capacity_bytes, local.log.is_based_on)
+    hoard = AllOrNone(bool(hoard_entries(local.journal)))
+    containers = Containers(
+        ports.disk, capacity_bytes, is_pinned=local.log.stores, ancestors=ancestors, hoard=hoard
+    )
+    containers.inherit(record)
+    _connect(ports, local, containers)
+    return local, containers
+
+
 def _report(
     ports: Ports,
     local: Local,
@@ -114,8 +133,8 @@ def _report(
         log.warning("the list of conflicts is not stored yet: %s", error)
 
 
-async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
-    """Resume from the state that an earlier mount has left."""
+def _connect(ports: Ports, local: Local, containers: Containers) -> None:
+    """Let the journal and the containers call each other."""
     journal = local.journal
     journal.contents = containers
     journal.make_space = containers.make_space
@@ -143,6 +162,12 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         _report(ports, local, local.tree.path(container.inode), ours, detail, kind=Kind.REFUSED)
 
     containers.damaged, containers.outdated, containers.refused = damaged, outdated, refused
+
+
+async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
+    """Resume from the state that an earlier mount has left."""
+    journal = local.journal
+    _connect(ports, local, containers)
     emulator = Emulator(journal, local.tree, local.log, ports.clock, ports.disk)
     left = Leftovers(
         emulator,

@@ -116,6 +116,11 @@ class FileTable:
         """The files with uncommitted changes."""
         return [file for file in self._files.values() if file.modified]
 
+    @property
+    def is_writing(self) -> bool:
+        """Whether a file has changes that are uncommitted, being committed or being dropped."""
+        return any(file.modified or file.is_busy or file.lost for file in self._files.values())
+
     def _evicted(self, inode: int, start: int, end: int) -> None:
         file = self._files.get(inode)
         if file is not None:

@@ -40,6 +40,11 @@ class Unsynced:
         self.chunks[location.index] = known.at(location)
         self.ranges.add(start, end)
 
+    def inherit(self, chunks: list[UnsyncedChunk], ranges: list[Range]) -> None:
+        """Adopt the unsynced writes of a predecessor."""
+        self.chunks = {chunk.location.index: chunk for chunk in chunks}
+        self.ranges = IntervalSet(ranges)
+
     def note_all(self, location: ChunkLocation) -> None:
         """Record that any client may have written to this chunk."""
         self.chunks.setdefault(location.index, UnsyncedChunk(location, 0))

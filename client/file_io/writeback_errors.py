@@ -81,3 +81,19 @@ class WritebackErrors:
                 loss.is_reported = True
                 found.append(loss.error)
         return found
+
+    def export(self) -> list[tuple[list[int], TideError, bool, set[object]]]:
+        """For each error: its inodes, the error, whether it was reported, and the open files that
+        must still report it."""
+        inodes: dict[_Loss, list[int]] = {}
+        for inode, loss in self._last.items():
+            inodes.setdefault(loss, []).append(inode)
+        return [(some, loss.error, loss.is_reported, loss.waiting) for loss, some in inodes.items()]
+
+    def inherit(
+        self, inodes: list[int], error: TideError, waiting: Iterable[object], *, is_reported: bool
+    ) -> None:
+        """Adopt one error of a predecessor."""
+        loss = _Loss(error, waiting)
+        loss.is_reported = is_reported
+        self._last.update(dict.fromkeys(inodes, loss))

@@ -21,6 +21,38 @@ import trio
 from ...fs.limits import KERNEL_REPLY_POLL_US
 from ...fs.permissions import User
 
+
+class _Processes:
+    """The proc file system that shows the pid namespace of the process that mounted. The kernel
+    reports the ids of that namespace (fs/fuse/dev.c, ``fuse_get_req``), also after a takeover."""
+
+    directory = "/proc"
+
+
+def use_processes_in(descriptor: int) -> None:
+    """Inspect threads through an open proc file system, which must stay open."""
+    _Processes.directory = f"/proc/self/fd/{descriptor}"
+
+
+def processes_directory() -> str:
+    """The proc file system in which threads are inspected."""
+    return _Processes.directory
+
+
+def pid_namespace() -> int:
+    """The inode number that identifies the pid namespace of this process (namespaces(7)); 0 if the
+    kernel has no such namespaces."""
+    try:
+        return os.stat("/proc/self/ns/pid").st_ino
+    except OSError:
+        return 0
+
+
+def directory_of(thread: int) -> str:
+    """The directory of a thread in the proc file system."""
+    return f"{_Processes.directory}/{thread}"
+
+
 # --- whether the thread is terminating -----------------------------------------------------------
 
 
@@ -48,7 +80,7 @@ def process_of(thread: int) -> int:
     """The process id of a thread; 0 if unknown. The result is cached, since Linux reuses an id only
     after all others (kernel/pid.c, ``idr_alloc_cyclic``)."""
     try:
-        status = Path(f"/proc/{thread}/status").read_bytes()
+        status = Path(f"{directory_of(thread)}/status").read_bytes()
     except OSError:
         return thread
     return int(status.partition(b"\nTgid:")[2].split()[0])
@@ -57,7 +89,7 @@ def process_of(thread: int) -> int:
 def user_of(thread: int, uid: int, gid: int) -> User:
     """The user of a request, with the supplementary groups of its thread if they are readable."""
     try:
-        status = Path(f"/proc/{thread}/status").read_bytes()
+        status = Path(f"{directory_of(thread)}/status").read_bytes()
     except OSError:
         return User(uid, [gid])
     groups = status.partition(b"\nGroups:")[2].partition(b"\n")[0]
@@ -72,7 +104,7 @@ def uptime_s() -> float:
 def started_before(process: int, time_s: float) -> bool:
     """Whether a process may have existed at this time."""
     try:
-        stat = Path(f"/proc/{process}/stat").read_text()
+        stat = Path(f"{directory_of(process)}/stat").read_text()
     except OSError:
         return True
     ticks = int(stat.rpartition(")")[2].split()[_START_BEHIND_NAME])
@@ -85,7 +117,7 @@ def is_dying(thread: int) -> bool:
     if not thread:
         return True
     try:
-        status = Path(f"/proc/{thread}/status").read_text()
+        status = Path(f"{directory_of(thread)}/status").read_text()
     except OSError:
         return True
     fields = dict(line.split(":\t", 1) for line in status.splitlines() if ":\t" in line)
@@ -101,7 +133,7 @@ def is_exiting(thread: int) -> bool:
     if not thread:
         return True
     try:
-        stat = Path(f"/proc/{thread}/stat").read_text()
+        stat = Path(f"{directory_of(thread)}/stat").read_text()
     except OSError:
         return True
     return bool(int(stat.rpartition(")")[2].split()[_FLAGS_BEHIND_NAME]) & _EXITING)
@@ -134,7 +166,7 @@ def has_processed(thread: int) -> bool:
 
 def _run_ns(thread: int) -> int | None:
     """The CPU time of a thread; None if it is neither running nor runnable."""
-    directory = Path(f"/proc/{thread}")
+    directory = Path(directory_of(thread))
     try:
         if (directory / "stat").read_text().rpartition(")")[2].split()[0] != "R":
             return None
@@ -219,15 +251,17 @@ _CAP_SYS_PTRACE = 1 << 19
 _YAMA_SCOPE = Path("/proc/sys/kernel/yama/ptrace_scope")
 
 
-def can_inspect_all() -> bool:
+def can_inspect_all(namespaces: Iterable[str] = ("pid", "user")) -> bool:
     """Whether every thread of the machine has an id here, and its system call may be read
-    (ptrace(2), "Ptrace access mode checking")."""
+    (ptrace(2), "Ptrace access mode checking"). ``namespaces`` must be the initial ones."""
     own = Path("/proc/self")
     try:
         capabilities = int((own / "status").read_text().partition("\nCapEff:")[2].split()[0], 16)
         return (
             bool(capabilities & _CAP_SYS_PTRACE)
-            and all((own / "ns" / kind).stat().st_ino == n for kind, n in _FIRST_NAMESPACES.items())
+            and all(
+                (own / "ns" / kind).stat().st_ino == _FIRST_NAMESPACES[kind] for kind in namespaces
+            )
             and (own / "syscall").exists()
             and not (_YAMA_SCOPE.exists() and _YAMA_SCOPE.read_text().strip() == "3")
             and os.uname().machine in _NAMELESS_CALLS
@@ -245,7 +279,7 @@ def syscall_of(thread: int) -> int | None:
 def _syscall(thread: int) -> list[str]:
     """The number of the thread's call, and its arguments in hexadecimal; empty if unknown."""
     try:
-        descriptor = os.open(f"/proc/{thread}/syscall", os.O_RDONLY | os.O_CLOEXEC)
+        descriptor = os.open(f"{directory_of(thread)}/syscall", os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return []
     try:  # runs for every opendir(3), and ``Path.read_text`` costs three times as much
@@ -283,7 +317,7 @@ class DirectoryHolders:
         """Inspect a thread that requests the attributes of a directory. True: it may hold the
         directory, and will look up no more names. False: it does not hold it. None: unknown."""
         try:
-            stack = Path(f"/proc/{thread}/stack").read_text()
+            stack = Path(f"{directory_of(thread)}/stack").read_text()
         except OSError:
             return None
         if _WALKS_PATH in stack:

@@ -97,15 +97,24 @@ def open_driver(name: DriverName, file_system: FileSystem, target: MountTarget) 
 def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
     device = attach(target.point, target.name, target.options)
     mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
-    numbering = live_st_ino_of if is_snapshot else st_ino_of
     # Without OPENDIR, each reader of a directory requests the attributes while it holds the
     # directory, and must be recognised at a barrier (`invalidation.py`). Snapshots have none.
     skips_opens = target.may_skip_opens and mode.leases and (is_snapshot or can_inspect_all())
+    driver = kernel_driver_on(device, file_system, target, skips_opens=skips_opens)
+    return Opened(driver, driver.caches)
+
+
+def kernel_driver_on(
+    device: int, file_system: FileSystem, target: MountTarget, *, skips_opens: bool
+) -> KernelDriver:
+    """The built-in driver for a descriptor of /dev/fuse that is mounted already."""
+    mode, is_snapshot = target.options.mode, bool(target.options.snapshot)
+    numbering = live_st_ino_of if is_snapshot else st_ino_of
     open_device: Callable[[int], Device] = Device
     if target.access_log is not None:
         formats = AccessFormat(target.root, numbering)
         open_device = partial(LoggedDevice, sink=target.access_log, formats=formats)
-    driver = KernelDriver(
+    return KernelDriver(
         file_system,
         device,
         target.point,
@@ -117,7 +126,6 @@ def _open_kernel(file_system: FileSystem, target: MountTarget) -> Opened:
         opens_directories=not skips_opens,
         is_immutable=skips_opens and is_snapshot,
     )
-    return Opened(driver, driver.caches)
 
 
 def _open_pyfuse3(file_system: FileSystem, target: MountTarget) -> Opened:

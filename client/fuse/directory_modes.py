@@ -81,10 +81,18 @@ class DirectoryModes:
                 await self._open(name)
         return await settled(self.cross(current, known))
 
+    @property
+    def _next_number(self) -> int:
+        return OTHER_MODES + len(self.by_number) - 1
+
+    def next_caches(self) -> KernelNotifier:
+        """The kernel's caches for the mode that is added next."""
+        caches = KernelNotifier(self._device, mode=self._next_number)
+        caches.can_expire = self.by_number[0].caches.can_expire
+        return caches
+
     async def _open(self, name: str) -> None:
-        own, number = self.by_number[0], OTHER_MODES + len(self.by_number) - 1
-        caches = KernelNotifier(self._device, mode=number)
-        caches.can_expire = own.caches.can_expire
+        caches = self.next_caches()
         try:
             vfs = await self._open_mode(name, caches)
         except TideError as error:
@@ -92,7 +100,11 @@ class DirectoryModes:
                 raise
             log.error("directories in mode %s cannot be used on this mount: %s", name, error)
             raise TideError(Code.NOT_SUPPORTED, f"mode {name}: {error}") from error
-        mode = mode_named(name)
+        self.add(name, vfs, caches).start(self._dispatcher.nursery)
+
+    def add(self, name: str, vfs: FileSystem, caches: KernelNotifier) -> ServedMode:
+        """Add a mode, which the caller must start."""
+        own, number, mode = self.by_number[0], self._next_number, mode_named(name)
         served = ServedMode(
             vfs,
             caches,
@@ -103,8 +115,6 @@ class DirectoryModes:
         )
         served.modes = self
         served.mappings.through_pages = own.mappings.through_pages
-        if served.coherence is not None:
-            served.coherence.nursery = self._dispatcher.nursery
-        self._dispatcher.nursery.start_soon(caches.send_forever)
         self.by_name[name] = self.by_number[number] = served
         serve(served, self._dispatcher)
+        return served

@@ -60,6 +60,13 @@ class _Waiting(msgspec.Struct, eq=False):
     """Whether the request waits for a lock, so that any signal ends it."""
     answer: Future[Any] | None = None
     scope: trio.CancelScope | None = None
+    request: bytes = b""
+    """A copy of a request that waits for a lock, for a successor."""
+
+    @property
+    def is_plain_lock_wait(self) -> bool:
+        """Whether the request waits for a lock, and was not interrupted."""
+        return self.for_lock and self.scope is not None and not self.scope.cancel_called
 
 
 class Dispatcher:
@@ -137,6 +144,8 @@ class Dispatcher:
         self._waited[name] += 1
         for_lock = operation.waits_for_lock is not None and operation.waits_for_lock(arguments)
         waiting = _Waiting(header, operation, buffer, trio.current_time(), for_lock)
+        if for_lock:
+            waiting.request = bytes(buffer[:length])
         if type(answer) is Future:
             self._answer_later(waiting, answer)
         else:

@@ -7,10 +7,13 @@ the file. An exiting child therefore publishes no unfinished data.
 
 from pathlib import Path
 
+from .callers import directory_of
+
 
 def has_inherited(thread: int, opener: int) -> bool:
     """Whether the thread that opened a file, ``opener``, is still running, and ``thread`` belongs
     to another process. Id 0 is a thread that is unknown or has no id on this machine."""
     if thread == opener or not (thread and opener):
         return False
-    return Path(f"/proc/{opener}").exists() and not Path(f"/proc/{thread}/task/{opener}").exists()
+    is_running = Path(directory_of(opener)).exists()
+    return is_running and not Path(f"{directory_of(thread)}/task/{opener}").exists()

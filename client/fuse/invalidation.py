@@ -46,6 +46,7 @@ from ...fs.limits import (
     KERNEL_RESTART_TTL_MS,
     KERNEL_UNCACHED_LOOKUPS_MIN,
 )
+from ..takeover_record import CoherenceRecord
 from ..vfs.interface import MIXED, Known
 from .callers import (
     DirectoryHolders,
@@ -373,6 +374,27 @@ class KernelCoherence:
                 barrier = self._barriers.get(inode)
                 if barrier is not None and barrier.expired is None:
                     del self._barriers[inode]
+
+    # --- takeover
+
+    def tracked_threads(self) -> set[int]:
+        """The threads that may not have processed a reply that an invalidation must follow."""
+        listings = (one.listing for one in self._inodes.values())
+        return self._lookups.threads().union(
+            self.created_files.creators.values(),
+            *(barrier.removing for barrier in self._barriers.values()),
+            *(listing.readers for listing in listings if listing is not None),
+        )
+
+    @property
+    def is_invalidating(self) -> bool:
+        """Whether pages are being invalidated, or names expired."""
+        return bool(self._dropping) or any(one.expired for one in self._barriers.values())
+
+    def export(self) -> CoherenceRecord:
+        """What the kernel may have cached. The successor closes the barriers again, with
+        ``forget_all``."""
+        return self.cached.export({inode: one.names for inode, one in self._barriers.items()})
 
     # --- directory barriers
 

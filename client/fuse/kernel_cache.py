@@ -17,7 +17,8 @@ from collections.abc import Iterable
 import msgspec
 from msgspec.structs import replace
 
-from ...fs.errors import TideError
+from ...fs.errors import Code, TideError
+from ..takeover_record import CoherenceRecord, LossRecord, NodeRecord
 from ..vfs.interface import MIXED, Known
 from .nodeids import Nodes
 
@@ -126,3 +127,34 @@ class KernelCache:
     def has_name(self, directory: int, name: bytes) -> bool:
         """Whether the kernel may have cached a name."""
         return name in (self.inodes.get(directory, NOTHING).names or ())
+
+    # --- takeover
+
+    def export(self, stale_names: dict[int, set[bytes]]) -> CoherenceRecord:
+        """The records, for a successor. ``stale_names`` are yet to be expired, by directory."""
+        nodes = [
+            NodeRecord(
+                inode,
+                one.lookups,
+                [*(one.names or ()), *stale_names.get(inode, ())],
+                one.pages,
+                one.listing is not None,
+            )
+            for inode, one in self.inodes.items()
+        ]
+        losses = [
+            LossRecord(inode, loss.error.code, loss.error.detail, loss.uptime_s, [*loss.reported])
+            for inode, one in self.inodes.items()
+            if (loss := one.loss) is not None
+        ]
+        return CoherenceRecord(nodes, losses)
+
+    def inherit(self, record: CoherenceRecord) -> None:
+        """Adopt the records of a predecessor. The kernel may have the attributes of any inode."""
+        for node in record.nodes:
+            listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
+            names = set(node.names) if node.names else None
+            self.inodes[node.inode] = KernelInode(node.lookups, True, names, node.pages, listing)
+        for loss in record.losses:
+            error = TideError(Code(loss.code), loss.detail)
+            self.inodes[loss.inode].loss = Loss(error, loss.uptime_s, set(loss.reported))

@@ -20,6 +20,7 @@
     nodeids.py              several node ids for one inode
     st_ino.py               the inode numbers that programs see
     directory_modes.py      per-directory consistency modes
+    takeover.py             passes the connection to another process
     device.py               reads and writes on /dev/fuse, and their errors
     logged_device.py        the device of a mount with an access log
     access_format.py        the lines of that log
@@ -80,14 +81,18 @@ class KernelDriver:
         are ignored. ``root`` is the inode at the mount point. For the last two arguments, see
         ``ServedMode``."""
         self.negotiated: Negotiated | None = None
+        self.mode = mode
+        self.descriptor = device
+        self.on_serving: Callable[[], None] = lambda: None
+        """Called before the first request is read."""
         self._device = open_device(device)
         self.caches = KernelNotifier(device, root)
         self._point = point
         self._detached = False
         self._serving = trio.CancelScope()
         self._refusal: TideError | None = None
-        self._loop = Loop(self._device, file_system.counters)
-        dispatcher = self.dispatcher = self._loop.dispatcher
+        self.loop = Loop(self._device, file_system.counters)
+        dispatcher = self.dispatcher = self.loop.dispatcher
         dispatcher.root = root
         self._passthrough: Passthrough | None = None
         if mode.sessions:
@@ -117,12 +122,18 @@ class KernelDriver:
 
     def _init(self, header: Header, arguments: Arguments) -> Negotiated:
         try:
-            self.negotiated = negotiate(*arguments, passthrough=self._passthrough is not None)
+            negotiated = negotiate(*arguments, passthrough=self._passthrough is not None)
         except NegotiationError as error:
             self._refusal = TideError(Code.NOT_SUPPORTED, str(error))
             self._detached = True  # the caller gets this error, unmounts and tries another driver
             self._serving.cancel()
             raise self._refusal from None
+        self.use(negotiated)
+        return negotiated
+
+    def use(self, negotiated: Negotiated) -> None:
+        """Adapt to the result of INIT."""
+        self.negotiated = negotiated
         self.caches.can_expire = InitFlag.HAS_EXPIRE_ONLY in self.negotiated.flags
         self.own_mode.mappings.through_pages = (
             InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
@@ -132,7 +143,12 @@ class KernelDriver:
         if self.own_mode.mappings.through_pages:
             log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)
-        return self.negotiated
+
+    @property
+    def served_modes(self) -> list[ServedMode]:
+        """The mount's own mode, and the per-directory modes so far."""
+        modes = self.own_mode.modes
+        return [self.own_mode] if modes is None else list(modes.by_number.values())
 
     def _interrupt(self, header: Header, arguments: Arguments) -> None:
         self.dispatcher.interrupt(arguments[0])
@@ -157,12 +173,12 @@ class KernelDriver:
     async def _serve(self) -> None:
         async with trio.open_nursery() as nursery:
             self.dispatcher.nursery = nursery
-            if self.own_mode.coherence is not None:
-                self.own_mode.coherence.nursery = nursery
-            nursery.start_soon(self.caches.send_forever)
+            for served in self.served_modes:
+                served.start(nursery)
             try:
+                self.on_serving()
                 with self._serving:
-                    await self._loop.run()
+                    await self.loop.run()
             except UnmountedError as reason:
                 log.debug("%s: %s", self._point, reason)
             finally:
@@ -176,17 +192,17 @@ class KernelDriver:
         never end."""
         dispatcher = self.dispatcher
         dispatcher.refuses = True
+        self.loop.resume()
         with trio.CancelScope(shield=True):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._refuse)
-                modes = self.own_mode.modes
-                for served in [self.own_mode] if modes is None else list(modes.by_number.values()):
+                for served in self.served_modes:
                     await served.caches.close()
                 nursery.cancel_scope.cancel()
 
     async def _refuse(self) -> None:
         try:
-            await self._loop.run()
+            await self.loop.run()
         except UnmountedError:
             return
 

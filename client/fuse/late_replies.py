@@ -104,6 +104,10 @@ class RepeatedLookups:
             await wait_processed(thread)
             self._threads.get(directory, set()).discard(thread)  # a name may have moved meanwhile
 
+    def threads(self) -> set[int]:
+        """All tracked threads."""
+        return set().union(*self._threads.values())
+
     def forget(self, directory: int) -> None:
         """Stop tracking a directory that the kernel has forgotten, and in which no lookup can
         occur."""

@@ -10,7 +10,7 @@ import trio
 
 from ...fs.ports import reactor
 from ..servers.counters import Counters
-from .device import Device
+from .device import Device, UnmountedError
 from .dispatch import Dispatcher
 from .protocol.negotiation import MESSAGE_MAX_BYTES
 
@@ -31,13 +31,46 @@ class Loop:
         self._device = device
         self._spare: list[memoryview] = []
         self._busy_poll = BusyPoll(trio.current_time)
+        self._reading = trio.CancelScope()
+        self._stopped = trio.Event()
+        self._resumed: trio.Event | None = None
+        """Not None during a pause."""
         self.dispatcher = Dispatcher(device, counters, self._release_buffer)
 
     async def run(self) -> None:
         """Serve requests until cancelled. Raises UnmountedError."""
         while True:
-            self._answer_batch()
-            await reactor.wait_readable(self._device.descriptor, self._answer_batch)
+            if self._resumed is not None:
+                self._stopped.set()
+                await self._resumed.wait()
+                continue
+            with trio.CancelScope() as self._reading:
+                while True:
+                    self._answer_batch()
+                    await reactor.wait_readable(self._device.descriptor, self._answer_batch)
+
+    async def pause(self) -> None:
+        """Stop reading requests until ``resume``."""
+        self._stopped, self._resumed = trio.Event(), trio.Event()
+        self._reading.cancel()
+        await self._stopped.wait()
+
+    def resume(self) -> None:
+        """End the pause, if there is one."""
+        if self._resumed is not None:
+            self._resumed.set()
+            self._resumed = None
+
+    def answer_one(self) -> bool:
+        """Read and handle one request during a pause. Returns whether there was one."""
+        buffer = self._take()
+        try:
+            length = self._device.receive([buffer])
+        except UnmountedError:  # the next reader finds that too
+            length = 0
+        if not (length and self.dispatcher.handle(buffer, length)):
+            self._release_buffer(buffer)
+        return bool(length)
 
     def _answer_batch(self) -> bool:
         """Answer up to one batch of pending requests. Returns True to continue the loop."""

@@ -35,6 +35,7 @@ from ...fs.errors import TideError
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import MappingsRecord
 from ..vfs.interface import MIXED, Opened
 from .notifications import KernelNotifier
 from .protocol import notify
@@ -188,6 +189,19 @@ class Mappings:
             self.files[inode].openings -= 1
             if not self.files[inode].openings:
                 del self.files[inode]
+
+    def export(self) -> MappingsRecord:
+        """The open files, for a successor."""
+        pages = {inode: list(file.pages) for inode, file in self.files.items()}
+        return MappingsRecord(self._handles, pages)
+
+    def inherit(self, record: MappingsRecord) -> None:
+        """Adopt the open files of a predecessor."""
+        self._handles.update(record.handles)
+        for inode, _ in record.handles.values():
+            self.files.setdefault(inode, _File()).openings += 1
+        for inode, pages in record.pages.items():
+            self.files[inode].pages = IntervalSet(pages)
 
     # --- tracking pages
 

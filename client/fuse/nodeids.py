@@ -61,6 +61,15 @@ class Nodes:
         if self.variants.pop(inode, None) is not None:
             self._highest.pop(inode, None)
 
+    def export(self) -> dict[int, tuple[int, int]]:
+        """The current and the highest variant of each inode, for a successor."""
+        return {inode: (variant, self._highest[inode]) for inode, variant in self.variants.items()}
+
+    def inherit(self, variants: dict[int, tuple[int, int]]) -> None:
+        """Adopt the variants of a predecessor."""
+        for inode, (variant, highest) in variants.items():
+            self.variants[inode], self._highest[inode] = variant, highest
+
 
 def node_of(header: Header) -> int:
     """The node that a request is about."""

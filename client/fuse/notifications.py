@@ -107,6 +107,11 @@ class KernelNotifier:
                 for inode, name in queued
             )
 
+    @property
+    def is_sending(self) -> bool:
+        """Whether a notification is queued or in flight."""
+        return bool(self._queued or self._sending)
+
     async def close(self) -> None:
         """Stop sending, and wait for the notifications in flight."""
         self._closed = True

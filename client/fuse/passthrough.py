@@ -18,13 +18,14 @@ import fcntl
 import logging
 import os
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import BACKING_FILES_IDLE_MAX
+from ..takeover_record import BackingRecord, PassthroughRecord
 from ..vfs.interface import BackingFile, Known, LocalFile, Opened
 from .callers import uses_descriptor
 from .device import Device
@@ -51,6 +52,13 @@ class _NodeUse:
 
     def suits(self, local: LocalFile | None) -> bool:
         return self.backing is None or (local is not None and local.backing_file is self.backing)
+
+
+class _Deleted:
+    """A backing file that only the kernel still has."""
+
+    path = ""
+    on_deleted: Callable[[BackingFile], None] | None = None
 
 
 class Passthrough:
@@ -155,8 +163,32 @@ class Passthrough:
         number = self._unused.pop(backing, None)
         if number is not None:
             backing.on_deleted = None
-            with suppress(OSError):  # already unmounted
-                fcntl.ioctl(self._device.descriptor, _BACKING_CLOSE, BACKING_NUMBER.pack(number))
+            self.unregister(number)
+
+    def unregister(self, number: int) -> None:
+        """Remove a backing file from the kernel's table. Its open files continue to use it."""
+        with suppress(OSError):  # already unmounted
+            fcntl.ioctl(self._device.descriptor, _BACKING_CLOSE, BACKING_NUMBER.pack(number))
+
+    def export(self) -> PassthroughRecord:
+        """The backed files, for a successor. The kernel's table of backing files belongs to the
+        connection (fs/fuse/fuse_i.h, ``backing_files_map``), so the numbers remain valid."""
+        uses = [
+            BackingRecord(node, use.backing and use.backing.path, use.number, list(use.handles))
+            for node, use in self._uses.items()
+        ]
+        return PassthroughRecord(self.enabled, uses, [*self._unused.values()], [*self._reopening])
+
+    def inherit(self, record: PassthroughRecord, files: Mapping[str, BackingFile]) -> None:
+        """Adopt the backed files of a predecessor. ``files`` is keyed by path."""
+        self.enabled, self._reopening = record.enabled, set(record.reopening)
+        for one in record.uses:
+            backing = None if one.path is None else files.get(one.path) or _Deleted()
+            if backing is not None:
+                backing.on_deleted = self._close_backing
+            use = self._uses[one.node] = _NodeUse(backing, one.number)
+            use.handles = set(one.handles)
+            self._handles.update(dict.fromkeys(one.handles, one.node))
 
     def _add_handle(self, node: int, use: _NodeUse, opened: Opened) -> Opened:
         use.handles.add(opened.handle)

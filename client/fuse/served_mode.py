@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Protocol
 
+import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
@@ -71,6 +72,12 @@ class ServedMode:
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that
         contains its name."""
+
+    def start(self, nursery: trio.Nursery) -> None:
+        """Begin to send notifications."""
+        if self.coherence is not None:
+            self.coherence.nursery = nursery
+        nursery.start_soon(self.caches.send_forever)
 
     def with_node(self, known: Known) -> Known:
         """An entry reply with the inode's node in this mode. Mode 0 needs no call."""

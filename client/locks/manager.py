@@ -32,8 +32,9 @@ from ...fs.messages.locks import (
 )
 from ..servers.interface import MetaServers
 from ..servers.retry import time_limit
+from ..takeover_record import LocksRecord, WaitRecord
 from .cached import CachedLocks
-from .table import Holder, LockTable, Piece
+from .table import Holder, LockTable, Piece, holder_of
 
 log = logging.getLogger(__name__)
 
@@ -75,6 +76,8 @@ class _Attempt:
         self.wanted = wanted
         self.prepare = prepare
         self.session = 0
+        self.ticket = 0
+        """The place in the queue of the servers, if a predecessor has sent the request."""
         self.write_lease = 0
         """The number of the write lease on the file when the request was sent, or 0."""
         self.waited = False
@@ -162,6 +165,8 @@ class LockManager:
         self._mutexes: dict[Holder, _HolderMutex] = {}
         self._polling = False
         self._poll_now = trio.Event()
+        self.inherited: dict[LockRequest, list[WaitRecord]] = {}
+        """The waits of a predecessor, until ``acquire`` continues them."""
         self.released: dict[int, float] = {}
         """Files with unreported lock releases, each with the time of the last release."""
 
@@ -236,6 +241,8 @@ class LockManager:
         lock.
         """
         attempt = _Attempt(wanted, prepare)
+        if self.inherited and wanted in self.inherited:
+            self._continue_inherited(attempt)
         self._attempts[attempt] = None
         self._nursery.start_soon(self._run_attempt, attempt)
         try:
@@ -317,6 +324,7 @@ class LockManager:
 
     def expired(self, session: int) -> None:
         """Drop the locks and attempts of an expired session."""
+        self.inherited.clear()
         for attempt in self._attempts:
             if attempt.session == session:
                 attempt.lose()
@@ -371,6 +379,65 @@ class LockManager:
         for inode in {request.inode for request, _ in answers} | self.held.inodes(*LockKind):
             self._on_change(inode)
 
+    # --- takeover
+
+    def _queued(self) -> dict[int, _Attempt]:
+        """The attempts of applications that only wait for their turn, by ticket."""
+        return {
+            ticket: attempt
+            for ticket, attempt in self._tickets.items()
+            if not attempt.wakeup.is_set() and attempt.wanted.holder.kind is not LockKind.APPEND
+        }
+
+    @property
+    def queued_count(self) -> int:
+        """The number of applications' requests that only wait for their turn."""
+        return len(self._queued())
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether the servers know exactly the locks and waits of the applications."""
+        return not (
+            self._mutexes
+            or len(self._attempts) != self.queued_count
+            or self.held.inodes(LockKind.APPEND)
+            or any(map(self.cached.has_unreported, self.released))
+        )
+
+    def export(self, *, with_waits: bool) -> LocksRecord:
+        """The locks of a manager that is at rest. Without ``with_waits``, the successor sends the
+        waiting requests again."""
+        known = self.cached.known.export()
+        waits = [
+            WaitRecord(attempt.wanted.request(), attempt.wanted.handle, attempt.session, ticket)
+            for ticket, attempt in self._queued().items()
+            if with_waits
+        ]
+        pids = [self._pid(holder_of(record)) for record in known]
+        return LocksRecord(self.session, self.held.export(), known, pids, waits)
+
+    def inherit(self, record: LocksRecord) -> None:
+        """Adopt the locks and waits of a predecessor."""
+        self.session = record.session
+        self.held.inherit(record.held)
+        self.cached.known.inherit(record.known)
+        self.cached.pids.update(zip(map(holder_of, record.known), record.pids, strict=True))
+        for wait in record.waits:
+            one = wait.request
+            holder = Holder(one.inode, one.kind, one.owner)
+            wanted = LockRequest(
+                holder, one.exclusive, one.start, one.end, one.wait, one.pid, wait.handle
+            )
+            self.inherited.setdefault(wanted, []).append(wait)
+
+    def _continue_inherited(self, attempt: _Attempt) -> None:
+        waits = self.inherited[attempt.wanted]
+        wait = waits.pop(0)
+        if not waits:
+            del self.inherited[attempt.wanted]
+        attempt.session, attempt.ticket, attempt.waited = wait.session, wait.ticket, True
+        attempt.requested.set()
+
     # --- one attempt
 
     async def _run_attempt(self, attempt: _Attempt) -> None:
@@ -386,6 +453,20 @@ class LockManager:
             attempt.done.set()
 
     async def _obtain(self, attempt: _Attempt) -> LockAnswer:
+        answer = await self._wait(attempt, attempt.ticket) if attempt.ticket else None
+        if answer is None:
+            answer = await self._request_and_wait(attempt)
+        try:
+            attempt.check()
+            if answer.token:
+                await attempt.prepare(answer)
+            attempt.check()
+        except TideError:
+            await self._restore(attempt)
+            raise
+        return answer
+
+    async def _request_and_wait(self, attempt: _Attempt) -> LockAnswer:
         wanted = attempt.wanted
         await self.report_released(wanted.holder.inode, but=wanted.holder)  # it may block this one
         answer = await self._request_serialised(attempt)
@@ -396,14 +477,6 @@ class LockManager:
                 answer = found
                 break
             answer = await self._request_serialised(attempt)
-        try:
-            attempt.check()
-            if answer.token:
-                await attempt.prepare(answer)
-            attempt.check()
-        except TideError:
-            await self._restore(attempt)
-            raise
         return answer
 
     async def _request_serialised(self, attempt: _Attempt) -> LockAnswer:

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from ...fs.messages.locks import LockKind
 from ..cache.intervals import IntervalSet
+from ..takeover_record import HolderRecord
 
 
 class Holder(NamedTuple):
@@ -146,5 +147,27 @@ class LockTable:
         """Drop all locks, because the session has expired."""
         self._files.clear()
 
+    def export(self) -> list[HolderRecord]:
+        """All locks, for a successor."""
+        return [
+            HolderRecord(
+                *holder, held.token, list(held.exclusive), list(held.shared), list(held.handles)
+            )
+            for holders in self._files.values()
+            for holder, held in holders.items()
+        ]
+
+    def inherit(self, records: list[HolderRecord]) -> None:
+        """Add the locks of a predecessor."""
+        for record in records:
+            held = self._files.setdefault(record.inode, {})[holder_of(record)] = _Held()
+            held.exclusive, held.shared = IntervalSet(record.exclusive), IntervalSet(record.shared)
+            held.token, held.handles = record.token, set(record.handles)
+
     def _find(self, holder: Holder) -> _Held | None:
         return self._files.get(holder.inode, {}).get(holder)
+
+
+def holder_of(record: HolderRecord) -> Holder:
+    """The holder that a record is about."""
+    return Holder(record.inode, LockKind(record.kind), record.owner)

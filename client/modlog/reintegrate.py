@@ -362,6 +362,15 @@ class Reintegrator:
         """Whether there are unsent changes."""
         return self._log.count > 0
 
+    @property
+    def log_id(self) -> int:
+        """The id of the log on the servers; 0: none was begun."""
+        return self._sender.log
+
+    def inherit(self, log_id: int) -> None:
+        """Adopt the empty log of a predecessor, only to end it when the next log is begun."""
+        self._sender.log = log_id
+
     def held(self) -> list[int]:
         """The inodes whose write leases must be retained until the log is sent, even if
         recalled."""

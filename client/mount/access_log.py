@@ -137,6 +137,10 @@ class AccessLog:
                 self._ending.set()
                 writing.deadline = trio.current_time() + LAST_WRITE_TIMEOUT_S
 
+    def write_rest(self) -> None:
+        """Write the buffered lines now, because the process exits without running its tasks."""
+        self._file.append(bytes(self._buffer))
+
     async def _write_until_end(self, scope: trio.CancelScope) -> None:
         with scope:
             while self._buffer or not self._ending.is_set():

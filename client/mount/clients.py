@@ -4,7 +4,7 @@ They are as independent of each other as the clients of two mounts.
 """
 
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 
 import trio
 
@@ -23,21 +23,32 @@ OpenClient = Callable[[Mode], Awaitable[Client]]
 class Clients:
     """All clients of a mount. ``own`` is the client for the mount's own mode."""
 
-    def __init__(self, own: Client, opener: OpenClient, *, is_hard: bool) -> None:
+    def __init__(
+        self,
+        own: Client,
+        opener: OpenClient,
+        cache_locks: dict[str, int],
+        *,
+        is_hard: bool,
+        others: Sequence[Client] = (),
+    ) -> None:
+        """``cache_locks`` has the descriptor that locks the cache directory of each mode;
+        ``opener`` adds to it."""
         self.own = own
+        self.cache_locks = cache_locks
         self._opener = opener
         self._is_hard = is_hard
-        self._all = [own]
+        self.all = [own, *others]
 
     @property
     def disconnectable(self) -> Client | None:
         """The client that can work offline, if there is one."""
-        return next((client for client in self._all if client.disconnection is not None), None)
+        return next((client for client in self.all if client.disconnection is not None), None)
 
     @property
     def write_back_state(self) -> WriteBackState:
         """The combined write-back state of all clients."""
-        states = [client.write_back_state for client in self._all]
+        states = [client.write_back_state for client in self.all]
         return WriteBackState(
             sum(one.unwritten_bytes for one in states),
             "; ".join(dict.fromkeys(one.waits_for for one in states if one.waits_for)),
@@ -64,13 +75,13 @@ class Clients:
             else:
                 break
         client.vfs.kernel = kernel
-        self._all.append(client)
+        self.all.append(client)
         log.info("opened a client for directories in mode %s", name)
         return client.vfs
 
     def leave_kernel(self) -> None:
         """Detach all clients from the kernel's caches, after the driver has stopped."""
-        for client in self._all:
+        for client in self.all:
             client.vfs.kernel = None
 
     async def close(self) -> None:
@@ -84,7 +95,7 @@ class Clients:
                 failures.append(error)
 
         async with trio.open_nursery() as nursery:
-            for client in self._all:
+            for client in self.all:
                 nursery.start_soon(close, client)
         if failures:
             raise failures[0]

@@ -29,6 +29,7 @@ STATUS_MAX_BYTES = 4096
 OPTIONS_MAX_BYTES = 1_000
 
 SOCKET = ".sock"
+TAKEOVER_SOCKET = ".next"
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -57,6 +58,10 @@ class Status(msgspec.Struct, frozen=True):
     """Whether inotify has missed changes of other machines."""
     options: tuple[str, ...] = ()
     """The mount options as given, including ``volume=``; empty if they do not fit."""
+    takeover: str = ""
+    """The name of the socket for a successor. Release 0.2 has none."""
+    is_replaced: bool = False
+    """On exit: whether a successor serves the mount."""
 
 
 class StatusFile:
@@ -67,7 +72,15 @@ class StatusFile:
         self._path = runtime_directory() / _name_of(mount)
         self.socket = self._path.with_suffix(f".{pid}{SOCKET}")
         """The path of this process's control socket (`client/mount/control.py`)."""
-        self._status = Status(pid, began(pid) or 0, mount.point, driver, socket=self.socket.name)
+        self.takeover_socket = self.socket.with_suffix(TAKEOVER_SOCKET)
+        self._status = Status(
+            pid,
+            began(pid) or 0,
+            mount.point,
+            driver,
+            socket=self.socket.name,
+            takeover=self.takeover_socket.name,
+        )
         if fits(options):
             self._status = msgspec.structs.replace(self._status, options=tuple(options))
         _remove_socket_of_killed(self._path)
@@ -87,6 +100,10 @@ class StatusFile:
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""
         self._change(ending=True)
+
+    def set_replaced(self) -> None:
+        """Record that a successor has taken over. The name of the file is now the successor's."""
+        self._change(unwritten_bytes=0, waits_for="", outcome="", is_replaced=True)
 
     def close(
         self, outcome: str, kept_changes: int = 0, conflicts: int = 0, refused: int = 0
@@ -133,11 +150,12 @@ def socket_of(mount: Mount) -> Path:
 
 
 def _remove_socket_of_killed(path: Path) -> None:
-    """Remove the socket that the status file at ``path`` names, if its process was killed."""
+    """Remove the sockets that the status file at ``path`` names, if its process was killed."""
     with contextlib.suppress(OSError):
         status = _read(path.read_bytes())
         if status is not None and status.socket and began(status.pid) != status.began:
-            path.with_name(status.socket).unlink()
+            for name in filter(None, (status.socket, status.takeover)):
+                path.with_name(name).unlink(missing_ok=True)
 
 
 def remove_orphans(top: Path, pids: Collection[int]) -> None:

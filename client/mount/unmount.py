@@ -59,6 +59,11 @@ def unmount(
         if lazy:
             return []
         others = waiting.until_ended(mount.device, before)
+        while not others and watch.read().is_replaced and (successor := status_file.watch(mount)):
+            watch.close()
+            watch = successor
+            waiting = _Waiting(watch, report or (lambda text: None))
+            others = waiting.until_ended(mount.device, before)
         if not others:
             status = watch.read()
             if kept is not None:

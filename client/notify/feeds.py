@@ -34,7 +34,12 @@ class Feeds:
         report: Report,
         receive: Callable[[Change], None],
         wait_for_space: Callable[[], Awaitable[None]],
+        earlier: dict[int, str],
     ) -> None:
+        """``earlier``: the cursors at which an earlier service has stopped, by top."""
+        self._earlier = earlier
+        self._cursors: dict[int, str] = {}
+        """The position after the delivered events of each feed."""
         self._wait_for_space = wait_for_space
         self._meta = client.meta
         self._numbers = client.disconnection.servers.numbers if client.disconnection else None
@@ -75,7 +80,14 @@ class Feeds:
         self._tops = {inode: self._tops[inode] for inode in inodes if inode in self._tops}
         for top in self._readers.keys() - self._tops.values():
             self._readers.pop(top).cancel()
+            self._cursors.pop(top, None)
         self._report.counters.feeds = len(self._readers)
+
+    def stop(self) -> dict[int, str]:
+        """Stop all feeds. Returns the cursors at which a later service continues."""
+        cursors = self._earlier | self._cursors
+        self.retain(())
+        return cursors
 
     async def _start(self, nursery: trio.Nursery, top: int, since_s: float) -> bool:
         """Start to read a feed. Returns False if this machine may not."""
@@ -99,7 +111,18 @@ class Feeds:
     async def _open(self, top: int, since_s: float) -> FeedReader:
         ago_ms = max(0, round((trio.current_time() - since_s) * 1000))
         remote = self._numbers.to_remote(top) if self._numbers else top
-        return await open_feed(self._meta, remote, recursive=True, ago_ms=ago_ms)
+        since = self._earlier.get(top)
+        try:
+            reader = await open_feed(
+                self._meta, remote, recursive=True, since=since, ago_ms=0 if since else ago_ms
+            )
+        except TideError as error:
+            if error.code not in _TEMPORARY:
+                self._earlier.pop(top, None)
+            raise
+        self._earlier.pop(top, None)
+        self._cursors[top] = reader.cursor
+        return reader
 
     async def _read(self, top: int, reader: FeedReader | None, scope: trio.CancelScope) -> None:
         path: Names = ()
@@ -120,7 +143,9 @@ class Feeds:
                 with suppress(TideError):  # the replay searches if the path is wrong
                     found = await self._inodes.locate(top, path)
                     path = path if found is None else found.path
+                await trio.lowlevel.checkpoint_if_cancelled()
                 self._deliver(events, path)
+                self._cursors[top] = reader.cursor
 
     def _deliver(self, events: list[Event], top: Names) -> None:
         now_s, own = trio.current_time(), set(self._meta.counters.sessions)

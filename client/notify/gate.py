@@ -15,7 +15,6 @@ import os
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import count
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import trio
@@ -106,7 +105,10 @@ class Gate:
         real: RealNodes,
         has_mounts: Callable[[Sequence[Names]], Awaitable[bool]],
         randomness: Randomness,
+        stand_ins: int = 0,
     ) -> None:
+        self.stand_ins = stand_ins
+        """The number of stand-ins so far, including those of earlier gates of this mount."""
         self.pid = 0
         self.secret_name = b".tidefs-" + randomness.bytes(16).hex().encode()
         self.secret_st_ino = 1 + randomness.below(LIVE_END - 1)
@@ -115,7 +117,6 @@ class Gate:
         """Names that the kernel may not cache for any process, because they are being replayed."""
         self._real = real
         self._has_mounts = has_mounts
-        self._numbers = count(SECRET_DIRECTORY + 2, 2)
         self._reads = {
             Opcode.LOOKUP: self._lookup,
             Opcode.GETATTR: self._getattr,
@@ -135,7 +136,9 @@ class Gate:
     def stand_in(self, kind: Kind) -> Shown:
         """A new stand-in, which is a directory or a regular file. Directories have even nodes."""
         is_directory = kind is Kind.DIRECTORY
-        return Shown(next(self._numbers) + (not is_directory), kind if is_directory else Kind.FILE)
+        self.stand_ins += 1
+        node = SECRET_DIRECTORY + 2 * self.stand_ins + (not is_directory)
+        return Shown(node, kind if is_directory else Kind.FILE)
 
     def divert(self, header: Header, normal: Operation) -> Operation:
         """The operation for a request, given its ``normal`` one."""

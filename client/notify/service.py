@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
+    INOTIFY_NEW_DIRECTORY_PAUSE_MS,
     INOTIFY_QUEUE_MAX,
     INOTIFY_RETRY_MS,
     INOTIFY_SCAN_CPU_DIVISOR,
@@ -26,6 +29,7 @@ from ..coda.disconnected.connectivity import State
 from ..fuse.kernel_driver import KernelDriver
 from ..fuse.mountinfo import Mount
 from ..options import MountOptions
+from ..takeover_record import InotifyRecord
 from .backlog import Backlog, Change, names_of
 from .feeds import Feeds
 from .gate import Gate
@@ -38,32 +42,73 @@ from .watches import Scan, WatchScanner
 
 log = logging.getLogger(__name__)
 
+_LAST_REPLAYS_S = 5
+"""How long a takeover waits for the queued changes to be replayed."""
 _SCAN_CREDIT_S = 0.05
 """The CPU time that scans may save up, for a burst of new processes."""
 
 
-async def serve_inotify(
-    client: Client, driver: object, mount: Mount, options: MountOptions, randomness: Randomness
-) -> None:
-    """Raise events for the changes of other machines, until cancelled."""
-    if options.inotify is None or options.snapshot:
-        return
-    report, scans = Report(client.meta.counters.inotify), _Scans(mount.device)
-    try:
-        if isinstance(driver, KernelDriver) and not options.read_only:
-            subtrees = [names_of(os.fsencode(path)) for path in options.inotify]
-            backlog = Backlog(driver.own_mode.root, subtrees)
-            await _Service(client, driver, mount, backlog, report, randomness).run(scans)
-        while not options.inotify and not await scans.next():
-            pass
-        report.trouble(
-            "the mount is read-only"
-            if options.read_only
-            else "the pyfuse3 driver cannot raise them"
-        )
-    except* Exception:  # a bug must not end the mount, or disturb its shutdown
-        log.exception("inotify has failed")
-        report.trouble("an internal error has stopped them; mount again")
+class Inotify:
+    """Raises events for the changes of other machines. ``position`` is where that continues after
+    a suspension, in this process or in a successor."""
+
+    def __init__(
+        self,
+        client: Client,
+        driver: object,
+        mount: Mount,
+        options: MountOptions,
+        randomness: Randomness,
+    ) -> None:
+        self.position = InotifyRecord()
+        self.obstacle = ""
+        """Why this mount cannot raise events; empty if it can."""
+        if options.read_only:
+            self.obstacle = "the mount is read-only"
+        elif not isinstance(driver, KernelDriver):
+            self.obstacle = "the pyfuse3 driver cannot raise them"
+        self._client = client
+        self._driver = driver
+        self._mount = mount
+        self._options = options
+        self._randomness = randomness
+        self._report = Report(client.meta.counters.inotify)
+        self._stop = trio.Event()
+        self._serving = trio.Lock()
+
+    async def serve(self) -> None:
+        """Raise events until cancelled."""
+        options = self._options
+        if options.inotify is None or options.snapshot:
+            return
+        scans = _Scans(self._mount.device)
+        try:
+            while isinstance(self._driver, KernelDriver) and not self.obstacle:
+                subtrees = [names_of(os.fsencode(path)) for path in options.inotify]
+                backlog = Backlog(self._driver.own_mode.root, subtrees)
+                async with self._serving:
+                    parts = self._client, self._driver, self._mount, backlog, self._report
+                    service = _Service(*parts, self._randomness, self.position)
+                    self.position = await service.run(scans, self._stop)
+            while not options.inotify and not await scans.next():
+                pass
+            self._report.trouble(self.obstacle)
+        except* Exception:  # a bug must not end the mount, or disturb its shutdown
+            log.exception("inotify has failed")
+            self._report.trouble("an internal error has stopped them; mount again")
+
+    @asynccontextmanager
+    async def suspended(self) -> AsyncIterator[None]:
+        """Replay the queued changes and end the replayer. No event is raised within the context."""
+        self._stop.set()
+        try:
+            await self._serving.acquire()
+        finally:
+            self._stop = trio.Event()
+        try:
+            yield
+        finally:
+            self._serving.release()
 
 
 class _Scans:
@@ -110,31 +155,53 @@ class _Service:
         backlog: Backlog,
         report: Report,
         randomness: Randomness,
+        position: InotifyRecord,
     ) -> None:
         self._client = client
         self._backlog = backlog
         self._report = report
         inodes = self._inodes = Inodes(driver)
         self._submounts = Submounts(mount.device)
-        gate = Gate(inodes, self._submounts.are_below, randomness)
+        gate = self._gate = Gate(inodes, self._submounts.are_below, randomness, position.stand_ins)
         self._replayer = Replayer(mount.point, driver.dispatcher, gate)
         self._replay = Replay(
             inodes, backlog, self._submounts, gate, self._replayer, driver.dispatcher
         )
-        self._feeds = Feeds(client, inodes, report, self._receive, self._wait_for_space)
+        self._earlier = dict(position.cursors)
+        self._feeds = Feeds(
+            client, inodes, report, self._receive, self._wait_for_space, self._earlier
+        )
+        self._is_replaying = False
         self._uncovered: dict[int, float] = {}
         """Watched inodes that may have no feed yet, and the time from which they need one."""
         self._subtree_roots: set[int] = set()
         self._scanned, self._queued = trio.Event(), trio.Event()
 
-    async def run(self, scans: _Scans) -> None:
+    async def run(self, scans: _Scans, stop: trio.Event) -> InotifyRecord:
+        """Serve until ``stop`` is set and the queued changes are replayed."""
+        async with trio.open_nursery() as replaying:
+            replaying.start_soon(self._replay_forever)
+            async with trio.open_nursery() as reading:
+                reading.start_soon(self._watch, scans)
+                await stop.wait()
+                reading.cancel_scope.cancel()
+            cursors = self._feeds.stop()
+            with trio.move_on_after(_LAST_REPLAYS_S):
+                while self._backlog.queue or self._is_replaying:  # noqa: ASYNC110
+                    await trio.sleep(INOTIFY_NEW_DIRECTORY_PAUSE_MS / 1000)
+            if count := len(self._backlog.queue) + self._is_replaying:
+                self._report.missed("a takeover could not wait for them", f"{count} changes")
+            replaying.cancel_scope.cancel()
+        return InotifyRecord(cursors, self._gate.stand_ins)
+
+    async def _watch(self, scans: _Scans) -> None:
         backlog = self._backlog
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cover_forever, nursery)
-            nursery.start_soon(self._replay_forever)
             while True:
                 nodes = await scans.next()
                 if not (nodes or backlog.nodes or backlog.subtrees):
+                    self._earlier.clear()
                     continue
                 before = backlog.nodes
                 added, held = backlog.scanned(nodes, scans.began_s)
@@ -174,6 +241,7 @@ class _Service:
             for inode in uncovered:
                 del self._uncovered[inode]
         self._feeds.retain(watched)
+        self._earlier.clear()  # a later watch must not get the events of the past
         self._report.counters.watches = len(nodes)
 
     @property
@@ -222,7 +290,9 @@ class _Service:
                     await self._queued.wait()
                 while queue:
                     if self._backlog.concerns_watch(change := queue.popleft()):
+                        self._is_replaying = True
                         await self._replay_one(change)
+                        self._is_replaying = False
                     counters.queued = len(queue)
                 self._queued = trio.Event()
         finally:

@@ -98,7 +98,9 @@ class ChunkClient:
         self._metaservers = metaservers
         self._connections = connections
         self._host = host
-        self._sequence = 0
+        self.sequence = 0
+        """The number of the last write. The chunkservers take a repeated number of a session for a
+        retransmission, so a takeover passes it on."""
         self._suspect_until_ns: dict[int, int] = {}
         self._capabilities: dict[tuple[int, bool], bytes] = {}
         """The capabilities, by chunk handle and by whether they permit writing."""
@@ -432,9 +434,9 @@ class ChunkClient:
             tuple(also),
             self._capabilities.get((location.handle, True), b""),
         )
-        self._sequence += 1
+        self.sequence += 1
         self._local.changing(location.handle)
-        return request, Mutation(self._metaservers.session, 0, self._sequence)
+        return request, Mutation(self._metaservers.session, 0, self.sequence)
 
     async def _write(
         self,

@@ -26,6 +26,7 @@ from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Identity, Incoming, Peer
+from ..takeover_record import LinkRecord, SessionRecord
 from .session import OpenInodes, Session, resumption
 
 log = logging.getLogger(__name__)
@@ -142,6 +143,8 @@ class LinkKeeper:
         self._readdress = readdress
         self._memory = memory
         self._search: LeaderSearch | None = None
+        self._cluster = ANY_CLUSTER
+        """The cluster of an inherited session."""
         self._link: Link | None = None
         self._nursery: trio.Nursery | None = None
         self._nonce = b""
@@ -210,14 +213,14 @@ class LinkKeeper:
     @property
     def cluster(self) -> str:
         """The id of the cluster that answered; ANY_CLUSTER before that."""
-        return ANY_CLUSTER if self._search is None else self._search.cluster
+        return self._cluster if self._search is None else self._search.cluster
 
     async def keep(self, nursery: trio.Nursery) -> None:
         """Maintain the link for ever. The connections run in ``nursery``."""
         self._nursery = nursery
         search = self._search = LeaderSearch(
             self._ports,
-            Identity(ANY_CLUSTER, CLIENT, 0),
+            Identity(self._cluster, CLIENT, 0),
             self._members,
             self._handle,
             nursery,
@@ -385,6 +388,26 @@ class LinkKeeper:
                     self._link.end("this machine was suspended")
                 # end the leases now: the servers may be unreachable for a while
                 self._events.leases_to_reclaim()
+
+    # --- takeover -----------------------------------------------------------------------
+
+    def export(self, latest_session: int) -> LinkRecord:
+        """The session, which must have no change in flight unless it is over."""
+        session, record = self.session, None
+        if session is not None:
+            record = SessionRecord(
+                session.id, session.sequences, session.is_over, self._keepalive_ms
+            )
+        return LinkRecord(self.cluster, self.history, latest_session, record)
+
+    def inherit(self, record: LinkRecord) -> None:
+        """Adopt the session of a predecessor. ``keep`` resumes it, as after a lost connection."""
+        self._cluster, self.history = record.cluster, record.history
+        self._ever_linked = bool(record.latest_session)
+        if record.session is not None:
+            self.session = Session(record.session.id, len(record.session.sequences))
+            self.session.inherit(record.session.sequences, is_over=record.session.is_over)
+            self._keepalive_ms = record.session.keepalive_ms
 
     # --- errors -------------------------------------------------------------------------
 

@@ -32,6 +32,7 @@ from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
+from ..takeover_record import LinkRecord
 from .counters import Counters
 from .feed_signals import FeedSignals
 from .future import Future
@@ -148,6 +149,23 @@ class MetaClient:
         self._links.close()
         if self._nursery is not None:
             self._nursery.cancel_scope.cancel()
+
+    # --- takeover ------------------------------------------------------------------------
+
+    @property
+    def has_changes_in_flight(self) -> bool:
+        """Whether the servers may still execute a change of a session that will be resumed."""
+        session = self._links.session
+        return session is not None and session.is_busy and not session.is_over
+
+    def export(self) -> LinkRecord:
+        """The session, for a successor."""
+        return self._links.export(self.session)
+
+    def inherit(self, record: LinkRecord) -> None:
+        """Adopt the session of a predecessor, before ``run``."""
+        self.session = record.latest_session
+        self._links.inherit(record)
 
     # --- for the vfs (MetaServers) -------------------------------------------------
 

@@ -31,6 +31,15 @@ class Session:
         """Whether a change is in flight."""
         return len(self._free) < len(self._sequences)
 
+    @property
+    def sequences(self) -> list[int]:
+        """The last sequence number of each slot."""
+        return list(self._sequences)
+
+    def inherit(self, sequences: list[int], *, is_over: bool) -> None:
+        """Continue the sequence numbers of another process."""
+        self._sequences, self.is_over = list(sequences), is_over
+
     def take(self) -> Mutation | None:
         """Take a free slot, with its next sequence number. Returns None if all are busy."""
         if not self._free:

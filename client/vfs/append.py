@@ -137,6 +137,11 @@ class Appender:
         async with file.writes.appending:
             await self._commit_and_release(file)
 
+    async def finish_all(self) -> None:
+        """Release all append locks now."""
+        for lock in list(self._held.values()):
+            await self.finish(lock.file)
+
     def set_attributes(self, file: File, request: SetAttributes) -> Awaitable[Node]:
         """Change a file's size or times, in order with all writes.
 

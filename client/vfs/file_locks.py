@@ -68,6 +68,10 @@ class FileLocks:
         opened = self._open_files.usable(handle)
         if not lock.exclusive and is_in_snapshot(opened.file.inode):
             return None
+        if self._manager.inherited:
+            wanted = _request_of(handle, opened, owner, lock, wait=wait, flock=flock)
+            if wanted in self._manager.inherited:  # the predecessor has taken the earlier steps
+                return self._acquire(opened, wanted)
         publishing = self._contents.before_lock(opened)
         if publishing is None:
             return self._set(handle, opened, owner, lock, wait=wait, flock=flock)
@@ -82,9 +86,7 @@ class FileLocks:
         self, handle: int, opened: OpenFile, owner: int, lock: LockRange, *, wait: bool, flock: bool
     ) -> MaybeAwaitable[None]:
         file = opened.file
-        holder = Holder(file.inode, LockKind.WHOLE if flock else LockKind.RANGE, owner)
-        start, end = (0, LOCK_END) if flock else (lock.start, lock.end)
-        wanted = LockRequest(holder, lock.exclusive, start, end, wait, lock.pid, handle)
+        wanted = _request_of(handle, opened, owner, lock, wait=wait, flock=flock)
         if (
             self._is_sent(file)
             and self._closing.is_none(file.inode)
@@ -99,6 +101,9 @@ class FileLocks:
         downgrades = holder.kind is LockKind.WHOLE or not wanted.exclusive
         if downgrades and self._manager.held.holds_exclusively(holder):
             await self._contents.before_unlock(file)
+        await self._acquire(opened, wanted)
+
+    async def _acquire(self, opened: OpenFile, wanted: LockRequest) -> None:
         await self._manager.acquire(
             wanted, lambda answer: self._contents.lock_granted(opened, answer)
         )
@@ -152,3 +157,11 @@ class FileLocks:
         """Release locks. Raises TideError if written data could not be stored."""
         for holder in holders:
             await self._unlock(file, holder, 0, LOCK_END)
+
+
+def _request_of(
+    handle: int, opened: OpenFile, owner: int, lock: LockRange, *, wait: bool, flock: bool
+) -> LockRequest:
+    holder = Holder(opened.file.inode, LockKind.WHOLE if flock else LockKind.RANGE, owner)
+    start, end = (0, LOCK_END) if flock else (lock.start, lock.end)
+    return LockRequest(holder, lock.exclusive, start, end, wait, lock.pid, handle)

@@ -50,6 +50,7 @@ class Known(msgspec.Struct, frozen=True):
 class BackingFile(Protocol):
     """A file on the local disk."""
 
+    path: str
     on_deleted: "Callable[[BackingFile], None] | None"
     """Called when the file is deleted, which happens only after all its users have closed it."""
 

@@ -102,6 +102,10 @@ class KernelPages:
         else:
             self._read_unpaged.add(file.inode)
 
+    def inherit(self, file: File) -> None:
+        """Assume that a predecessor has served direct reads of an open file."""
+        self._read_unpaged.add(file.inode)
+
     def closed(self, file: File) -> None:
         """Mark the version of a file's pages as unknown if it had direct reads, which may have
         filled the page cache for a mapping."""

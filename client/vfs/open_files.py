@@ -124,6 +124,18 @@ class Handles(Generic[H]):
     def all(self) -> list[H]:
         return list(self._open.values())
 
+    def by_handle(self) -> dict[int, H]:
+        return dict(self._open)
+
+    @property
+    def next_handle(self) -> int:
+        return self._next
+
+    def inherit(self, opened: dict[int, H], next_handle: int) -> None:
+        """Adopt the handles of a predecessor."""
+        self._open.update(opened)
+        self._next = next_handle
+
     def get(self, handle: int) -> H:
         """The object with this handle. Raises STALE_HANDLE if it is not open."""
         opened = self._open.get(handle)

@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import quote
 
 from ...fs.errors import Code, TideError
@@ -27,6 +28,11 @@ def default_directory() -> str:
     return str(Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "tidefs")
 
 
+def parent_directory(directory: str | None) -> str:
+    """The directory that has the cache directories, given the option ``cache_dir``."""
+    return os.path.realpath(directory or default_directory())
+
+
 def directory_of(directory: str | None, point: str, *, works_offline: bool = False) -> str:
     """The cache directory of the mount on ``point``, below ``directory`` (None: the user's
     default).
@@ -34,16 +40,23 @@ def directory_of(directory: str | None, point: str, *, works_offline: bool = Fal
     ``works_offline``: for a mode that works offline. Such a mode has a separate directory, because
     that may hold the only copy of a file.
     """
-    parent = os.path.realpath(directory or default_directory())
+    parent = parent_directory(directory)
     return os.path.join(
         parent, quote(point, safe="")[-NAME_BYTES:] + OFFLINE_SUFFIX * works_offline
     )
 
 
+class LockedDirectory(NamedTuple):
+    """A cache directory, and the descriptor that holds its lock."""
+
+    path: str
+    lock: int
+
+
 @contextmanager
 def cache_directory(
     directory: str | None, point: str, *, works_offline: bool = False
-) -> Iterator[str]:
+) -> Iterator[LockedDirectory]:
     """Lock and yield the cache directory of a mount (see ``directory_of``). The next mount on the
     same point finds its files again. BUSY if another mount uses it."""
     own = directory_of(directory, point, works_offline=works_offline)
@@ -54,10 +67,10 @@ def cache_directory(
             f"the cache would lie in {parent}, which the mount on {point} hides: choose a directory"
             " on a local disk (-o cache_dir=DIRECTORY)",
         )
-    with locked(own, ROLE):
+    with locked(own, ROLE) as lock:
         if directory is not None:
             _register(parent, point)
-        yield own
+        yield LockedDirectory(own, lock)
 
 
 def _register(parent: str, point: str) -> None:

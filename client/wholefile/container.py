@@ -32,6 +32,7 @@ from ...fs.ports.disk import File
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import ContainerRecord
 from ..vfs.interface import BackingFile
 
 CHECKSUM_END = 1 << 64
@@ -250,6 +251,14 @@ class Container:
         mtime_ns = attributes.mtime_ns if self.mtime_ns is None else self.mtime_ns
         return msgspec.structs.replace(attributes, size=self.size, mtime_ns=mtime_ns)
 
+    def export(self) -> ContainerRecord:
+        """The state of the container, for a successor."""
+        return ContainerRecord(
+            *(self.path, self.inode, self.version, self.version_size, self.size),
+            *(f"{self.checksum:x}", list(self.data), self.mtime_ns),
+            *(self.changed, self.kept, self.verified),
+        )
+
     def _opened(self) -> File:
         if self.file is None:
             self.file = self._space.open(self.path)
@@ -286,6 +295,16 @@ class Container:
         if self.file is not None:
             self.file.close()
             self.file = None
+
+
+def inherited_container(space: Space, record: ContainerRecord) -> Container:
+    """The container of a predecessor. It does not count as open."""
+    container = Container(space, record.inode, record.version, record.size, record.path)
+    container.version_size, container.checksum = record.version_size, int(record.checksum, 16)
+    container.data, container.mtime_ns = IntervalSet(record.data), record.mtime_ns
+    container.changed, container.kept = record.changed, record.kept
+    container.verified = record.verified
+    return container
 
 
 def pieces(ranges: list[Range]) -> list[Range]:

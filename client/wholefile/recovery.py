@@ -42,6 +42,7 @@ class Recovery:
         self._metadata = core.metadata
         self._nursery = core.nursery
         self._in_progress = {container.inode: trio.Event() for container in containers.left}
+        self._without_space: set[Container] = set()
         self._unknown: set[int] = set()
         """The inodes whose recovery waits for unreachable servers."""
 
@@ -67,8 +68,20 @@ class Recovery:
         if error.code not in _FULL or not container.kept:
             return False
         log.warning("inode %d will be published when there is space: %s", container.inode, error)
-        self._nursery.start_soon(self._publish_later, container)
+        self._without_space.add(container)
+        self._nursery.start_soon(self._wait_for_space, container)
         return True
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether any file waits to be recovered or published."""
+        return bool(self._in_progress or self._without_space)
+
+    async def _wait_for_space(self, container: Container) -> None:
+        try:
+            await self._publish_later(container)
+        finally:
+            self._without_space.discard(container)
 
     async def _publish_later(self, container: Container) -> None:
         """Retry until there is space. If the mount ends first, the next mount finds the

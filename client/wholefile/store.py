@@ -27,7 +27,8 @@ from ...fs.ports.disk import Disk, File
 from ...fs.ports.replace_file import replace_file
 from ..coda.contents.ancestors import Ancestor, Ancestors
 from ..coda.disconnected.records import LOCAL_VERSIONS
-from .container import Container, checksum_of, checksum_read
+from ..takeover_record import StoreRecord
+from .container import Container, checksum_of, checksum_read, inherited_container
 from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
 
@@ -678,6 +679,61 @@ class Containers:
             raise
         finally:
             self.leave(container)
+
+    # --- takeover
+
+    def by_path(self) -> dict[str, Container]:
+        """All containers that can be opened, oldest first for each file."""
+        return {one.path: one for found in self._of.values() for one in found}
+
+    def export(self, in_use: Iterable[Container]) -> StoreRecord:
+        """The containers that can be opened or are ``in_use``, without incomplete downloads."""
+        listed = self.by_path()
+        listed = {one.path: one for one in in_use if one.path not in listed} | listed
+
+        def paths(containers: Iterable[Container]) -> list[str]:
+            return [one.path for one in containers if one.path in listed]
+
+        return StoreRecord(
+            [one.export() for one in listed.values()],
+            self._number,
+            *(paths(self._idle), paths(self._unsent), paths(self._unsynced)),
+            *(paths(self._named_later), paths(self._broken)),
+            {one.path: reason for one, reason in self._abandoned.items() if one.path in listed},
+            *(self._replaced, self._unsynced_quarantined),
+        )
+
+    def inherit(self, record: StoreRecord) -> None:
+        """Adopt the containers of a predecessor, in place of ``find_all``."""
+        listed = {one.path: inherited_container(self, one) for one in record.containers}
+        for container in listed.values():
+            self._of.setdefault(container.inode, []).append(container)
+            self.bytes += container.data.bytes
+            if container.changed:
+                self._changed[container] = None
+            else:
+                self.by_size.add(container)
+        for path in record.idle:
+            self._idle.add(listed[path])
+        self._unsent = {listed[path]: None for path in record.unsent}
+        self._unsynced = {listed[path]: None for path in record.unsynced}
+        self._named_later = {listed[path]: None for path in record.named_later}
+        self._broken = {listed[path] for path in record.broken}
+        self._abandoned = {listed[path]: reason for path, reason in record.abandoned.items()}
+        self._replaced, self._unsynced_quarantined = record.replaced, record.unsynced_quarantined
+        self._number, self._is_renamed = record.number, True
+
+    def take_directory(self) -> None:
+        """After the commit of a takeover, clean up after the predecessor's background tasks."""
+        listed = self.by_path()
+        for name in self._disk.names(DIRECTORY):
+            path = f"{DIRECTORY}/{name}"
+            if path.startswith(_NEW) and path not in listed and path not in self._replaced:
+                self._remove(path)
+        for container in listed.values():
+            if container in self._of.get(container.inode, ()):  # else it was just evicted
+                self.review(container)
+        self.account(0)
 
     # --- the directory
 

@@ -57,7 +57,7 @@ class WholeFiles:
     """Implements ``FileContents``."""
 
     def __init__(self, core: Core, containers: Containers) -> None:
-        self._containers = containers
+        self.containers = self._containers = containers
         self._pages = PagedFiles(core)
         self._meta = core.meta
         """For files that are opened to append."""
@@ -67,8 +67,9 @@ class WholeFiles:
         self._tails = self.publisher.tails
         self.publisher.overtaken = self._switch_to_newest
         containers.rebased = self._tails.rebased
-        self._appended = trio.Event()
-        self._recovery = Recovery(core, containers, self._fetcher, self.publisher)
+        self.appended = trio.Event()
+        """Set when there may be a new tail."""
+        self.recovery = self._recovery = Recovery(core, containers, self._fetcher, self.publisher)
         if core.local is not None:
             core.local.write_back = HandOver(core, core.local, containers)
         self._fsync_publishes = core.fsync_publishes
@@ -342,7 +343,7 @@ class WholeFiles:
         requested, offset = offset, opened.container.size if append else offset
         if append and self._local is not None:
             self._tails.before_append(opened.container)
-            self._appended.set()
+            self.appended.set()
         else:
             self._tails.forget(opened.container)
         opened.container.write(offset, data, self._clock.wall_ns())
@@ -581,8 +582,8 @@ class WholeFiles:
     async def _send_tails_forever(self) -> None:
         """Send appended data promptly, as in other modes, even if the file stays open."""
         while True:
-            await self._appended.wait()
-            self._appended = trio.Event()
+            await self.appended.wait()
+            self.appended = trio.Event()
             await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
             for container in self._tails.all():
                 file = self._files.peek(container.inode)

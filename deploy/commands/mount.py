@@ -6,11 +6,9 @@ mounted the file system. Each of the two processes holds a reference to the clus
 """
 
 import os
-import select
 import shutil
-import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, nullcontext, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import click
@@ -18,12 +16,12 @@ import trio
 
 from ...client.coda.disconnected.connectivity import Order, State
 from ...client.fuse.choice import fallback_warning
-from ...client.fuse.mountinfo import mount_at
+from ...client.fuse.mountinfo import find, mount_at
 from ...client.modes import DEFAULT_MODE, MODES, mode_named
 from ...client.mount.access_log import AccessFile
 from ...client.mount.point import check_machine, free_point
-from ...client.mount.process import MountRequest, run_mount
-from ...client.mount.status_file import log_name, runtime_directory
+from ...client.mount.process import run_mount
+from ...client.mount.request import MountRequest
 from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
@@ -34,16 +32,13 @@ from ..admin.mount_client import connection_of
 from ..admin.mount_volume import VolumeRoot, choose_volume
 from ..admin.remount import REMOUNT, remount
 from ..admin.sources import HELP, Source, parse_source
-from ..admin.target import Target, readdressed
 from ..admin.unsent_work import caches, notices
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster import resolved
-from ..local_cluster.cluster_directory import is_cluster, os_failures
+from ..local_cluster.cluster_directory import is_cluster
 from ..local_cluster.metrics_ports import unusable_warning
-from ..local_cluster.mount_refs import REFS_DIRECTORY, use_cluster
-from ..local_cluster.processes import exit_code_of, last_log_line, spawn, stop_processes
-
-PROGRESS_AFTER_MS = 3_000
+from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
+from .mount_takeover import take_over, take_over_in_background
 
 
 @click.command(
@@ -80,6 +75,12 @@ PROGRESS_AFTER_MS = 3_000
     multiple=True,
     help="Comma-separated mount options, listed below. May be repeated.",
 )
+@click.option(
+    "--takeover",
+    is_flag=True,
+    help="Replace the client process of the existing mount on MOUNTPOINT, for example after an"
+    " upgrade. Open files and locks stay valid. Options that are not given are inherited.",
+)
 @click.option("--foreground", is_flag=True, help="Run in the foreground until the unmount.")
 @click.option("--ready-descriptor", type=int, hidden=True)
 @click.option("--root", type=int, hidden=True)
@@ -92,6 +93,7 @@ def mount(
     volume: str | None,
     snapshot: str | None,
     words: tuple[str, ...],
+    takeover: bool,
     foreground: bool,
     ready_descriptor: int | None,
     root: int | None,
@@ -100,9 +102,7 @@ def mount(
 ) -> None:
     """Mount the file system. Arguments are validated before anything is created or started."""
     if REMOUNT in split_words(words):
-        given = {"mode": mode, "volume": volume, "snapshot": snapshot}
-        more = [f"{option}={value}" for option, value in given.items() if value]
-        _print(remount(mount_point, [*split_words(words), *more]))
+        _remount(mount_point, words, takeover, mode=mode, volume=volume, snapshot=snapshot)
         return
     if volume is not None:
         words = (*words, f"volume={volume}")
@@ -114,66 +114,75 @@ def mount(
     limits = Keyring(keyring_directory()).limits(source.addresses)
     if limits.read_only:
         options = options._replace(read_only=True)
-    if source.directory is not None:
-        source = Source(resolved(source.directory), [])
-    if options.snapshot:
-        check_exists(source)
+    source = _checked(source, must_exist=bool(options.snapshot) or takeover)
+    given = [f"-o{word}" for word in words]
+    given += [] if snapshot is None else [f"--snapshot={snapshot}"]
+    if takeover:
+        point = find(mount_point)[0]
+        options = _with_access_log(options, access_log, point)
+        if foreground:
+            take_over(source, point, options, tuple(split_words(words)), ready_descriptor)
+        else:
+            take_over_in_background(source, point, options, given)
+        return
     check_machine()
     point = trio.run(free_point, mount_point)
     _check_not_hidden(source, Path(point))
     options = _with_access_log(options, access_log, point)
     # A background process leaves this report to the command that started it.
     reporting = _naming_unsent_work(options, point) if ready_descriptor is None else nullcontext()
-    with reporting, _servers_of(source, point) as (addresses, name, identity):
+    with reporting, servers_of(source, point) as (addresses, name, identity):
         if root is None:
             chosen = choose_volume(addresses, options, point, limits.volume, identity)
         else:
             chosen = VolumeRoot(root, options.mode)
         options = options._replace(mode=chosen.mode)
         if foreground:
-            readdress = None if source.directory is None else readdressed(source.directory)
-            memory = Target(name).memory()
-            request = MountRequest(
-                addresses, point, name, options, readdress, chosen.root, identity, memory, words
+            request = request_for(source, addresses, point, name, options, identity)
+            _serve(
+                request._replace(root=chosen.root, words=words),
+                options,
+                ready_descriptor,
             )
-            _serve(request, options, ready_descriptor)
         else:
-            how = "--mode" if options.is_mode_asked else "--unless-told"
-            asked = [how, chosen.mode.name, "--root", str(chosen.root)]
-            asked += [f"-o{word}" for word in words]
-            asked += [] if snapshot is None else [f"--snapshot={snapshot}"]
-            asked += [f"--access-log={options.access_log}"] if options.access_log else []
-            _serve_in_background([name, point, *asked], _log_of(source, point))
+            _mount_in_background(source, name, point, options, chosen.root, given)
             is_limited = limits.read_only and not options.snapshot
-            only = ", read-only, as this machine has read-only access" * is_limited
-            _print(f"mounted {name} on {point} ({_shown(options)}{only})")
-            if chosen.mode.disconnects:
-                _report_offline_state(point)
-            for line in notices(caches(), except_mounted=[point]):
-                _print(line)
-            _print(f"unmount with: tidefs umount {point}")
+            _report_mounted(name, point, options, is_limited=is_limited)
 
 
-def _print(text: str, *, err: bool = False) -> None:
-    """Print a line. An output that has become unusable must not interrupt the mount."""
-    try:
-        click.echo(text, err=err)
-    except OSError:
-        # Python flushes the stream again at exit (the signal module's documentation, "Note on
-        # SIGPIPE").
-        with open(os.devnull, "wb") as nowhere:
-            os.dup2(nowhere.fileno(), (sys.stderr if err else sys.stdout).fileno())
+def _remount(point: str, words: tuple[str, ...], takeover: bool, **given: str | None) -> None:
+    if takeover:
+        raise Failure(Exit.USAGE, f"-o {REMOUNT} cannot be combined with --takeover")
+    more = [f"{option}={value}" for option, value in given.items() if value]
+    say(remount(point, [*split_words(words), *more]))
 
 
-def _note(text: str) -> None:
-    _print(text, err=True)
+def _mount_in_background(
+    source: Source, name: str, point: str, options: MountOptions, root: int, given: list[str]
+) -> None:
+    how = "--mode" if options.is_mode_asked else "--unless-told"
+    asked = [how, options.mode.name, "--root", str(root), *given]
+    asked += [f"--access-log={options.access_log}"] if options.access_log else []
+    serve_in_background([name, point, *asked], log_of(source, point))
 
 
-def _shown(options: MountOptions) -> str:
-    """Describe the mode or the snapshot of a mount, for a message."""
-    if options.snapshot:
-        return f"snapshot {click.format_filename(options.snapshot)}, read-only"
-    return options.mode.name
+def _report_mounted(name: str, point: str, options: MountOptions, *, is_limited: bool) -> None:
+    only = ", read-only, as this machine has read-only access" * is_limited
+    say(f"mounted {name} on {point} ({shown(options)}{only})")
+    if options.mode.disconnects:
+        _report_offline_state(point)
+    for line in notices(caches(), except_mounted=[point]):
+        say(line)
+    say(f"unmount with: tidefs umount {point}")
+
+
+def _checked(source: Source, *, must_exist: bool) -> Source:
+    """The source, with its directory resolved."""
+    if source.directory is not None:
+        source = Source(resolved(source.directory), [])
+    if must_exist:
+        check_exists(source)
+    return source
 
 
 def check_exists(source: Source) -> None:
@@ -197,13 +206,13 @@ def _options(
     except TideError as error:
         raise Failure(Exit.USAGE, error.detail) from None
     if warning := fallback_warning(options):
-        _note(warning)
+        note(warning)
     if options.metrics and (warning := unusable_warning("the mount", options.metrics)):
-        _note(warning)
+        note(warning)
     for command in options.on_conflict[:1]:
         # The mount runs the command in the root directory.
         if shutil.which(os.path.join("/", command) if "/" in command else command) is None:
-            _note(
+            note(
                 f"warning: on_conflict: {click.format_filename(command)} is not an executable file"
             )
     return options
@@ -231,16 +240,16 @@ def _report_offline_state(point: str) -> None:
     if status is None:
         return
     if status.order != Order.NONE.value:
-        _print(
+        say(
             f"{status.order}, as requested with `tidefs disconnect`; {describe_backlog(status)}."
             f" Connect it with: tidefs reconnect {point}"
         )
     elif status.state == State.DISCONNECTED.value:
-        _print(f"no server answers: cached files are available offline; {describe_backlog(status)}")
+        say(f"no server answers: cached files are available offline; {describe_backlog(status)}")
     elif status.changes:
-        _print(f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent")
+        say(f"{describe_backlog(status)}; `tidefs reconnect {point}` shows how they are sent")
     if status.conflicts:
-        _print(
+        say(
             f"{unresolved(status.conflicts, status.refused)}: `tidefs conflicts list {point}` shows"
             " what happened"
         )
@@ -269,24 +278,12 @@ def _check_not_hidden(source: Source, point: Path) -> None:
         )
 
 
-@contextmanager
-def _servers_of(source: Source, point: str) -> Iterator[tuple[list[str], str, Path | None]]:
-    """Yield the metaserver addresses, the name of the mount and the identity directory. Holds a
-    reference to a local cluster meanwhile."""
-    if source.directory is None:
-        identity = Keyring(keyring_directory()).directory_for(source.addresses)
-        yield source.addresses, ",".join(source.addresses), identity
-        return
-    with use_cluster(source.directory, Path(point), _note) as cluster:
-        yield cluster.metaserver_addresses(), str(cluster.directory), cluster.identity
-
-
 def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int | None) -> None:
     """Run the client process until the unmount."""
 
     def on_ready() -> None:
         if ready_descriptor is None:
-            _note(f"mounted {request.name} on {request.point} ({_shown(options)})")
+            note(f"mounted {request.name} on {request.point} ({shown(options)})")
         else:
             with suppress(BrokenPipeError):  # the command that started this process has ended
                 os.write(ready_descriptor, b"mounted\n")
@@ -294,43 +291,3 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
 
     set_up()
     trio.run(run_mount, request, on_ready)
-
-
-def _log_of(source: Source, point: str) -> Path:
-    """The log file of a client process in the background."""
-    directory = (
-        runtime_directory() if source.directory is None else source.directory / REFS_DIRECTORY
-    )
-    return directory / log_name(point)
-
-
-def _serve_in_background(arguments: list[str], log: Path) -> None:
-    """Start the client process and wait for the mount. A Failure has the last line of its log."""
-    with ExitStack() as stack:
-        reader, writer = os.pipe()
-        stack.callback(os.close, reader)
-        with os_failures(log.parent):
-            log_start_bytes = log.stat().st_size if log.exists() else 0
-        words = ["mount", *arguments, "--foreground", "--ready-descriptor", str(writer)]
-        try:
-            process = spawn(words, Path("/"), log, keep=[writer])
-        finally:
-            os.close(writer)
-        try:
-            _wait_readable(reader)
-            mounted = bool(os.read(reader, 1))
-        except KeyboardInterrupt:
-            stop_processes({"the client": process.pid}, _note)
-            raise
-        if not mounted:
-            reason = last_log_line(log, log_start_bytes)
-            raise Failure(exit_code_of(process.wait()), f"{reason} (log: {log})")
-
-
-def _wait_readable(reader: int) -> None:
-    """Wait until the client process writes to the pipe or exits."""
-    poll = select.poll()
-    poll.register(reader, select.POLLIN)
-    if not poll.poll(PROGRESS_AFTER_MS):
-        _note("waiting for the metaserver ...")
-        poll.poll()

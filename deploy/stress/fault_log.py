@@ -8,7 +8,7 @@ import os
 
 import msgspec
 
-from .model import Fault
+from .model import TAKEOVER, Fault
 from .time_source import now_s
 
 
@@ -35,6 +35,10 @@ class FaultLog:
         os.write(self._descriptor, msgspec.json.encode(fault) + b"\n")
 
     def faults(self) -> list[Fault]:
+        """The faults so far that applications may notice, in the order in which they began."""
+        return [fault for fault in self.injected() if fault.kind != TAKEOVER]
+
+    def injected(self) -> list[Fault]:
         """All faults so far, in the order in which they began."""
         size = os.fstat(self._descriptor).st_size
         cached = self._cached

@@ -68,6 +68,10 @@ class Setting(Struct, frozen=True):
     fault_log: str
 
 
+TAKEOVER = "takeover"
+"""The kind of fault that applications must not notice, so it excuses nothing."""
+
+
 class Fault(Struct, frozen=True):
     """One injected fault. ``kind``: a value of ``--fault``. ``ended_s``: None while it lasts.
 

@@ -87,7 +87,7 @@ class Rounds:
                     await self._run_workloads(setting, log, load_s)
                 finally:
                     self._display.end_faults()
-                    self._outcome.faults += log.faults()
+                    self._outcome.faults += log.injected()
             if not self._has_failed():
                 is_alone = len(setting.mounts) == 1 and setting.laptop is None
                 phase = "reading the files" if is_alone else "comparing the mounts"

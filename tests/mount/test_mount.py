@@ -18,7 +18,8 @@ from tidefs.client.fuse import choice, mountinfo
 from tidefs.client.mount import point as point_module
 from tidefs.client.mount import status_file, unmount
 from tidefs.client.mount.point import free_point
-from tidefs.client.mount.process import MountRequest, run_mount
+from tidefs.client.mount.process import run_mount
+from tidefs.client.mount.request import MountRequest
 from tidefs.client.options import parse_options
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
@@ -132,7 +133,8 @@ async def mounted(meta: SmallMeta, point: Path, *options: str) -> AsyncIterator[
 def start_process(meta: SmallMeta, point: Path) -> "subprocess.Popen[bytes]":
     script = f"""if True:
         import trio
-        from tidefs.client.mount.process import MountRequest, run_mount
+        from tidefs.client.mount.process import run_mount
+        from tidefs.client.mount.request import MountRequest
         from tidefs.client.options import parse_options
         options = parse_options([], mode="nfs")
         request = MountRequest([{meta.address!r}], {str(point)!r}, "x", options)

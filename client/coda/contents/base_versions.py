@@ -44,6 +44,16 @@ class BaseVersions:
         if container.openings == 1 and not container.changed:
             self._known.pop(container, None)
 
+    def export(self) -> dict[str, Attributes | None]:
+        """The base versions by path, for a successor."""
+        return {
+            one.path: known for one, known in self._known.items() if one.openings or one.changed
+        }
+
+    def inherit(self, container: Container, known: Attributes | None) -> None:
+        """Adopt one base version of a predecessor."""
+        self._known[container] = known
+
     def is_checked(self, container: Container) -> bool:
         """Whether a publication of the container must name its base version."""
         return container in self._known

@@ -55,6 +55,18 @@ class Tails:
         """Drop a tail that was sent, or is no longer the only change."""
         self._of.pop(container, None)
 
+    def export(self) -> dict[str, tuple[int, str]]:
+        """The tails by path, for a successor."""
+        return {
+            container.path: (start, "" if checksum is None else f"{checksum:x}")
+            for container, (start, checksum) in self._of.items()
+            if container.changed
+        }
+
+    def inherit(self, container: Container, start: int, checksum: str) -> None:
+        """Adopt one tail of a predecessor."""
+        self._of[container] = Tail(start, int(checksum, 16) if checksum else None)
+
     async def checksum(self, container: Container) -> int:
         """Compute the checksum of a container, reading as little as possible."""
         tail = self.of(container)

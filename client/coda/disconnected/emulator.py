@@ -110,6 +110,7 @@ class Emulator:
         self.log = log
         self.locks = LocalLocks(tree.tables.inodes, log.sets.locked)
         self._volumes = VolumeBoundaries(tree)
+        self.unnamed = self._volumes.unnamed
         self._storage = storage
         self._state = tree.state
         self._tables = tree.tables

@@ -224,6 +224,11 @@ class Journal:
             await self._disk.sync_directory("")
             self._is_named = True
 
+    @property
+    def is_syncing(self) -> bool:
+        """Whether a sync or a rewrite is in progress."""
+        return self._syncing.locked() or self._rewriting.locked()
+
     async def run(self) -> None:
         """Sync commits and compact the file periodically, forever."""
         while True:

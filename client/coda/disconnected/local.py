@@ -83,14 +83,20 @@ class Local(NamedTuple):
         )
 
 
+async def load_local(ports: Ports, verifier: Verifier = always) -> Local:
+    """Read the journal and its tables. Nothing is committed before ``Journal.begin``."""
+    journal = Journal(ports.disk, JOURNAL)
+    await journal.load(verifier)
+    tree = Tree(journal)
+    return Local(journal, tree, OfflineLog(journal, tree), Conflicts(journal))
+
+
 async def open_local(ports: Ports, verifier: Verifier = always) -> Local:
     """Open the journal and its tables. ``verifier``: see ``Journal.load``. After a machine crash,
     the caller must still complete recovery."""
-    journal = Journal(ports.disk, JOURNAL)
-    await journal.load(verifier)
+    local = await load_local(ports, verifier)
+    journal = local.journal
     journal.is_settled = journal.is_same_boot
-    tree = Tree(journal)
-    local = Local(journal, tree, OfflineLog(journal, tree), Conflicts(journal))
     if journal.damage is not None and journal.damage.kept:
         await _report(ports.disk, local, journal.damage.kept, ports.clock.wall_ns())
     await journal.begin()

@@ -51,6 +51,16 @@ class LockTransfer:
             self._remote_locks = self._numbers.to_servers(held + self.locks.wanted())
             self.locks.moved(session, [])
 
+    def export(self) -> list[SetLock]:
+        """The locks that the servers may count as held, although the emulator has them."""
+        return self._remote_locks + ([] if self._agreed is None else self._agreed.remote_requests)
+
+    def inherit(self, session: int, remote_locks: list[SetLock], *, is_local: bool) -> None:
+        """Continue after a predecessor, whose locks the vfs has inherited."""
+        self._is_local, self._remote_locks = is_local, remote_locks
+        if is_local and self.locks is not None:
+            self._local.begin(session, self.locks.held())
+
     def is_agreed(self) -> bool:
         """Whether exactly the locally held locks have been requested from the servers."""
         if self.locks is None or not self._is_local:

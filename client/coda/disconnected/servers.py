@@ -57,6 +57,7 @@ from ...servers.counters import Counters
 from ...servers.future import resolved, then
 from ...servers.interface import HeldLocks, MetaServers, SessionEvents, UnsentChanges
 from ...servers.retryable_errors import opened_inode, opens
+from ...takeover_record import OfflineRecord
 from .connectivity import NS_PER_MS, Connectivity, State
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
@@ -322,6 +323,34 @@ class DisconnectableServers:
     async def agree_on_locks(self) -> None:
         """See ``LockTransfer.agree``."""
         await self._lock_transfer.agree()
+
+    # --- takeover
+
+    def export(self) -> OfflineRecord:
+        """Commit the journal, and return the state that is not in it."""
+        self.catch_up()
+        self._storage.commit()
+        connectivity, emulator = self.connectivity, self._emulator
+        return OfflineRecord(
+            *(self.state.value, connectivity.is_flushing, connectivity.round_trip_ms),
+            *(self._session, self._lock_transfer.export()),
+            *(list(emulator.tree.guessed), emulator.unnamed),
+        )
+
+    def inherit(self, record: OfflineRecord) -> None:
+        """Adopt the state of a predecessor, before the vfs is created."""
+        order, now_ns = self.connectivity.order, self.clock.monotonic_ns()
+        connectivity = self.connectivity = Connectivity(now_ns, State(record.state))
+        connectivity.order, connectivity.is_flushing = order, record.is_flushing
+        connectivity.round_trip_ms = record.round_trip_ms
+        self._session = record.session
+        self._emulator.tree.guessed.update(record.guessed)
+        self._emulator.unnamed.update(record.unnamed)
+        self._remote.set_offline(self.state is State.DISCONNECTED)
+
+    def inherit_locks(self, record: OfflineRecord) -> None:
+        """Complete ``inherit``, once the vfs has its locks."""
+        self._lock_transfer.inherit(self._session, record.remote_locks, is_local=self.emulates)
 
     # --- updating the local tree
 

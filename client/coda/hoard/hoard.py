@@ -20,6 +20,7 @@ import trio
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import HOARD_CHANGED_MS, HOARD_PRIORITY_MAX, HOARD_WALK_MS
+from ...servers.deferred_tasks import Starter
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container
 from ...wholefile.store import Containers
@@ -264,15 +265,18 @@ def open_hoard(
     servers: DisconnectableServers,
     containers: Containers,
     vfs: Vfs,
-    nursery: trio.Nursery,
+    nursery: Starter,
+    *,
+    is_inherited: bool = False,
 ) -> Hoard:
-    """Start the hoard of a mount, and the other tasks that prepare it for offline use."""
+    """Start the hoard of a mount, and the other tasks that prepare it for offline use.
+    ``is_inherited``: a predecessor has made the switch to the current state."""
     hoard = Hoard(local, servers, containers, vfs)
     used = UsedInodes(servers, local.tree, hoard.refresher, hoard.has)
     cached = CachedVersions(local.tree, containers, vfs.core.metadata)
     servers.changed_elsewhere = hoard.changed_elsewhere
     servers.cut_off = cached.show
-    if servers.emulates:
+    if servers.emulates and not is_inherited:
         cached.show()
     nursery.start_soon(hoard.run)
     nursery.start_soon(used.run)

@@ -121,5 +121,6 @@ class Refresher:
 
     async def file(self, inode: int) -> None:
         """Fetch the data of a file, without updating its atime."""
-        opened = await settled(self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME))
-        await settled(self._vfs.release(opened.handle))
+        # No other task runs while the handle exists, so a takeover cannot pass it on.
+        opening = self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME)
+        await settled(await settled(then(opening, lambda opened: self._vfs.release(opened.handle))))

@@ -91,6 +91,8 @@ class Reintegration:
         self._uploader = Uploader(local, servers, containers)
         self._sent = 0
         self._has_warned = False
+        self.is_suspended = False
+        """Whether sending stops after the current change, for a takeover."""
         servers.sync_with_log = containers.sync_with_log
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
@@ -183,7 +185,7 @@ class Reintegration:
     def _may_send(self) -> bool:
         """Whether the first change can be sent now."""
         state = self._servers.state
-        if state not in (State.REINTEGRATING, State.WEAK):
+        if self.is_suspended or state not in (State.REINTEGRATING, State.WEAK):
             return False
         first = next(self._local.log.all(), None)
         return state is State.REINTEGRATING if first is None else self._is_due(first[1])

@@ -66,7 +66,7 @@ class ProgressDisplay:
             self._write("")
 
     def _show_faults(self) -> None:
-        faults = [] if self._log is None else self._log.faults()
+        faults = [] if self._log is None else self._log.injected()
         for fault in faults[self._faults_shown :]:
             self.say(f"fault: {fault.description}")
             self._faults_shown += 1

@@ -12,7 +12,7 @@ import trio
 
 from ....fs.limits import FREE_SPACE_RESERVE_BYTES, SESSION_KEEPALIVE_MS, SESSION_LEASE_MS
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
-from ..model import Fault
+from ..model import TAKEOVER, Fault
 from ..time_source import now_s
 from . import bitflips, effects
 from .clients import Client
@@ -28,6 +28,8 @@ POWER_REST_S = 10
 """The time after a power loss in which the other servers sync what only they still have."""
 OUTAGE_S = 1
 """How long all servers stay down. Their restart and an election add several seconds."""
+TAKEOVER_S = 0.1
+"""A takeover lasts as long as it takes; this is the least."""
 DELAYS_MS = (20, 50, 100, 200, 300)
 
 
@@ -77,7 +79,11 @@ class ClientChoices:
     def variants(self) -> dict[str, list[Variant]]:
         """The variants of each kind; a repeated variant is more frequent."""
         short, long = partial(self._pause, 0), partial(self._pause, ISOLATION_S)
-        return {"kill-client": [self._kill], "pause-client": [short, short, long]}
+        return {
+            "kill-client": [self._kill],
+            "pause-client": [short, short, long],
+            TAKEOVER: [self._take_over],
+        }
 
     def rested(self, rng: random.Random) -> Client | None:
         """A client that has had no fault recently."""
@@ -88,6 +94,12 @@ class ClientChoices:
         client = rng.choice(self.clients)
         fault = _fault(f"kill -9 of the client of {client.name}", restarts=(client.name,))
         return Injection(fault, Part.CLIENTS, partial(effects.client_killed, client), 0, client)
+
+    async def _take_over(self, rng: random.Random) -> Injection:
+        """No other fault overlaps, since a takeover needs the servers."""
+        client = rng.choice(self.clients)
+        fault = _fault(f"takeover of {client.name}")
+        return Injection(fault, Part.ALL, partial(effects.taken_over, client), TAKEOVER_S)
 
     async def _pause(self, duration_s: float, rng: random.Random) -> Injection | None:
         if (client := self.rested(rng)) is None:

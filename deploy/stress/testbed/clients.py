@@ -9,6 +9,7 @@ from ....client.coda.disconnected.connectivity import Order, State
 from ....fs.messages.mount import OrderConnection
 from ...admin.mount_client import MountClient, with_mount
 from ...admin.reintegration import POLL_S, send_all
+from ...exits import Exit
 from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
@@ -40,6 +41,22 @@ class Client(Process):
             code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
             raise mount_failure(self._source, code, self.log)
         self.follow(child.pid, child)
+
+    async def take_over(self) -> None:
+        """Replace the client process. A takeover that is refused for now is repeated."""
+        while True:
+            child, ready = start_client([self._source, self.mount.point, "--takeover"], self.log)
+            try:
+                await trio.lowlevel.wait_readable(ready)
+                outcome = os.read(ready, 1)
+            finally:
+                os.close(ready)
+            if outcome == bytes([Exit.OK]):
+                self.follow(child.pid, child)
+                return
+            code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
+            if code not in (Exit.BUSY, Exit.UNREACHABLE) or not self.is_running:
+                raise mount_failure(self._source, code, self.log)
 
     async def reintegrate(self) -> None:
         """Connect a ``coda`` mount, and wait until its offline log is empty. Failure, TideError."""

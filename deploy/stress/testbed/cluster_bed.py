@@ -149,7 +149,7 @@ class ClusterBed:
     async def inject(self, log: FaultLog, rng: random.Random, until: trio.Event) -> list[Check]:
         """See ``Testbed``."""
         failures = await self._schedule.run(log, rng, until)
-        self._injected = len(log.faults())
+        self._injected = len(log.injected())
         checks = [Check(CLUSTER, RECOVERS, Verdict.VIOLATED, 1, detail) for detail in failures]
         return checks + self._crashes()
 

@@ -51,6 +51,13 @@ async def client_killed(client: Client) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
+async def taken_over(client: Client) -> AsyncIterator[None]:
+    """Replace the process of a client."""
+    await client.take_over()
+    yield
+
+
+@asynccontextmanager
 async def power_lost(servers: Servers, victims: Sequence[Server]) -> AsyncIterator[None]:
     """Cut the power of servers. All of them are paused first, so that none acknowledges a request
     or reacts to a failed disk in between."""

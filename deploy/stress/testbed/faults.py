@@ -4,7 +4,7 @@ import os
 
 from ....fs.messages.hello import CHUNKSERVER, METASERVER
 from ...admin.target import Target
-from ..model import Plan
+from ..model import TAKEOVER, Plan
 from . import disks
 
 FAULTS: dict[str, str] = {
@@ -17,6 +17,7 @@ FAULTS: dict[str, str] = {
     "pause-follower": "pause another metaserver",
     "pause-chunkserver": "pause a chunkserver",
     "pause-client": "pause a client, sometimes until its session expires",
+    TAKEOVER: "replace the client of a mount with `tidefs mount --takeover`",
     "partition": "cut links among servers and clients",
     "delay": "delay the messages on some links",
     "bitflip": "flip bits in the replicas of one chunkserver",
@@ -45,7 +46,7 @@ def obstacle(name: str, plan: Plan) -> str:
         return disks.obstacle() if name in NEED_DISKS else ""
     if name in _TEMPORARY_ONLY:
         return "it needs a temporary cluster; omit SOURCE"
-    if name.endswith("-client"):
+    if name.endswith("-client") or name == TAKEOVER:
         return ""
     return _server_obstacle(CHUNKSERVER if name.endswith(CHUNKSERVER) else METASERVER, plan.source)
 

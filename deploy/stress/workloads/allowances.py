@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
-from ..model import Plan, ViolationError
+from ..model import TAKEOVER, Plan, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
@@ -29,7 +29,7 @@ def shows_writes_at_once(plan: Plan) -> bool:
 
 def may_go_offline(plan: Plan) -> bool:
     """Whether a mount can be offline, and so withhold its changes until the end of the round."""
-    return plan.guarantees == "coda" and bool(plan.faults)
+    return plan.guarantees == "coda" and any(kind != TAKEOVER for kind in plan.faults)
 
 
 def may_withhold(log: FaultLog, mount: str, since_s: float) -> bool:

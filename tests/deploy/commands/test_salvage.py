@@ -60,7 +60,7 @@ FILES = {
 
 @pytest.fixture
 def cache(tmp_path):
-    with cache_directory(str(tmp_path / "elsewhere"), POINT, works_offline=True) as directory:
+    with cache_directory(str(tmp_path / "elsewhere"), POINT, works_offline=True) as (directory, _):
         trio.run(work, directory)
     return Path(directory)
 

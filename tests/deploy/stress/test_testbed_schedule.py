@@ -138,7 +138,8 @@ def test_an_existing_cluster_gets_only_the_faults_that_it_tolerates(tmp_path):
         return str(directory)
 
     def of(*victims):
-        return {f"{kind}-{victim}" for kind in ("kill", "pause") for victim in victims}
+        faults = {f"{kind}-{victim}" for kind in ("kill", "pause") for victim in victims}
+        return faults | ({"takeover"} if "client" in victims else set())
 
     assert possible() >= FAULTS.keys() - {"disk-full", "power-loss"}
     assert possible(paths=["/a"]) == set()

@@ -1,0 +1,150 @@
+"""Pauses the built-in driver for a takeover, exports its state, and restores it in the successor.
+
+A paused driver reads no requests, so they wait in the kernel's queue for whichever process
+continues. The exception is a blocked notification: it may wait for a thread whose request is still
+in that queue (`notifications.py`).
+"""
+
+from collections.abc import Callable, Mapping
+
+import trio
+
+from ..takeover_record import DriverRecord, ModeRecord
+from ..vfs.interface import BackingFile, FileSystem
+from .callers import wait_processed
+from .directory_modes import DirectoryModes
+from .dispatch import NAMES
+from .kernel_driver import KernelDriver
+from .protocol.negotiation import Negotiated
+from .protocol.opcodes import InitFlag
+from .protocol.requests import OPCODE
+from .served_mode import ServedMode
+
+POLL_S = 0.001
+
+
+class Pause:
+    """One pause of a driver. ``lock_waits`` returns the number of lock requests of applications
+    that only wait for their turn; the successor answers those."""
+
+    def __init__(self, driver: KernelDriver, lock_waits: Callable[[], int]) -> None:
+        self._driver = driver
+        self._lock_waits = lock_waits
+        self._admitted = 0
+        self._processed = -1
+        """The value of ``_admitted`` up to which the callers have processed all replies."""
+
+    async def unblock_notifications(self) -> None:
+        """Admit single requests while a notification is blocked, until cancelled."""
+        while True:
+            was_sending = self._is_sending
+            await trio.sleep(POLL_S)
+            if was_sending and self._is_sending and self._driver.loop.answer_one():
+                self._admitted += 1
+
+    @property
+    def _is_sending(self) -> bool:
+        return any(served.caches.is_sending for served in self._driver.served_modes)
+
+    async def wait_answered(self) -> None:
+        """Wait until all requests but the lock waits are answered, and the callers have processed
+        the replies. The successor cannot wait for that before it invalidates something."""
+        while self._unanswered():  # noqa: ASYNC110 - a signal would cost every request
+            await trio.sleep(POLL_S)
+        admitted = self._admitted
+        if self._processed != admitted:
+            modes = [served.coherence for served in self._driver.served_modes]
+            for thread in set().union(*(one.tracked_threads() for one in modes if one)):
+                await wait_processed(thread)
+            self._processed = admitted
+
+    def _unanswered(self) -> str:
+        waiting = self._driver.dispatcher.waiting.values()
+        if len(waiting) == self._lock_waits() and all(one.is_plain_lock_wait for one in waiting):
+            return ""
+        busy = [one for one in waiting if not one.for_lock] or waiting
+        names = ", ".join(sorted({NAMES[one.header[OPCODE]] for one in busy}))
+        return f"calls of applications are in progress ({names or 'locks'})"
+
+    def obstacle(self) -> str:
+        """Why the state cannot be exported now; empty if it can."""
+        if unanswered := self._unanswered():
+            return unanswered
+        modes = self._driver.served_modes
+        is_invalidating = any(one.coherence and one.coherence.is_invalidating for one in modes)
+        if is_invalidating or self._is_sending or self._processed != self._admitted:
+            return "the kernel has not finished invalidating its caches"
+        return ""
+
+
+def longest_wait_s(driver: KernelDriver) -> float:
+    """The age of the oldest unanswered request that does not wait for a lock."""
+    now_s = trio.current_time()
+    waiting = driver.dispatcher.waiting.values()
+    return max((now_s - one.began_s for one in waiting if not one.for_lock), default=0.0)
+
+
+def export(driver: KernelDriver) -> DriverRecord:
+    """The state of a driver whose pause has no obstacle."""
+    negotiated, passthrough = driver.negotiated, driver.own_mode.passthrough
+    assert negotiated is not None, "it has served requests"
+    numbers = {served.coherence: served.number for served in driver.served_modes}
+    modes = driver.own_mode.modes
+    named = {driver.mode.name: driver.own_mode} if modes is None else modes.by_name
+    return DriverRecord(
+        *(negotiated.minor, int(negotiated.flags), negotiated.max_readahead_bytes),
+        [
+            ModeRecord(
+                name,
+                None if served.coherence is None else served.coherence.export(),
+                served.mappings.export(),
+                served.caches.nodes.export(),
+                {inode: numbers[outer] for inode, outer in served.named_by.items()},
+                [] if served.directories is None else [*served.directories.attributes.values()],
+            )
+            for name, served in named.items()
+        ],
+        None if passthrough is None else passthrough.export(),
+        [waiting.request for waiting in driver.dispatcher.waiting.values()],
+    )
+
+
+def inherit(
+    driver: KernelDriver,
+    record: DriverRecord,
+    others: Mapping[str, FileSystem],
+    backing_files: Mapping[str, BackingFile],
+) -> dict[str, ServedMode]:
+    """Restore the state of a predecessor in a driver that does not serve yet. ``others`` has the
+    vfs of each per-directory mode. ``backing_files`` is keyed by path. Returns the modes by
+    name."""
+    own = driver.own_mode
+    driver.use(Negotiated(record.minor, InitFlag(record.flags), record.max_readahead_bytes))
+    if own.passthrough is not None and record.passthrough is not None:
+        own.passthrough.inherit(record.passthrough, backing_files)
+    named = {record.modes[0].name: own}
+    for mode in record.modes[1:]:
+        assert isinstance(own.modes, DirectoryModes), "the options are inherited"
+        named[mode.name] = own.modes.add(mode.name, others[mode.name], own.modes.next_caches())
+    coherences = {served.number: served.coherence for served in named.values()}
+    for mode in record.modes:
+        served = named[mode.name]
+        if served.coherence is not None and mode.coherence is not None:
+            served.coherence.cached.inherit(mode.coherence)
+        served.mappings.inherit(mode.mappings)
+        served.caches.nodes.inherit(mode.variants)
+        for inode, number in mode.named_by.items():
+            if (outer := coherences[number]) is not None:
+                served.named_by[inode] = outer
+        if served.directories is not None:
+            served.directories.attributes = {one.inode: one for one in mode.seen_directories}
+    return named
+
+
+def resume_requests(driver: KernelDriver, record: DriverRecord) -> None:
+    """After the commit: continue the lock waits, and close the unused backing files."""
+    if driver.own_mode.passthrough is not None and record.passthrough is not None:
+        for number in record.passthrough.unused:
+            driver.own_mode.passthrough.unregister(number)
+    for request in record.lock_requests:
+        driver.dispatcher.handle(memoryview(request), len(request))

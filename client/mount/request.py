@@ -1,0 +1,59 @@
+"""What the process of a mount is asked to do."""
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from ...fs.discovery.members import Readdress
+from ...fs.discovery.members_file import MembersFile
+from ...fs.ids import ROOT
+from ..options import MountOptions
+from ..wholefile.cache_dir import directory_of
+
+
+class TakenOver(NamedTuple):
+    """The result of a takeover. ``pid`` is the predecessor's, in its own pid namespace."""
+
+    pid: int
+    pause_ms: int
+    options: MountOptions
+    warning: str
+
+
+class Takeover(NamedTuple):
+    """How to take over an existing mount."""
+
+    given: frozenset[str]
+    """The fields of the options that the user has set. The others are inherited."""
+    is_detached: bool
+    """Whether this process runs in the background, so that it replaces the predecessor as the main
+    process of a service."""
+    report: Callable[[TakenOver], None]
+    """Called when the mount is usable again."""
+
+
+class MountRequest(NamedTuple):
+    """What to mount where. ``name`` appears in the mount table."""
+
+    addresses: Sequence[str]
+    point: str
+    name: str
+    options: MountOptions = MountOptions()
+    readdress: Readdress | None = None
+    """Returns the current ``addresses``, if they can change."""
+    root: int = ROOT
+    """The inode at the mount point; for a snapshot, the highest directory that may be used."""
+    identity: Path | None = None
+    """The directory with the TLS identity for the servers. None: the user's own identity, if
+    any."""
+    memory: MembersFile | None = None
+    """The member addresses that this machine has stored."""
+    takeover: Takeover | None = None
+    """None: create a new mount."""
+    words: tuple[str, ...] = ()
+    """The ``-o`` options as they were given, for the status file."""
+
+    @property
+    def offline_directory(self) -> str:
+        """The cache directory of a client that can work offline."""
+        return directory_of(self.options.cache_directory, self.point, works_offline=True)

@@ -1,0 +1,144 @@
+"""Drains, exports and restores the client of one consistency mode."""
+
+from typing import NamedTuple
+
+import trio
+
+from ....fs.errors import TideError
+from ....fs.limits import FILE_CACHE_BYTES
+from ....fs.ports import Ports
+from ...client import Client, Foundation, Identity, assemble, hold_tasks, new_meta
+from ...coda.disconnected.connectivity import State
+from ...coda.restart import inherit_cache
+from ...fuse.served_mode import ServedMode
+from ...options import MountOptions
+from ...servers.counters import Counters
+from ...servers.deferred_tasks import DeferredTasks
+from ...takeover_record import ClientRecord
+from ...vfs import takeover as vfs_takeover
+from ...wholefile import takeover as whole_files_takeover
+from ...wholefile.store import Containers
+from ...wholefile.whole_files import WholeFiles
+
+# --- in the predecessor
+
+
+def is_offline(client: Client) -> bool:
+    """Whether a client works without its servers."""
+    parts = client.disconnection
+    return parts is not None and parts.servers.state is State.DISCONNECTED
+
+
+async def drain(client: Client) -> None:
+    """Write back what only this process has. Cancellation ends the wait, but not the write-back.
+    Raises TideError."""
+    done, failures = trio.Event(), []
+
+    async def run() -> None:
+        try:
+            await vfs_takeover.drain(client.vfs.core)
+        except TideError as error:
+            failures.append(error)
+        finally:
+            done.set()
+
+    client.tasks.start_soon(run)
+    await done.wait()
+    if failures:
+        raise failures[0]
+
+
+def lasting_obstacle(client: Client) -> str:
+    """An obstacle that a pause would not remove; empty if there is none."""
+    if is_offline(client):
+        return ""  # a reintegration that was cut off continues as after a restart
+    if not client.meta.is_linked:
+        return f"the client is not connected ({client.meta.trouble})"
+    if client.disconnection is not None and client.disconnection.sessions.are_open:
+        return "an offline change is being sent"
+    return ""
+
+
+def obstacle(client: Client) -> str:
+    """Why the state cannot be exported now; empty if it can."""
+    core, contents, parts = client.vfs.core, client.vfs.contents, client.disconnection
+    if found := lasting_obstacle(client) or vfs_takeover.obstacle(core):
+        return found
+    if client.meta.has_changes_in_flight:
+        return "the servers have not answered a change"
+    if parts is not None and parts.local.journal.is_syncing:
+        return "the offline log is being synced"
+    return whole_files_takeover.obstacle(core, contents) if isinstance(contents, WholeFiles) else ""
+
+
+def export(client: Client, served: ServedMode) -> ClientRecord:
+    """The state of a client without obstacles. Raises TideError if the journal cannot be
+    written."""
+    core, contents, parts = client.vfs.core, client.vfs.contents, client.disconnection
+    offline = None if parts is None else parts.servers.export()
+    vfs = vfs_takeover.export(
+        core, files=not served.is_immutable, directories=served.opens_directories
+    )
+    record = ClientRecord(
+        core.mode.name, client.cluster, client.meta.export(), client.chunks.sequence, vfs
+    )
+    record.offline = offline
+    if isinstance(contents, WholeFiles):
+        record.store, record.whole_files = whole_files_takeover.export(core, contents)
+    return record
+
+
+# --- in the successor
+
+
+class InheritedClient(NamedTuple):
+    """A client that has touched neither the servers nor its cache directory."""
+
+    client: Client
+    containers: Containers | None
+    deferred: DeferredTasks
+
+    async def take_directory(self) -> None:
+        """After the commit, begin to write to the cache directory."""
+        if self.client.disconnection is not None:
+            await self.client.disconnection.local.journal.begin()
+        if self.containers is not None:
+            self.containers.take_directory()
+
+    def start(self) -> None:
+        """Resume the session, which ends its leases. The driver must be able to invalidate."""
+        core = self.client.vfs.core
+        core.kernel.invalidate_all(core.files.paged())
+        self.deferred.start_in(self.client.tasks)
+
+
+async def inherit(
+    ports: Ports,
+    identity: Identity,
+    options: MountOptions,
+    nursery: trio.Nursery,
+    counters: Counters,
+    record: ClientRecord,
+) -> InheritedClient:
+    """Create the client of a record. ``ports.disk`` is its cache directory, if it has one."""
+    meta, deferred = new_meta(ports, identity, options, counters), DeferredTasks()
+    meta.inherit(record.link)
+    deferred.start_soon(meta.run)
+    local, containers = None, None
+    capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
+    if record.store is not None and options.mode.disconnects:
+        local, containers = await inherit_cache(ports, capacity_bytes, record.store)
+    elif record.store is not None:
+        containers = Containers(ports.disk, capacity_bytes)
+        containers.inherit(record.store)
+    tasks: trio.Nursery = await nursery.start(hold_tasks)
+    foundation = Foundation(meta, record.cluster, local, containers, tasks)
+    client = assemble(ports, identity, options, foundation, deferred, inherited=record.offline)
+    client.chunks.sequence = record.write_sequence
+    reopen: vfs_takeover.Reopen = vfs_takeover.reopen_paged
+    if isinstance(client.vfs.contents, WholeFiles) and record.whole_files is not None:
+        reopen = whole_files_takeover.inherit(client.vfs.contents, record.whole_files)
+    vfs_takeover.inherit(client.vfs.core, record.vfs, reopen)
+    if client.disconnection is not None and record.offline is not None:
+        client.disconnection.servers.inherit_locks(record.offline)
+    return InheritedClient(client, containers, deferred)

@@ -1,0 +1,288 @@
+"""Takes over a mount from the process that serves it.
+
+Until ``commit``, this process changes nothing that the predecessor relies on, so it may fail or be
+killed at any step.
+"""
+
+import logging
+import os
+import socket
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+import trio
+
+from ....fs.errors import Code, TideError
+from ....fs.limits import MOUNT_CONNECT_TIMEOUT_MS, TAKEOVER_PREPARE_MS
+from ....fs.messages.meta import KeepAlive
+from ....fs.ports import Ports
+from ....fs.process.identity import LOCK
+from ...client import OFFLINE_AFTER_MS, Identity, new_meta
+from ...fuse import mountinfo
+from ...fuse.callers import can_inspect_all, pid_namespace, use_processes_in
+from ...modes import mode_named
+from ...options import DriverName
+from ...takeover_record import MountRecord
+from ...wholefile.cache_dir import LockedDirectory, directory_of
+from .. import sd_notify, status_file
+from ..request import MountRequest, Takeover
+from .channel import (
+    DEVICE,
+    PROCESS,
+    PROCESSES,
+    TOKEN,
+    Channel,
+    ClosedError,
+    Offer,
+    Paused,
+    Proceed,
+    take_token,
+)
+from .options import inherit_options, inherit_words
+
+log = logging.getLogger(__name__)
+
+ANSWER_TIMEOUT_S = 3 * TAKEOVER_PREPARE_MS / 1000
+"""Longer than all waits of a working predecessor."""
+EXIT_TIMEOUT_S = 5
+_REMOUNT = "unmount and mount again"
+
+
+class Successor:
+    """One attempt to take over. ``request`` has the inherited options."""
+
+    def __init__(
+        self,
+        request: MountRequest,
+        takeover: Takeover,
+        mount: mountinfo.Mount,
+        sockets: list[Path],
+        channel: Channel,
+        offer: Offer,
+        descriptors: dict[str, int],
+    ) -> None:
+        """``sockets`` are the files that the predecessor leaves behind."""
+        options = inherit_options(offer, request.options, takeover.given)
+        self.request = request._replace(
+            point=mount.point,
+            root=offer.root,
+            options=options,
+            words=inherit_words(offer, request.words),
+        )
+        self.takeover = takeover
+        self.mount = mount
+        self.offer = offer
+        self._sockets = sockets
+        self._channel = channel
+        self._descriptors = descriptors
+
+    # --- checks, while the predecessor serves
+
+    def check_machine(self) -> None:
+        """Check that this process sees what the predecessor sees. Raises TideError."""
+        offer = self.offer
+        if offer.point != self.request.point:
+            raise TideError(
+                Code.INVALID,
+                f"the client has mounted it on {offer.point}: name that path, which must show the"
+                " mount here too",
+            )
+        for mode, lock in offer.cache_locks.items():
+            self._cache_directory(mode, lock)
+        if offer.skips_opens and offer.snapshot is None and not can_inspect_all(["user"]):
+            raise TideError(
+                Code.NOT_PERMITTED,
+                "the mount relies on a client that may inspect all processes: run the takeover with"
+                f" CAP_SYS_PTRACE and outside a user namespace, or {_REMOUNT}",
+            )
+
+    def _cache_directory(self, mode: str, lock: tuple[int, int]) -> str:
+        """The cache directory of a mode, if its lock file has this device and inode."""
+        parent, works_offline = self.request.options.cache_directory, mode_named(mode).disconnects
+        path = directory_of(parent, self.request.point, works_offline=works_offline)
+        with suppress(OSError):
+            found = Path(path, LOCK).stat()
+            if (found.st_dev, found.st_ino) == lock and os.access(path, os.W_OK):
+                return path
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"this process cannot use the cache directory of the mount, {path}: in a container,"
+            " mount the same directory on that path",
+        )
+
+    async def check_servers(self, ports: Ports, identity: Identity) -> None:
+        """Check, in a session of its own, that this process can resume the mount's sessions."""
+        offer, options = self.offer, self.request.options
+        meta = new_meta(ports, identity, options._replace(mode=mode_named("nfs")), None)
+        failure: TideError | None = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(meta.run)
+            try:
+                await meta.wait_linked(
+                    OFFLINE_AFTER_MS if offer.is_offline else MOUNT_CONNECT_TIMEOUT_MS
+                )
+                if meta.cluster != offer.cluster:
+                    raise self._other_cluster()
+                for session in offer.sessions:
+                    await meta.relay(KeepAlive(session))
+            except TideError as error:
+                failure = error
+            await meta.close()
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            self._check_tolerable(failure)
+
+    def _check_tolerable(self, failure: TideError) -> None:
+        offer, request = self.offer, self.request
+        if failure.code is Code.SESSION_EXPIRED:
+            raise TideError(
+                Code.NOT_PERMITTED,
+                "the servers do not let this process continue the session of the mount: use the"
+                " credentials of the running client",
+            )
+        if failure.code is not Code.DISCONNECTED:
+            raise failure
+        if not offer.is_offline:
+            raise TideError(failure.code, f"{failure.detail}; try again when the servers answer")
+        if request.name != offer.name and set(request.addresses).isdisjoint(offer.addresses):
+            raise self._other_cluster()
+
+    def _other_cluster(self) -> TideError:
+        return TideError(
+            Code.WRONG_CLUSTER,
+            f"the mount shows {self.offer.name}, and {self.request.name} is not known to be the"
+            " same cluster: name the source of the mount",
+        )
+
+    # --- the pause
+
+    async def receive(self) -> MountRecord:
+        """Let the predecessor pause, and return its record."""
+        with _talking():
+            with suppress(ClosedError):  # a refusal may be waiting
+                self._channel.send(Proceed(self.takeover.is_detached), {}, trio.current_time())
+            paused, descriptors = await self._channel.receive(Paused)
+        self._descriptors |= descriptors
+        return paused.record
+
+    @property
+    def device(self) -> int:
+        """The descriptor of /dev/fuse."""
+        return self._descriptors[DEVICE]
+
+    def cache_directory(self, mode: str) -> LockedDirectory | None:
+        """The cache directory of a mode, if it has one. The predecessor shares its lock."""
+        lock = self._descriptors.get(mode)
+        if lock is None:
+            return None
+        found = os.fstat(lock)
+        return LockedDirectory(self._cache_directory(mode, (found.st_dev, found.st_ino)), lock)
+
+    def commit(self) -> None:
+        """Become the process that serves the mount. Raises BUSY if the predecessor has resumed."""
+        if not take_token(self._descriptors[TOKEN]):
+            raise TideError(
+                Code.BUSY, "this process was too slow, and the running client resumed: try again"
+            )
+        self._channel.close()
+        del self._descriptors[DEVICE]  # the driver closes it
+        for path in self._sockets:
+            with suppress(OSError):
+                path.unlink()
+        if self.offer.pid_namespace != pid_namespace():
+            use_processes_in(self._descriptors[PROCESSES])
+        if self.takeover.is_detached and self.offer.notify_socket:
+            os.environ[sd_notify.SOCKET] = self.offer.notify_socket
+
+    async def wait_predecessor_gone(self) -> None:
+        """Wait briefly for the exit of the predecessor, which frees its metrics port."""
+        with trio.move_on_after(EXIT_TIMEOUT_S):
+            await trio.lowlevel.wait_readable(self._descriptors[PROCESS])
+
+
+async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack) -> Successor:
+    """Connect to the process that serves the mount point, and check its offer. ``closing`` gets the
+    descriptors."""
+    mount = _mount_on(request.point)
+    sockets = _sockets_of(mount)
+    connected = closing.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+    channel = Channel(connected)
+    if failed := connected.connect_ex(str(sockets[0])):
+        raise TideError(
+            Code.BUSY,
+            f"the client does not answer at {sockets[0]} ({os.strerror(failed)}): if another"
+            " takeover is in progress, try again; if the client was killed, mount without"
+            " --takeover",
+        )
+    if channel.peer.uid != os.geteuid():
+        raise TideError(Code.NOT_PERMITTED, f"{sockets[0]} belongs to user {channel.peer.uid}")
+    with _talking():
+        offer, descriptors = await channel.receive(Offer)
+    closing.callback(_close_all, descriptors)
+    successor = Successor(request, takeover, mount, sockets, channel, offer, descriptors)
+    successor.check_machine()
+    return successor
+
+
+def _close_all(descriptors: dict[str, int]) -> None:
+    for descriptor in descriptors.values():
+        os.close(descriptor)
+
+
+def _mount_on(path: str) -> mountinfo.Mount:
+    point, mount = mountinfo.find(path)
+    if mount is None:
+        raise TideError(Code.INVALID, "nothing is mounted there: mount without --takeover")
+    if not mount.is_tidefs:
+        raise TideError(Code.INVALID, f"{point} is a mount of {mount.type}, not of TideFS")
+    if mount.owner != os.geteuid():
+        raise TideError(
+            Code.NOT_PERMITTED,
+            f"user {mount.owner} has mounted it: run the takeover as that user, whose credentials"
+            " and cache the mount uses",
+        )
+    return mount
+
+
+def _sockets_of(mount: mountinfo.Mount) -> list[Path]:
+    """The takeover socket and the control socket. The pid in the status file says nothing in
+    another pid namespace, so only a connection shows whether the process runs."""
+    directory, status = status_file.runtime_directory(), status_file.last_status_of(mount)
+    if status is None:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"{directory} has no status file for this path: name the original mount point, not a"
+            " bind mount, and give both clients the same runtime directory; if the client has"
+            " exited, mount without --takeover",
+        )
+    if status.driver != DriverName.KERNEL:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"the {status.driver} driver serves it, and libfuse cannot pass a connection on:"
+            f" {_REMOUNT}",
+        )
+    if not status.takeover:
+        raise TideError(
+            Code.NOT_SUPPORTED,
+            f"its client is of release 0.2 or earlier, which has no takeover: {_REMOUNT}",
+        )
+    return [directory / status.takeover, directory / status.socket]
+
+
+@contextmanager
+def _talking() -> Iterator[None]:
+    """Wait for a message of the predecessor."""
+    try:
+        with trio.fail_after(ANSWER_TIMEOUT_S):
+            yield
+    except trio.TooSlowError:
+        raise TideError(
+            Code.BUSY, "the running client does not answer: check whether it is stopped"
+        ) from None
+    except ClosedError:
+        raise TideError(
+            Code.BUSY,
+            "the running client has exited: if another takeover has replaced it, try again;"
+            " otherwise mount without --takeover",
+        ) from None

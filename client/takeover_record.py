@@ -1,0 +1,327 @@
+"""The takeover record: what the kernel and the servers believe a client process to hold. Pure.
+
+Each stateful part of the client has a method ``export`` that returns its part of the record, and a
+method ``inherit`` that restores it in the successor. ``inherit`` changes only memory, because the
+predecessor may still resume. `docs/design/takeover.md` describes the procedure.
+
+Later releases must be able to read the record. A new field needs a default. Structures with
+``array_like`` are encoded without field names, and gain fields only at the end. Any other change
+needs a new ``FORMAT``.
+"""
+
+from msgspec import Struct
+
+from ..fs.attributes import Attributes
+from ..fs.messages.locations import ChunkLocation
+from ..fs.messages.locks import SetLock
+
+FORMAT = 1
+
+Ranges = list[tuple[int, int]]
+"""Byte ranges, each with its start and its end."""
+
+
+# --- the session
+
+
+class SessionRecord(Struct):
+    """A session. ``sequences`` has the last sequence number of each slot."""
+
+    id: int
+    sequences: list[int]
+    is_over: bool
+    keepalive_ms: int
+
+
+class LinkRecord(Struct):
+    """The relation to the metaservers. ``session`` is None if there is none, or if it has expired.
+    ``latest_session`` is the id of the last one."""
+
+    cluster: str
+    history: int | None
+    latest_session: int
+    session: SessionRecord | None
+
+
+class HolderRecord(Struct, array_like=True):
+    """The locks of one owner on one file. ``handles``: the open files that end them."""
+
+    inode: int
+    kind: int
+    owner: int
+    token: int
+    exclusive: Ranges
+    shared: Ranges
+    handles: list[int]
+
+
+class WaitRecord(Struct):
+    """A lock request that has a place, its ``ticket``, in the queue of the servers."""
+
+    request: SetLock
+    handle: int
+    session: int
+    ticket: int
+
+
+class LocksRecord(Struct):
+    """The locks of a session: as applications hold them, and as the servers know them. ``pids`` has
+    the process of each of the ``known`` holders."""
+
+    session: int
+    held: list[HolderRecord]
+    known: list[HolderRecord]
+    pids: list[int]
+    waits: list[WaitRecord]
+
+
+# --- open files
+
+
+class FileRecord(Struct):
+    """A file that is open. ``cached``: its last known attributes. ``unsynced_chunks`` and
+    ``unsynced_ranges``: the writes that the next fsync(2) must confirm."""
+
+    inode: int
+    size: int
+    mtime_ns: int
+    change: int
+    version: int
+    kernel_version: int
+    inline: bool | None
+    is_removed_locally: bool
+    lock_session: int | None
+    fence: int
+    cached: Attributes | None
+    unsynced_chunks: list[tuple[ChunkLocation, int]]
+    unsynced_ranges: Ranges
+
+
+class OpenFileRecord(Struct):
+    """One handle of a file."""
+
+    handle: int
+    inode: int
+    append: bool
+    lost: bool
+    mappable: bool
+    no_atime: bool
+    paged: bool
+    writable: bool
+
+
+class OpenDirectoryRecord(Struct):
+    """One handle of a directory. Its position is in the offsets that the kernel has."""
+
+    handle: int
+    inode: int
+    attributes: Attributes
+    cached: bool
+
+
+class ErrorRecord(Struct):
+    """An error of the write-back, with the handles that have yet to report it."""
+
+    inodes: list[int]
+    code: int
+    detail: str
+    is_reported: bool
+    files: list[int]
+    directories: list[int]
+
+
+class VfsRecord(Struct):
+    """The state of a vfs. ``write_back_log`` is the id of its empty log on the servers, or 0."""
+
+    files: list[FileRecord]
+    open_files: list[OpenFileRecord]
+    next_file_handle: int
+    open_directories: list[OpenDirectoryRecord]
+    next_directory_handle: int
+    errors: list[ErrorRecord]
+    locks: LocksRecord
+    write_back_log: int
+
+
+# --- the file cache
+
+
+class ContainerRecord(Struct, array_like=True):
+    """One container. ``checksum`` is hexadecimal, because it has 65 bits."""
+
+    path: str
+    inode: int
+    version: int
+    version_size: int
+    size: int
+    checksum: str
+    data: Ranges
+    mtime_ns: int | None
+    changed: bool
+    kept: bool
+    verified: bool
+
+
+class StoreRecord(Struct):
+    """The containers, oldest first for each file. The other fields name containers by path."""
+
+    containers: list[ContainerRecord]
+    number: int
+    idle: list[str]
+    unsent: list[str]
+    unsynced: list[str]
+    named_later: list[str]
+    broken: list[str]
+    abandoned: dict[str, str]
+    replaced: list[str]
+    unsynced_quarantined: list[str]
+
+
+class ContainerUseRecord(Struct):
+    """The container of a handle, and the unpublished writes through that handle."""
+
+    path: str
+    emptied: bool
+    writers: list[int | None]
+    is_passthrough: bool
+    attributes: Attributes | None
+
+
+class WholeFilesRecord(Struct):
+    """``uses`` is keyed by handle, the other fields by path. A tail is a start and a hexadecimal
+    checksum, which is empty if it is not known."""
+
+    uses: dict[int, ContainerUseRecord]
+    tails: dict[str, tuple[int, str]]
+    bases: dict[str, Attributes | None]
+
+
+class OfflineRecord(Struct):
+    """What mode ``coda`` has in memory besides its journal. ``remote_locks``: the locks that the
+    servers may still count as held while the mount is offline."""
+
+    state: str
+    is_flushing: bool
+    round_trip_ms: float
+    session: int
+    remote_locks: list[SetLock]
+    guessed: list[int]
+    unnamed: dict[int, int]
+
+
+class ClientRecord(Struct):
+    """The client of one consistency mode. ``cluster`` is known even if no server has answered.
+    ``write_sequence`` is the number of the last write to a chunk."""
+
+    mode: str
+    cluster: str
+    link: LinkRecord
+    write_sequence: int
+    vfs: VfsRecord
+    store: StoreRecord | None = None
+    whole_files: WholeFilesRecord | None = None
+    offline: OfflineRecord | None = None
+
+
+# --- the kernel
+
+
+class NodeRecord(Struct, array_like=True):
+    """An inode that the kernel has under a lease: its lookup count, the names that it may have
+    cached in it, and the data version of its pages."""
+
+    inode: int
+    lookups: int
+    names: list[bytes]
+    pages: int | None
+    has_listing: bool
+
+
+class LossRecord(Struct):
+    """A lost change to a directory without a handle, and the processes that were told."""
+
+    inode: int
+    code: int
+    detail: str
+    uptime_s: float
+    reported: list[int]
+
+
+class CoherenceRecord(Struct):
+    """What the kernel may have cached in a mode with leases."""
+
+    nodes: list[NodeRecord]
+    losses: list[LossRecord]
+
+
+class MappingsRecord(Struct):
+    """The inode and the opening thread of each handle that can be mapped for writing, and the
+    cached pages of each such inode."""
+
+    handles: dict[int, tuple[int, int]]
+    pages: dict[int, Ranges]
+
+
+class BackingRecord(Struct):
+    """How the handles of a node are served: from the container at ``path``, which the kernel knows
+    as ``number``, or by the client if ``path`` is None."""
+
+    node: int
+    path: str | None
+    number: int
+    handles: list[int]
+
+
+class PassthroughRecord(Struct):
+    """``unused``: the numbers of the registered backing files without handles. ``reopening``: the
+    threads whose open(2) is being restarted."""
+
+    enabled: bool
+    uses: list[BackingRecord]
+    unused: list[int]
+    reopening: list[int]
+
+
+class ModeRecord(Struct):
+    """One consistency mode of the driver. ``variants``: the current and the highest variant of each
+    inode that has several nodes. ``named_by``: the mode that has the name of each topmost
+    directory, by number."""
+
+    name: str
+    coherence: CoherenceRecord | None
+    mappings: MappingsRecord
+    variants: dict[int, tuple[int, int]]
+    named_by: dict[int, int]
+    seen_directories: list[Attributes]
+
+
+class DriverRecord(Struct):
+    """The FUSE connection: the result of INIT, the modes in the order of their numbers, and the
+    unanswered SETLKW requests as the kernel sent them."""
+
+    minor: int
+    flags: int
+    max_readahead_bytes: int
+    modes: list[ModeRecord]
+    passthrough: PassthroughRecord | None
+    lock_requests: list[bytes]
+
+
+class InotifyRecord(Struct):
+    """Where the replay of changes continues: the cursor of each feed by its top directory, and the
+    number of stand-ins that were used."""
+
+    cursors: dict[int, str] = {}
+    stand_ins: int = 0
+
+
+class MountRecord(Struct):
+    """The whole record. The first of the ``clients`` is that of the mount's own mode. ``sessions``
+    are the latest sessions of all of them. ``paused_ns`` is the start of the pause, by the wall
+    clock."""
+
+    clients: list[ClientRecord]
+    driver: DriverRecord
+    inotify: InotifyRecord
+    sessions: list[int]
+    paused_ns: int

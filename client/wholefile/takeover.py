@@ -1,0 +1,73 @@
+"""Passes the files that are open in the file cache to a successor.
+
+Nothing is published for a takeover: other clients see the writes at the next close, as usual.
+"""
+
+from __future__ import annotations
+
+from ..file_io.file import File
+from ..takeover_record import ContainerUseRecord, OpenFileRecord, StoreRecord, WholeFilesRecord
+from ..vfs.core import Core
+from ..vfs.open_files import OpenFile
+from ..vfs.takeover import Reopen, reopen_paged
+from .session import Session
+from .whole_files import WholeFiles
+
+
+def _sessions(core: Core) -> dict[int, Session]:
+    handles = core.open_files.handles.by_handle()
+    return {handle: one for handle, one in handles.items() if isinstance(one, Session)}
+
+
+def obstacle(core: Core, contents: WholeFiles) -> str:
+    """Why the state cannot be exported now; empty if it can."""
+    if contents.recovery.is_busy:
+        return "closed files wait to be published, for space or for the servers"
+    used = [one.container for one in _sessions(core).values()] + contents.containers.all_changed()
+    return "a file is being published" if any(one.write_lock.locked() for one in used) else ""
+
+
+def export(core: Core, contents: WholeFiles) -> tuple[StoreRecord, WholeFilesRecord]:
+    """The containers, and how they are used."""
+    sessions, publisher = _sessions(core), contents.publisher
+    uses = {
+        handle: ContainerUseRecord(
+            one.container.path, one.emptied, list(one.writers), one.is_passthrough, one.attributes
+        )
+        for handle, one in sessions.items()
+    }
+    return (
+        contents.containers.export(one.container for one in sessions.values()),
+        WholeFilesRecord(uses, publisher.tails.export(), publisher.bases.export()),
+    )
+
+
+def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
+    """Restore the state of a predecessor, whose containers are inherited already. The result
+    restores one handle."""
+    containers = contents.containers.by_path()
+    for path in record.tails.keys() & containers.keys():
+        contents.publisher.tails.inherit(containers[path], *record.tails[path])
+        contents.appended.set()
+    for path in record.bases.keys() & containers.keys():
+        contents.publisher.bases.inherit(containers[path], record.bases[path])
+
+    def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
+        use = record.uses.get(opened.handle)
+        if use is None:
+            return reopen_paged(file, opened)
+        session = Session(
+            file,
+            containers[use.path],
+            emptied=use.emptied,
+            no_atime=opened.no_atime,
+            append=opened.append,
+            writable=opened.writable,
+        )
+        session.writers, session.is_passthrough = set(use.writers), use.is_passthrough
+        session.attributes = use.attributes
+        contents.containers.enter(session.container)
+        file.is_cached_whole = True
+        return session
+
+    return reopen

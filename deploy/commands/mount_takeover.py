@@ -1,0 +1,89 @@
+"""``tidefs mount --takeover``: replace the client process of an existing mount."""
+
+import os
+from contextlib import suppress
+
+import trio
+
+from ...client.mount.process import run_mount
+from ...client.mount.request import TakenOver, Takeover
+from ...client.options import MountOptions, given_fields
+from ...fs.errors import TideError
+from ...fs.log import set_up
+from ..admin.sources import Source
+from ..exits import Exit, Failure, failure_of
+from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
+
+
+def take_over(
+    source: Source,
+    point: str,
+    options: MountOptions,
+    words: tuple[str, ...],
+    ready_descriptor: int | None,
+) -> None:
+    """Take over a mount, and run the client process until the unmount. ``options`` has only what
+    was given, in ``words`` or otherwise."""
+    results: list[TakenOver] = []
+    others = {
+        "mode": options.is_mode_asked,
+        "snapshot": options.snapshot,
+        "read_only": options.read_only,
+    }
+    given = given_fields(words).union(field for field, value in others.items() if value)
+    takeover = Takeover(given, ready_descriptor is not None, results.append)
+    try:
+        with servers_of(source, point) as (addresses, name, identity):
+            request = request_for(source, addresses, point, name, options, identity)
+            set_up()
+            trio.run(
+                run_mount,
+                request._replace(takeover=takeover, words=words),
+                lambda: _send_outcome(ready_descriptor, Exit.OK, _describe(point, results[0])),
+            )
+    except (Failure, TideError) as error:
+        if results:
+            raise
+        cause = error if isinstance(error, Failure) else failure_of(error)
+        failure = Failure(Exit(cause.exit_code), f"{point} was not taken over: {cause.message}")
+        if ready_descriptor is not None:  # the log is shared with the running client
+            _send_outcome(ready_descriptor, Exit(failure.exit_code), failure.message)
+        raise failure from None
+    if not results:
+        raise Failure(Exit.INTERRUPTED, f"a signal or an unmount has ended the takeover of {point}")
+
+
+def _describe(point: str, result: TakenOver) -> str:
+    return (
+        f"took over {point} ({shown(result.options)}) from process {result.pid};"
+        f" calls paused for {result.pause_ms} ms"
+    ) + f"\nwarning: {result.warning}" * bool(result.warning)
+
+
+def _send_outcome(ready_descriptor: int | None, code: Exit, text: str) -> None:
+    """Pass the exit code and the message of a takeover to the command that started this process."""
+    if ready_descriptor is None:
+        note(text)
+        return
+    with suppress(BrokenPipeError), open(ready_descriptor, "wb") as pipe:
+        pipe.write(bytes([code]) + os.fsencode(text))
+
+
+def take_over_in_background(
+    source: Source, point: str, options: MountOptions, given: list[str]
+) -> None:
+    """Start the successor, and report its outcome. ``given``: the options of this command."""
+    name = ",".join(source.addresses) if source.directory is None else str(source.directory)
+    arguments = [name, point, "--takeover", *given]
+    arguments += [f"--mode={options.mode.name}"] if options.is_mode_asked else []
+    arguments += [f"--access-log={options.access_log}"] if options.access_log else []
+
+    def leave_running(pid: int) -> None:  # a signal after the commit would unmount
+        note(f"the takeover continues in process {pid}")
+
+    awaited = "the running client or the servers"
+    outcome = serve_in_background(arguments, log_of(source, point), awaited, leave_running)
+    code, text = Exit(outcome[0]), os.fsdecode(outcome[1:])
+    if code is not Exit.OK:
+        raise Failure(code, text)
+    say(text)
