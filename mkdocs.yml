@@ -46,6 +46,7 @@ nav:
       - guides/quotas.md
   - "Watch and maintain":
       - guides/check-health.md
+      - guides/dashboard.md
       - guides/monitor.md
       - guides/find-load.md
       - guides/stress.md

@@ -32,6 +32,10 @@ class Interval(NamedTuple):
             "client_volumes": self._grouped(lambda row: _client(row) | _volume(row)),
         }
 
+    def total(self) -> dict[str, Any]:
+        """The rates of the whole cluster."""
+        return self._rates(self.rows)
+
     def _grouped(self, identify: Callable[[ActivityRow], dict[str, Any]]) -> list[dict[str, Any]]:
         groups: dict[tuple[tuple[str, Any], ...], list[ActivityRow]] = {}
         for row in self.rows:

@@ -92,7 +92,7 @@ def reports(target: Target) -> list[ChunkserverReport]:
             id=server_name(ServerId(one.server)),
             host=one.host,
             labels=list(one.labels),
-            state=_state(one),
+            state=state_of(one),
             total_bytes=one.total_bytes,
             free_bytes=one.free_bytes,
             chunks=one.chunks,
@@ -111,7 +111,8 @@ def reports(target: Target) -> list[ChunkserverReport]:
     )
 
 
-def _state(one: Chunkserver) -> str:
+def state_of(one: Chunkserver) -> str:
+    """The state as in ``ChunkserverReport``."""
     if one.state != UP or not one.draining:
         return one.state
     return "draining" if one.chunks else "empty"

@@ -21,12 +21,20 @@ from .target import Target
 
 async def query_status(target: Target, observer: GroupObserver) -> tuple[Status, TideError | None]:
     """Return the status, and the error if the leader did not answer."""
+    status, error, _ = await observe_status(target, observer)
+    return status, error
+
+
+async def observe_status(
+    target: Target, observer: GroupObserver
+) -> tuple[Status, TideError | None, GroupView]:
+    """Like ``query_status``; also returns the view of the group on which the status is based."""
     answer, view = await leader_status(observer)
     if not isinstance(answer, TideError):
         target.learn_servers(answer)
     # The local processes and mounts are queried with blocking calls.
     status = await trio.to_thread.run_sync(_status, target, answer, view)
-    return status, answer if isinstance(answer, TideError) else None
+    return status, answer if isinstance(answer, TideError) else None, view
 
 
 def _status(target: Target, answer: meta.Status | TideError, view: GroupView) -> Status:

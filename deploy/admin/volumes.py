@@ -18,7 +18,7 @@ from ..console import count
 from ..exits import Exit, Failure
 from . import results
 from .batching import RequestSender
-from .paths import NO_SUCH_PATH, directory_path, inode_at, shown
+from .paths import NO_SUCH_PATH, Directories, inode_at, shown
 
 ROOT_MODE = 0o755
 """The default mode of the root directory of a new volume. Its owner is the user who creates it."""
@@ -27,7 +27,8 @@ ROOT_MODE = 0o755
 async def reports(session: RequestSender) -> list[results.Volume]:
     """Report all volumes. The first one contains the root of the file system."""
     found = (await session.call(ListVolumes())).volumes
-    return [await _report(session, volume, sees_root=_sees_root(found)) for volume in found]
+    directories, sees_root = Directories(session, ROOT), _sees_root(found)
+    return [_described(one, await _path(directories, one, sees_root=sees_root)) for one in found]
 
 
 async def report(session: RequestSender, name: str) -> results.Volume:
@@ -152,7 +153,10 @@ async def _inode(session: RequestSender, path: str) -> int:
 async def _report(
     session: RequestSender, volume: Volume, *, sees_root: bool = True
 ) -> results.Volume:
-    path = await _path(session, volume, sees_root=sees_root)
+    return _described(volume, await _path(Directories(session, ROOT), volume, sees_root=sees_root))
+
+
+def _described(volume: Volume, path: str | None) -> results.Volume:
     return results.Volume(
         name=volume.name,
         path=path or "",
@@ -168,7 +172,7 @@ async def _report(
     )
 
 
-async def _path(session: RequestSender, volume: Volume, *, sees_root: bool) -> str | None:
+async def _path(directories: Directories, volume: Volume, *, sees_root: bool) -> str | None:
     """Return the path of a volume; empty if it is not reachable from the root, and None if this
     machine may not know the path."""
     if volume.root == ROOT:
@@ -177,9 +181,9 @@ async def _path(session: RequestSender, volume: Volume, *, sees_root: bool) -> s
         # The leader omits the parent for a machine that is limited to a directory.
         return "" if sees_root else None
     try:
-        above = await directory_path(session, volume.parent)
+        above = (await directories.paths([volume.parent])).get(volume.parent)
     except TideError as error:
         if error.code is not Code.WRONG_ROLE:
             raise
         return None
-    return above and above.rstrip("/") + "/" + shown(volume.entry)
+    return "" if above is None else shown(above + b"/" + volume.entry)

@@ -12,16 +12,20 @@ from starlette.routing import Route
 from starlette.types import ASGIApp
 
 from ... import __version__
-from . import overview
+from ..semantics.style import TIMELINE
+from . import clients, overview, semantics, volumes
 from .context import Context
 from .guard import STATIC, Guard, Secret
 from .web import body, get, post, refusal
 
 PAGES: list[Callable[[Context], list[Route]]] = [
     overview.routes,
+    volumes.routes,
+    clients.routes,
+    semantics.routes,
 ]
 """Each function returns the routes of a page, and registers its feeds."""
-HARMLESS = frozenset({"/api/ticket"})
+HARMLESS = frozenset({"/api/ticket", semantics.RUN, semantics.CANCEL})
 """The POST requests that do not change the cluster."""
 
 _DIRECTORY = Path(__file__).with_name("static")
@@ -40,6 +44,7 @@ def application(context: Context, secret: Secret, *, allow_changes: bool) -> ASG
         for path in _DIRECTORY.rglob("*")
         if path.suffix in _MEDIA_TYPES
     }
+    files["style/timeline.css"] = f".timeline {{\n{TIMELINE}}}\n".encode(), _MEDIA_TYPES[".css"]
 
     async def page(request: Request) -> Response:
         return Response(frame, media_type="text/html")

@@ -1,12 +1,125 @@
-"""The feeds of the Overview page."""
+"""The feeds of the Overview page: ``status``, which the frame also shows, and ``activity``."""
 
+from collections import deque
+from typing import Any
+
+import trio
 from starlette.routing import Route
 
+from ...fs.errors import Code, TideError
+from ...fs.ids import ServerId, server_name
+from ...fs.labels import value_of
+from ...fs.messages.chunkservers import Chunkservers, ListChunkservers
+from ...fs.messages.hello import CHUNKSERVER
+from ...fs.messages.monitoring import Activity, GetActivity
+from ...fs.ports.clock import RealClock
+from ..admin.activity import POLL_MAX_S, ActivityWatch
+from ..admin.chunkserver_view import state_of
+from ..admin.group_status import group_report
+from ..admin.group_view import ACCESS_REFUSALS, GroupView
+from ..admin.results import Status
+from ..admin.status import observe_status
+from ..exits import failure_of
 from .context import Context
-from .feeds import polled
+from .feeds import REFUSED_RETRY_S, Feed
+
+STATUS_PAUSE_S = 1
+SAMPLE_S = 2
+SESSIONS_PER_S = 50
+"""For each sample, the leader queries every session. With many sessions, samples are longer."""
+HISTORY_S = 300
+
+_clock = RealClock()
 
 
 def routes(context: Context) -> list[Route]:
     """Register the feeds."""
-    context.feeds.add("status", polled(context.admin.status, 1))
+    overview = Overview(context)
+    context.feeds.add("status", overview.produce_status)
+    context.feeds.add("activity", overview.produce_activity)
     return []
+
+
+class Overview:
+    """The producers, and what they remember from earlier queries."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._sessions = 0
+        self._samples: deque[tuple[float, dict[str, Any]]] = deque()
+        """The wall-clock time and the rates of each sample. Empty rates mark a gap."""
+        self._refusal = ("", 0.0)
+        """Why the leader does not list its chunkservers, and when to ask again."""
+
+    async def produce_status(self, feed: Feed) -> None:
+        """Publish the status, with the members of the group and the failure domains."""
+        connection, peak, leader = self._context.connection, 0, None
+        while True:
+            status, view, domains = await feed.in_time(self._query_status)
+            planned = [int(server, 16) for server in status.in_maintenance]
+            group = group_report(connection.target, view, _clock.wall_ns(), planned)
+            if leader not in (None, group.leader):
+                self._context.feeds.refresh()
+            leader, self._sessions = group.leader, status.sessions
+            if status.reachable:
+                missing = status.under_replicated_chunks
+                peak = max(peak, missing) if missing else 0
+            details = {"members": group.members, "term": group.term, "under_replicated_peak": peak}
+            feed.publish(vars(status) | details | domains)
+            await trio.sleep(STATUS_PAUSE_S)
+
+    async def _query_status(self) -> tuple[Status, GroupView, dict[str, Any]]:
+        connection = self._context.connection
+        observer = connection.observer()
+        status, _, view = await observe_status(connection.target, observer)
+        listed, (reason, retry_at) = None, self._refusal
+        if status.reachable and view.leader is not None and trio.current_time() >= retry_at:
+            try:
+                listed = await observer.client.call(view.leader.addresses, ListChunkservers())
+            except TideError as error:
+                reason = failure_of(error).message
+                if error.code in (*ACCESS_REFUSALS, Code.UNKNOWN_METHOD):
+                    self._refusal = reason, trio.current_time() + REFUSED_RETRY_S
+        unknown = reason if listed is None and status.reachable else ""
+        return status, view, _by_domain(status, listed) | {"domains_unknown": unknown}
+
+    async def produce_activity(self, feed: Feed) -> None:
+        """Publish the rates of the whole cluster for the last HISTORY_S, as one list per rate."""
+
+        async def call() -> Activity:
+            return await (await self._context.connection.reader()).call(GetActivity())
+
+        watch = ActivityWatch(lambda: feed.in_time(call))
+        self._mark_gap()
+        while True:
+            seconds = min(POLL_MAX_S, max(SAMPLE_S, self._sessions / SESSIONS_PER_S))
+            interval = await watch.measure(seconds)
+            if interval.interrupted:
+                self._mark_gap()
+            now_s, rates = round(_clock.wall_ns() / 1e9, 1), interval.total()
+            if self._samples and now_s < self._samples[-1][0]:
+                self._samples.clear()  # the clock was set back
+            self._samples.append((now_s, rates))
+            while self._samples[0][0] < now_s - HISTORY_S:
+                self._samples.popleft()
+            series = {name: [one.get(name) for _, one in self._samples] for name in rates}
+            times = [time_s for time_s, _ in self._samples]
+            feed.publish({"times": times, "series": series, "unreported": len(interval.unreported)})
+
+    def _mark_gap(self) -> None:
+        if self._samples and self._samples[-1][1]:
+            self._samples.append((self._samples[-1][0] + 0.01, {}))
+
+
+def _by_domain(status: Status, listed: Chunkservers | None) -> dict[str, Any]:
+    """The chunkservers, each with its failure domain if the leader has listed the labels."""
+    label = listed.domain_label if listed else ""
+    details = {server_name(ServerId(one.server)): one for one in (listed.servers if listed else ())}
+    chunkservers = []
+    for server in status.servers:
+        if server.role == CHUNKSERVER:
+            one = details.get(server.id)
+            domain = value_of(one.labels, label) if one else ""
+            state = state_of(one) if one and server.state == "up" else server.state
+            chunkservers.append(vars(server) | {"domain": domain, "state": state})
+    return {"domain_label": label, "chunkservers": chunkservers}

@@ -4,6 +4,7 @@ import contextlib
 import errno
 import logging
 import os
+import signal
 import socket
 from collections.abc import Callable
 from typing import Any, cast
@@ -52,8 +53,10 @@ async def run(
     config = Config()
     config.errorlog = logging.getLogger(__name__)
     config.include_server_header = False
+    under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    ending = [number for number in SIGNALS if number != signal.SIGHUP or not under_nohup]
     async with open_connection(source, timeout=LEADER_TIMEOUT_S) as connection:
-        with trio.open_signal_receiver(*SIGNALS) as signals:
+        with trio.open_signal_receiver(*ending) as signals:
             async with background() as nursery:
                 context = Context(AsyncAdmin(connection), connection, Feeds(nursery), nursery)
                 app = application(context, secret, allow_changes=allow_changes)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from .model import Event, Result
+from .model import Event, Result, Run
 from .steps import NAMES
 
 
@@ -50,3 +50,23 @@ def _step(event: Event) -> dict[str, Any]:
         "raced": event.raced,
         "looks": event.attempts,
     }
+
+
+def run_of(result: dict[str, Any]) -> Run:
+    """The most significant run of one converted result, without its observations."""
+    outcome = (result["forbidden"] or list(result["observed"]))[-1]
+    return Run(outcome, {}, [_event(step) for step in result["steps"]])
+
+
+def _event(step: dict[str, Any]) -> Event:
+    return Event(
+        who=None if step["mount"] is None else NAMES.index(step["mount"]),
+        description=step["does"],
+        seen=step["sees"] or "",
+        began_us=step["began_us"],
+        ended_us=step["ended_us"],
+        trips=step["round_trips"],
+        trips_of=step["of_steps"],
+        raced=step["raced"],
+        attempts=step["looks"],
+    )

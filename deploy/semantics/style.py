@@ -8,6 +8,8 @@ tbody th small { display: block; font-weight: 400; max-width: 22rem }
 .forbidden b, .forbidden .sign { color: var(--bad) }
 .modes { display: grid; gap: 1.2rem 2.5rem; margin-top: 1rem;
   grid-template-columns: repeat(auto-fit, minmax(min(100%, var(--least)), 1fr)) }
+"""
+TIMELINE = """\
 svg { display: block; max-width: 100%; height: auto;
   font: 12px system-ui, "DejaVu Sans", sans-serif }
 svg text { fill: var(--ink); stroke: var(--paper); stroke-width: 3px; paint-order: stroke }
@@ -28,5 +30,6 @@ svg .trip { stroke: var(--faint); stroke-width: 1 }
 svg .back { stroke-dasharray: 3 3 }
 svg .death { stroke: var(--bad); stroke-width: 2.5 }
 """
+"""The rules for the drawings of svg.py, which the dashboard also shows."""
 
-SHEET = sheet(_RULES)
+SHEET = sheet(_RULES + TIMELINE)

@@ -3,6 +3,7 @@
 import zipfile
 
 from tidefs.tests.deploy.builds import build_wheel, copy_product
+from tidefs.tests.tidy.packages import ROOT
 from tidefs.tests.tidy.test_source import product
 
 
@@ -11,6 +12,8 @@ def test_the_wheel_contains_every_module(tmp_path):
         f"deploy/monitoring/{name}" for name in ("alerts.yml", "alerts_test.yml", "dashboard.json")
     ]
     data.append("py.typed")
+    static = (ROOT / "deploy/dashboard/static").rglob("*")
+    data += [str(path.relative_to(ROOT)) for path in static if path.is_file()]
     wheel = build_wheel(copy_product(tmp_path / "tree", *data), tmp_path)
     with zipfile.ZipFile(wheel) as archive:
         inside = {name for name in archive.namelist() if name.startswith("tidefs/")}

@@ -3,8 +3,9 @@
 // A page is a module with `show(root, parameters, signal)`. The signal aborts when the user leaves.
 
 import { session, signIn } from "./lib/api.js";
+import { toast } from "./lib/dialogs.js";
 import { h, render } from "./lib/dom.js";
-import { count } from "./lib/format.js";
+import { healthOf } from "./lib/health.js";
 import { icon } from "./lib/icons.js";
 import { listen } from "./lib/live.js";
 import { startThemes } from "./lib/theme.js";
@@ -13,6 +14,10 @@ import { badge, errorBox, notice } from "./lib/widgets.js";
 
 const PAGES = [
   { name: "overview", title: "Overview", module: "./pages/overview.js" },
+  { name: "volumes", title: "Volumes", module: "./pages/volumes.js" },
+  { name: "clients", title: "Clients", module: "./pages/clients.js" },
+  { name: "locks", title: "Locks", module: "./pages/locks.js" },
+  { name: "semantics", title: "Semantics", module: "./pages/semantics.js" },
 ];
 
 const part = (id) => document.getElementById(id);
@@ -20,6 +25,7 @@ let visit = new AbortController();
 
 async function showPage(moveFocus) {
   visit.abort();
+  document.querySelector("dialog")?.close();
   const { signal } = (visit = new AbortController());
   const { name, parameters } = currentRoute();
   const page = PAGES.find((one) => one.name === name) ?? PAGES[0];
@@ -40,16 +46,10 @@ async function showPage(moveFocus) {
   }
 }
 
-function healthBadge(status) {
-  if (!status.reachable) return badge("bad", "Unreachable");
-  if (status.healthy) return badge("good", "Healthy");
-  const hasError = status.alerts.some((alert) => alert.severity === "error");
-  return badge(hasError ? "bad" : "warn", count(status.problems.length, "problem"));
-}
-
-function showHealth({ value, error, lost }) {
-  render(part("health"), error ? badge("bad", lost ? "Disconnected" : "No answer") : healthBadge(value));
-  render(part("banner"), lost && notice("bad", error));
+function showHealth(event) {
+  const { tone, text } = healthOf(event);
+  render(part("health"), h("a", { href: link("overview") }, badge(tone, text)));
+  render(part("banner"), event.lost && notice("bad", event.error));
 }
 
 async function start() {
@@ -66,6 +66,7 @@ async function start() {
   render(part("version"), `Version ${session.version}`);
   render(part("rights"), badge("plain", session.allow_changes ? "Changes allowed" : "Read-only"));
   listen("status", showHealth);
+  addEventListener("unhandledrejection", ({ reason }) => reason.name === "AbortError" || toast(reason.message, "bad"));
   addEventListener("hashchange", () => showPage(true));
   await showPage(false);
 }

@@ -50,3 +50,8 @@ def tab(browser, url, **options):
             yield page
         finally:
             assert faults == []
+
+
+def fits_its_window(page):
+    """Whether the page needs no horizontal scrolling."""
+    return page.evaluate("document.documentElement.scrollWidth") <= page.viewport_size["width"]

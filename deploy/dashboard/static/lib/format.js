@@ -17,6 +17,13 @@ export function size(bytes) {
   return `${amount.toFixed(isWhole ? 0 : 1)} ${UNITS[unit]}`;
 }
 
+/** "1536 MiB": a size that is parsed to the same number of bytes. The largest unit is TiB. */
+export function exactSize(bytes) {
+  let [amount, unit] = [BigInt(bytes), 0];
+  for (; amount % 1024n === 0n && unit < UNITS.indexOf("TiB"); unit++) amount /= 1024n;
+  return `${amount} ${UNITS[unit]}`;
+}
+
 /** "45 s", "3 min", "5 h", "2 days" */
 export function duration(ms) {
   const seconds = Math.round(ms / 1000);

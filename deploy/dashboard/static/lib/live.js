@@ -1,33 +1,56 @@
 // The feeds of the server (feeds.py), over one stream of server-sent events for each tab.
 //
-// EventSource cannot send the secret in a header, so the stream is read with fetch. A hidden tab
-// closes its stream: it then costs the cluster nothing, and occupies none of the six connections
-// that a browser opens to one server.
+// EventSource cannot send the secret in a header, so the stream is read with fetch. A browser opens
+// only six connections to one server. A hidden tab therefore closes its stream, and if more than
+// STREAMS_MAX tabs are visible, the others poll.
 
 import { request } from "./api.js";
+import { h, render } from "./dom.js";
 import { withQuery } from "./urls.js";
+import { notice } from "./widgets.js";
 
+const STREAMS_MAX = 3;
 const SILENCE_MAX_MS = 7000;
-const RETRY_MS = 1000;
+const RETRY_MS = 1500; // shorter than LINGER_S in feeds.py
 const LOST = "the connection to the dashboard's server is lost: check that `tidefs dashboard` still runs";
 const PAUSED = "updates were paused while this tab was hidden";
 
 const listeners = new Set();
 const latest = new Map();
-let stream = new AbortController();
-let opening;
+let attempt = null;
 
-/** Calls `onEvent({value})` for each value of a feed, until `signal` aborts. `onEvent({error})`
- *  means that the previous value is out of date; `lost` is then set if the server is the cause. */
+/** Calls `onEvent({value})` for each value of a feed, until `signal` aborts. `onEvent({error})` means
+ *  that the previous value is out of date; `lost` or `paused` is set if the cluster is not the cause. */
 export function listen(feed, onEvent, signal) {
+  if (signal?.aborted) return;
   const listener = { feed, onEvent };
   listeners.add(listener);
   signal?.addEventListener("abort", () => {
     listeners.delete(listener);
-    reopen();
+    attempt.abort();
   });
   if (latest.has(feed)) onEvent(latest.get(feed));
-  reopen();
+  if (attempt) attempt.abort();
+  else run();
+}
+
+/** Wraps `content`, and calls `update(value)` for each value of a feed. While the value is out of
+ *  date, the content is dimmed below the reason; without any value, the reason replaces it. */
+export function liveBox(feed, signal, content, update) {
+  const [reason, box, pace] = [h("div", { role: "status" }), h("div", { class: "stack" }, content), h("small")];
+  let hasValue = false;
+  const onEvent = ({ value, error, lost, paused, pause_s }) => {
+    const message = hasValue && (lost ? "the values below are out of date" : `out of date: ${error}`);
+    render(reason, error && !paused && notice("warn", message || error));
+    render(pace, pause_s > 5 && `This list takes long to read, so it is updated every ${pause_s} s.`);
+    box.classList.toggle("stale", Boolean(error));
+    box.hidden = Boolean(error) && !hasValue;
+    if (error) return;
+    hasValue = true;
+    update(value);
+  };
+  listen(feed, onEvent, signal);
+  return h("div", { class: "stack", "data-feed": feed }, reason, box, pace);
 }
 
 function deliver(feed, event) {
@@ -41,42 +64,52 @@ function deliver(feed, event) {
   }
 }
 
-function reopen(delayMs = 0) {
-  clearTimeout(opening);
-  opening = setTimeout(open, delayMs);
+/** Receives events for ever. `attempt.abort()` starts anew, with the feeds that are then wanted. */
+async function run() {
+  for (;;) {
+    const { signal } = (attempt = new AbortController());
+    const feeds = [...new Set([...listeners].map((listener) => listener.feed))];
+    for (const feed of latest.keys()) if (!feeds.includes(feed)) latest.delete(feed);
+    const fail = (event) => feeds.forEach((feed) => deliver(feed, event));
+    try {
+      if (document.hidden) fail({ error: PAUSED, paused: true });
+      else await receive(feeds, signal);
+    } catch (error) {
+      if (!signal.aborted) fail({ error: error.status ? error.message : LOST, lost: true });
+    }
+    await new Promise((resolve) => {
+      signal.addEventListener("abort", () => setTimeout(resolve));
+      setTimeout(resolve, signal.aborted ? 0 : RETRY_MS);
+    });
+  }
 }
 
-async function open() {
-  const previous = stream;
-  const own = (stream = new AbortController());
-  const feeds = [...new Set([...listeners].map((listener) => listener.feed))];
-  for (const feed of latest.keys()) if (!feeds.includes(feed)) latest.delete(feed);
-  if (document.hidden) {
-    previous.abort();
-    for (const feed of feeds) deliver(feed, { error: PAUSED, paused: true });
-    return;
-  }
-  let error = LOST;
+async function receive(feeds, signal) {
+  const stream = async (lock) => {
+    if (!lock) return;
+    await read({ feeds }, signal);
+    throw new Error("a stream has no end");
+  };
   try {
-    await read(feeds, own, previous);
-  } catch (failure) {
-    if (failure.status) error = failure.message;
+    for (let slot = 0; slot < STREAMS_MAX; slot++) {
+      await navigator.locks.request(`stream ${slot}`, { ifAvailable: true }, stream);
+    }
+  } catch (error) {
+    if (error.name !== "SecurityError") throw error; // a browser that forbids storage has no locks
   }
-  previous.abort();
-  if (stream !== own) return;
-  for (const feed of feeds) deliver(feed, { error, lost: true });
-  reopen(RETRY_MS);
+  await read({ feeds, once: 1 }, signal);
 }
 
-async function read(feeds, own, previous) {
-  let silence;
+async function read(parameters, outer) {
+  const silence = new AbortController();
+  let timer;
   const expectMore = () => {
-    clearTimeout(silence);
-    silence = setTimeout(() => own.abort(), SILENCE_MAX_MS);
+    clearTimeout(timer);
+    timer = setTimeout(() => silence.abort(), SILENCE_MAX_MS);
   };
   expectMore();
-  const response = await request(withQuery("/api/events", { feeds }), { signal: own.signal });
-  previous.abort(); // only now, so that the feeds of both streams continue to run
+  const signal = AbortSignal.any([outer, silence.signal]);
+  const response = await request(withQuery("/api/events", parameters), { signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let unfinished = "";
   for (let part; !(part = await reader.read()).done; ) {
@@ -90,4 +123,4 @@ async function read(feeds, own, previous) {
   }
 }
 
-document.addEventListener("visibilitychange", () => listeners.size && reopen());
+document.addEventListener("visibilitychange", () => attempt?.abort());

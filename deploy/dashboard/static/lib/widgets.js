@@ -38,6 +38,13 @@ export const errorBox = (error) => h("div", { role: "alert" }, notice("bad", err
 export const facts = (pairs) =>
   h("dl", { class: "facts" }, pairs.filter(Boolean).map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value))));
 
+/** An amount and its limit, with a bar. A limit of 0 means unlimited. */
+export function usage(used, limit, format, label) {
+  if (!Number(limit)) return format(used);
+  const text = h("span", {}, format(used), h("span", { class: "faint" }, ` of ${format(limit)}`));
+  return h("div", { class: "usage" }, text, meter(used, limit, label));
+}
+
 /** A bar for `used` of `total`. Without a tone, it changes its colour when it is nearly full. */
 export function meter(used, total, label, tone) {
   const percent = Number(total) ? Math.min(100, (100 * used) / total) : 0;

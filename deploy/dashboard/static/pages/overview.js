@@ -1,7 +1,114 @@
-// The Overview page.
+// The Overview page: health, space, load and servers.
 
-import { heading } from "../lib/widgets.js";
+import { chart } from "../lib/chart.js";
+import { h, render } from "../lib/dom.js";
+import { count, number, size } from "../lib/format.js";
+import { healthOf } from "../lib/health.js";
+import { icon } from "../lib/icons.js";
+import { listen, liveBox } from "../lib/live.js";
+import { link } from "../lib/urls.js";
+import { badge, card, empty, facts, heading, meter, notice, sentence } from "../lib/widgets.js";
+import { chunkservers, metaservers } from "./servers.js";
 
-export function show(root) {
-  root.append(heading("Overview"));
+const TONES = { error: "bad", warning: "warn", notice: "info" };
+const UNKNOWN = "Unknown until a leader answers.";
+
+const decimal = (value) => (value < 100 ? String(Number(value.toPrecision(2))) : number(value));
+const CHARTS = [
+  {
+    title: "Throughput",
+    lines: { read_bytes_per_s: "Read", written_bytes_per_s: "Written" },
+    format: (value) => `${size(value)}/s`,
+    least: 4096,
+    binary: true,
+  },
+  {
+    title: "Operations",
+    lines: { metadata_ops_per_s: "Metadata", data_ops_per_s: "Data" },
+    format: (value) => `${decimal(value)}/s`,
+    least: 4,
+  },
+  {
+    title: "Mean latency",
+    lines: { metadata_latency_ms: "Metadata", data_latency_ms: "Data" },
+    format: (value) => `${decimal(value)} ms`,
+    least: 1,
+  },
+];
+
+export function show(root, parameters, signal) {
+  const charts = CHARTS.map((options) => chart(options, signal));
+  const [summary, unreported] = [h("div", { class: "stack" }, empty("Loading…")), h("small")];
+  const servers = h("div", { class: "servers" });
+  let status = null;
+  const showSummary = (event) => {
+    status = event.value ?? status;
+    if (!status) return;
+    render(summary, h("div", { class: "grid thirds" }, health(status, event), space(status), replication(status)), checks(status));
+    render(servers, metaservers(status), chunkservers(status));
+    servers.classList.toggle("stale", Boolean(event.error));
+  };
+  const showActivity = (activity) => {
+    for (const one of charts) one.update(activity);
+    const sessions = count(activity.unreported, "session");
+    render(unreported, activity.unreported > 0 && `The data operations of ${sessions} of an older release are not shown.`);
+  };
+  const load = [h("div", { class: "grid thirds" }, charts.map((one) => one.element)), unreported];
+  root.append(heading("Overview"), liveBox("status", signal, summary, () => {}), liveBox("activity", signal, load, showActivity), servers);
+  listen("status", showSummary, signal);
+}
+
+function health(status, event) {
+  const { tone, text } = healthOf(event);
+  const verdict = h("p", { class: `figure ${tone}` }, icon(tone === "plain" ? "info" : tone), text);
+  const up = (servers) => `${servers.filter((one) => !["down", "unreachable"].includes(one.state ?? one.role)).length} of ${servers.length} up`;
+  const pairs = [
+    ["Metaservers", up(status.members)],
+    ["Chunkservers", status.reachable ? up(status.chunkservers) : "–"],
+    ["Clients", status.reachable ? h("a", { href: link("clients") }, number(status.sessions)) : "–"],
+  ];
+  return card("Health", verdict, facts(pairs));
+}
+
+function checks(status) {
+  const order = Object.keys(TONES);
+  const alerts = status.alerts.toSorted((a, b) => order.indexOf(a.severity) - order.indexOf(b.severity));
+  const finding = (alert) =>
+    notice(TONES[alert.severity], [
+      h("div", { class: "heading" }, h("strong", {}, sentence(alert.cause)), badge(TONES[alert.severity], alert.name)),
+      alert.remedy && h("p", {}, h("span", { class: "faint" }, "Remedy: "), sentence(alert.remedy)),
+    ]);
+  const notes = status.notes.filter((note) => !alerts.some((alert) => note.startsWith(alert.cause)));
+  const findings = [...alerts.map(finding), ...notes.map((note) => notice("info", note))];
+  return findings.length > 0 && card("Health checks", h("div", { class: "stack", id: "checks" }, findings));
+}
+
+function space(status) {
+  if (!status.reachable) return card("Space", empty(UNKNOWN));
+  const parts = Object.entries({ Files: status.stored_bytes, Snapshots: status.snapshot_bytes, Trash: status.trash_bytes });
+  const stored = parts.reduce((sum, [, bytes]) => sum + Number(bytes), 0);
+  const segment = ([, bytes], index) => bytes > 0 && h("span", { class: `series-${index + 1}`, style: { flexGrow: (100 * bytes) / stored } });
+  const term = (text, index) => [h("i", { class: `swatch series-${index + 1}` }), text];
+  const free = `${size(status.free_bytes)} of ${size(status.total_bytes)} raw space free`;
+  return card(
+    "Space",
+    h("p", { class: "figure" }, size(stored), h("small", {}, free)),
+    h("div", { class: "shares", "aria-hidden": "true" }, parts.map(segment)),
+    facts(parts.map(([text, bytes], index) => [term(text, index), size(bytes)])),
+  );
+}
+
+function replication(status) {
+  if (!status.reachable) return card("Replication", empty(UNKNOWN));
+  const { under_replicated_chunks: left, under_replicated_peak: peak } = status;
+  const figure = left
+    ? [count(left, "chunk"), h("small", {}, `to re-replicate; ${number(peak - left)} of ${number(peak)} done`)]
+    : ["Complete", h("small", {}, "no chunk lacks a replica")];
+  const pairs = [["Replica count", status.replicas], ["Chunks", number(status.chunks)], ["Inodes", number(status.inodes)]];
+  return card(
+    "Replication",
+    h("p", { class: "figure", id: "replication" }, figure),
+    left ? meter(peak - left, peak, "Re-replication", "warn") : meter(1, 1, "Re-replication", "good"),
+    facts(pairs),
+  );
 }

@@ -1,0 +1,52 @@
+// The Clients page: the sessions of mounts and programs.
+
+import { post, session } from "../lib/api.js";
+import { ask, toast } from "../lib/dialogs.js";
+import { h } from "../lib/dom.js";
+import { duration, number } from "../lib/format.js";
+import { liveBox } from "../lib/live.js";
+import { pagedTable } from "../lib/table.js";
+import { badge, button, card, facts, heading, name, notice } from "../lib/widgets.js";
+
+const TONES = { connected: "good", disconnected: "warn", ending: "bad" };
+const LOSS =
+  "Programs on an evicted mount lose their locks, and may lose writes that are not synced. A running mount opens a" +
+  " new session. If the client does not answer, the eviction lasts until its session lease ends.";
+
+/** A process on a host, for a session or a lock. */
+export const processOf = (one) => [h("strong", {}, name(one.host)), " ", h("small", {}, `pid ${one.pid}`)];
+
+/** The column with a button that evicts the session of a row; none in a read-only dashboard. */
+export function evictionColumns() {
+  const cell = (one) => button("Evict", () => evict(one), "small danger", { "aria-label": `Evict session ${one.session}` });
+  return session.allow_changes ? [{ cell }] : [];
+}
+
+function evict(one) {
+  const action = async () => {
+    await post("/api/clients/evict", { session: one.session });
+    toast(`evicted session ${one.session}`);
+  };
+  const content = [facts([["Host", name(one.host)], ["Process", one.pid]]), notice("warn", LOSS)];
+  ask({ title: `Evict session ${one.session}?`, content, confirm: "Evict", danger: true, action });
+}
+
+export function show(root, parameters, signal) {
+  const numeric = (title, key, format = number) => ({ title, numeric: true, cell: (one) => format(one[key]), value: (one) => one[key] });
+  const addressOf = (one) => [one.access && [badge("plain", name(one.access)), " "], name(one.address.replace(/^tcp:/, ""))];
+  const columns = [
+    { title: "Client", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
+    { title: "Session", cell: (one) => one.session, value: (one) => String(one.session) },
+    { title: "State", cell: (one) => badge(TONES[one.state], one.state), value: (one) => one.state },
+    { title: "Address", cell: addressOf, value: (one) => `${one.access} ${one.address}` },
+    numeric("Age", "age_ms", duration),
+    numeric("Idle", "idle_ms", duration),
+    { ...numeric("Leases", "leases"), cell: (one) => (one.caches ? number(one.leases) : "–") },
+    numeric("Locks", "locks"),
+    numeric("Open files", "open_files"),
+    ...evictionColumns(),
+  ];
+  const nothing = "No mount or program has a session.";
+  const list = pagedTable({ label: "clients", columns, key: (one) => one.session, nothing, filter: parameters.filter });
+  root.append(heading("Clients"), liveBox("clients", signal, card(null, list.element), list.update));
+}

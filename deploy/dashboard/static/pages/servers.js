@@ -1,0 +1,57 @@
+// The cards of the Overview page that show the metaservers and the chunkservers.
+
+import { h } from "../lib/dom.js";
+import { count, number, size } from "../lib/format.js";
+import { table } from "../lib/table.js";
+import { badge, card, empty, meter, name, sentence } from "../lib/widgets.js";
+
+const TONES = { leader: "info", follower: "plain", up: "good", down: "bad", unreachable: "bad" };
+const collator = new Intl.Collator("en", { numeric: true });
+
+const stateBadge = (state, isInMaintenance) =>
+  isInMaintenance ? badge("warn", `${state}, in maintenance`) : badge(TONES[state] ?? "warn", state);
+
+const titleOf = (server) => name(server.name || (server.id === "?" ? server.addresses[0] : server.id));
+
+export function metaservers({ members, term }) {
+  const hasLeader = members.some((member) => member.role === "leader");
+  const answers = (member) => member.role !== "down";
+  const columns = [
+    { title: "Member", cell: (one) => [h("strong", {}, titleOf(one)), " ", h("small", {}, name(one.host))] },
+    { title: "Role", cell: (one) => stateBadge(one.role, one.in_maintenance) },
+    { title: "Applied", numeric: true, cell: (one) => (answers(one) ? number(one.applied) : "–") },
+    { title: "Lag", numeric: true, cell: (one) => (hasLeader && answers(one) ? number(one.lag) : "–") },
+  ];
+  const summary = hasLeader ? h("small", {}, `Raft term ${number(term)}`) : badge("bad", "No leader");
+  return card(
+    null,
+    h("div", { class: "heading" }, h("h2", {}, "Metaservers"), summary),
+    table({ label: "Metaservers", columns, rows: members, key: (one) => one.id }),
+  );
+}
+
+export function chunkservers(status) {
+  const { chunkservers: servers, domain_label: label } = status;
+  const domains = Map.groupBy(servers, (one) => (one.domain ? `${label} ${one.domain}` : one.host && `host ${one.host}`));
+  const domain = (title) => {
+    const inside = domains.get(title).toSorted((a, b) => collator.compare(a.name, b.name));
+    return h("div", { class: "domain", key: title }, title && h("h3", {}, name(title)), inside.map((one) => chunkserver(one, status)));
+  };
+  const titles = [...domains.keys()].sort(collator.compare);
+  return card(
+    "Chunkservers",
+    servers.length ? h("div", { class: "domains" }, titles.map(domain)) : empty("No chunkserver is known."),
+    status.domains_unknown && h("p", {}, h("small", {}, sentence(`racks are not shown: ${status.domains_unknown}`))),
+  );
+}
+
+function chunkserver(server, status) {
+  const { total_bytes: total, free_bytes: free } = server;
+  const isMeasured = status.reachable && TONES[server.state] !== "bad" && total > 0;
+  return h(
+    "div",
+    { class: "chunkserver", key: server.id },
+    h("div", { class: "heading" }, h("strong", {}, titleOf(server)), stateBadge(server.state, status.in_maintenance.includes(server.id))),
+    isMeasured && [meter(total - free, total, "Used space"), h("small", {}, `${size(free)} free · ${count(server.chunks, "replica")}`)],
+  );
+}

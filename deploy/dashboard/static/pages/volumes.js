@@ -1,0 +1,89 @@
+// The Volumes page: all volumes, or with the parameter `name` one volume and its quotas.
+
+import { session } from "../lib/api.js";
+import { h, render } from "../lib/dom.js";
+import { number, size } from "../lib/format.js";
+import { liveBox } from "../lib/live.js";
+import { pagedTable } from "../lib/table.js";
+import { link } from "../lib/urls.js";
+import { badge, button, card, empty, facts, heading, name, notice, usage } from "../lib/widgets.js";
+import * as changes from "./volume_changes.js";
+
+const faint = (text) => h("span", { class: "faint" }, text);
+const bytesOf = (one) => usage(one.stored_bytes, one.bytes_max, size, "Share of the size limit");
+const filesOf = (one) => usage(one.inodes, one.inodes_max, number, "Share of the file limit");
+const USAGE = [
+  { title: "Size", numeric: true, cell: bytesOf, value: (one) => one.stored_bytes },
+  { title: "Files", numeric: true, cell: filesOf, value: (one) => one.inodes },
+];
+const SETTINGS = [
+  { title: "Replicas", numeric: true, cell: (one) => one.replicas || faint("default"), value: (one) => one.replicas },
+  { title: "Mode", cell: (one) => one.mode || faint("default"), value: (one) => one.mode },
+];
+
+function pathOf(volume) {
+  if (volume.removed) return badge("warn", "being deleted");
+  if (volume.path) return h("a", { href: link("files", { path: volume.path }) }, name(volume.path));
+  if (!volume.path_known) return faint("hidden from this machine");
+  return h("a", { href: link("files", { volume: volume.name, path: "/" }) }, h("em", {}, "detached"));
+}
+
+export function show(root, parameters, signal) {
+  if (parameters.name === undefined) showAll(root, signal);
+  else showOne(root, parameters.name, signal);
+}
+
+function showAll(root, signal) {
+  const nameOf = (one) => h("strong", {}, one.removed ? name(one.name) : h("a", { href: link("volumes", { name: one.name }) }, name(one.name)));
+  const columns = [
+    { title: "Volume", cell: nameOf, value: (one) => one.name },
+    { title: "Path", cell: pathOf, value: (one) => one.path },
+    ...USAGE,
+    ...SETTINGS,
+  ];
+  const list = pagedTable({ label: "volumes", columns, key: (one) => one.name, nothing: "The access of this machine reaches no volume." });
+  root.append(
+    heading("Volumes", session.allow_changes && button("Create volume", changes.create, "primary")),
+    liveBox("volumes", signal, card(null, list.element), list.update),
+  );
+}
+
+function showOne(root, wanted, signal) {
+  const [top, details, quotas] = [h("div"), h("div", {}, empty("Loading…")), h("div")];
+  const title = [h("a", { href: link("volumes") }, "Volumes"), " / ", name(wanted)];
+  const update = (volumes) => {
+    const volume = volumes.find((one) => one.name === wanted && !one.removed);
+    render(top, heading(title, volume && session.allow_changes && actions(volume)));
+    quotas.hidden = !volume;
+    if (!volume) return render(details, notice("warn", "there is no volume with this name"));
+    const pairs = [...USAGE, ...SETTINGS].map((column) => [column.title, column.cell(volume)]);
+    render(details, card(null, facts([["Path", pathOf(volume)], ...pairs])));
+    if (!quotas.firstChild) quotas.append(quotasOf(wanted, signal));
+  };
+  render(top, heading(title));
+  root.append(top, liveBox("volumes", signal, details, update), quotas);
+}
+
+function actions(volume) {
+  const isRoot = volume.path === "/";
+  return [
+    button("Edit", () => changes.edit(volume)),
+    button("Trash retention", () => changes.setRetention(volume)),
+    !isRoot && [button("Move", () => changes.move(volume)), button("Delete", () => changes.remove(volume), "danger")],
+  ];
+}
+
+function quotasOf(volume, signal) {
+  const ownerOf = (one) => (one.name ? [h("strong", {}, name(one.name)), " ", h("small", {}, one.id)] : h("strong", {}, one.id));
+  const edit = (one) => button("Edit", () => changes.setQuota(volume, one), "small", { "aria-label": `Edit the quota of ${one.kind} ${one.name || one.id}` });
+  const columns = [
+    { title: "Owner", cell: ownerOf, value: (one) => `${one.name} ${one.id}` },
+    { title: "Kind", cell: (one) => one.kind, value: (one) => one.kind },
+    ...USAGE,
+    ...(session.allow_changes ? [{ cell: edit }] : []),
+  ];
+  const list = pagedTable({ label: "quotas", columns, key: (one) => `${one.kind} ${one.id}`, nothing: "No user or group has files or a quota here." });
+  const add = session.allow_changes && button("Set a quota", () => changes.setQuota(volume));
+  const top = h("div", { class: "heading" }, h("h2", {}, "Quotas of users and groups"), add);
+  return card(null, top, liveBox(`quotas:${volume}`, signal, list.element, list.update));
+}

@@ -1,0 +1,123 @@
+"""The Volumes page: the feeds of volumes and quotas, and their changes."""
+
+from collections.abc import Awaitable, Callable
+from typing import Any, Literal, TypeVar
+
+import msgspec
+from starlette.requests import Request
+from starlette.routing import Route
+
+from ...client.modes import MODES
+from ...fs.errors import TideError
+from ...fs.process.quantities import parse_duration, parse_size
+from ..exits import Failure
+from .context import Context
+from .feeds import polled
+from .web import body, get, post
+
+T = TypeVar("T")
+
+
+class _Named(msgspec.Struct, forbid_unknown_fields=True):
+    name: str
+
+
+class _Settings(msgspec.Struct, forbid_unknown_fields=True):
+    """An omitted setting stays unchanged. ``size`` is text such as 10GiB; empty: no limit."""
+
+    name: str
+    size: str | None = None
+    inodes_max: int | None = None
+    replicas: int | None = None
+    mode: str | None = None
+
+    def options(self) -> dict[str, Any]:
+        limits = {"bytes_max": _bytes_max(self.size), "inodes_max": self.inodes_max}
+        return limits | {"replicas": self.replicas, "mode": self.mode}
+
+
+class _Creation(_Settings):
+    path: str | None = None
+    detached: bool = False
+
+
+class _Move(_Named):
+    path: str | None
+
+
+class _Removal(_Named):
+    force: bool = False
+
+
+class _Retention(_Named):
+    duration: str
+
+
+class _Quota(_Named):
+    """``owner`` is a name on this machine, or an id."""
+
+    kind: Literal["user", "group"]
+    owner: Any
+    size: str | None = None
+    inodes_max: int | None = None
+
+
+def routes(context: Context) -> list[Route]:
+    """The routes of the page. Also registers its feeds."""
+    admin = context.admin
+    context.feeds.add("volumes", polled(lambda feed: admin.list_volumes()))
+    context.feeds.add("quotas:", polled(lambda feed: admin.list_quotas(feed.argument)))
+
+    def change(name: str, kind: type[T], apply: Callable[[T], Awaitable[Any]]) -> Route:
+        async def handle(request: Request) -> Any:
+            asked = await body(request, kind)
+            try:
+                return await apply(asked)
+            except OSError as error:
+                if isinstance(cause := error.__cause__, Failure):  # its remedy names a command
+                    raise type(error)(error.errno, cause.message) from None
+                raise
+            finally:
+                context.feeds.refresh()
+
+        return post(f"/api/volumes/{name}", handle)
+
+    async def create(one: _Creation) -> Any:
+        path, options = one.path, one.options()
+        return await admin.create_volume(one.name, path=path, detached=one.detached, **options)
+
+    async def set_retention(one: _Retention) -> None:
+        duration_ms = 0 if one.duration == "0" else _parsed(parse_duration, one.duration)
+        await admin.set_trash_retention(one.name, -(-duration_ms // 1000))
+
+    async def set_quota(one: _Quota) -> Any:
+        limits = {"bytes_max": _bytes_max(one.size), "inodes_max": one.inodes_max}
+        return await admin.set_quota(one.name, **{one.kind: one.owner}, **limits)
+
+    async def modes(request: Request) -> list[str]:
+        return list(MODES)
+
+    return [
+        get("/api/volumes/modes", modes),
+        change("create", _Creation, create),
+        change("set", _Settings, lambda one: admin.set_volume(one.name, **one.options())),
+        change("move", _Move, lambda one: admin.move_volume(one.name, one.path)),
+        change("remove", _Removal, lambda one: admin.remove_volume(one.name, force=one.force)),
+        change("retention", _Retention, set_retention),
+        change("quota", _Quota, set_quota),
+    ]
+
+
+def _bytes_max(text: str | None) -> int | None:
+    if not text:
+        return None if text is None else 0
+    if size_bytes := _parsed(parse_size, text):
+        return size_bytes
+    raise ValueError("with a size limit of 0, nothing could be stored; leave it empty for no limit")
+
+
+def _parsed(parse: Callable[[str], int], text: str) -> int:
+    try:
+        return parse(text)
+    except TideError as error:
+        raise ValueError(error.detail) from None
