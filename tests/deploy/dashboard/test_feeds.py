@@ -72,7 +72,9 @@ async def test_a_late_or_failed_query_marks_the_value_as_out_of_date(nursery, au
     assert "value" in tab.events[-1]
 
 
-async def test_a_costly_query_is_repeated_less_often_but_at_once_after_a_change(nursery, autojump_clock):
+async def test_a_costly_query_is_repeated_less_often_but_at_once_after_a_change(
+    nursery, autojump_clock
+):
     source = Source(nursery)
     source.duration_s = 0.5
     tab = Tab(nursery, source)

@@ -3,7 +3,7 @@
 import { h, render } from "./dom.js";
 
 const HEIGHT = 170;
-const SPAN_MIN_S = 60;
+const SPAN_MIN_S = 30;
 const FONT = "11px system-ui, sans-serif";
 const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 

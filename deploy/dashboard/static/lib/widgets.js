@@ -41,7 +41,7 @@ export const facts = (pairs) =>
 /** An amount and its limit, with a bar. A limit of 0 means unlimited. */
 export function usage(used, limit, format, label) {
   if (!Number(limit)) return format(used);
-  const text = h("span", {}, format(used), h("span", { class: "faint" }, ` of ${format(limit)}`));
+  const text = h("span", {}, format(used), " ", h("span", { class: "faint" }, `of ${format(limit)}`));
   return h("div", { class: "usage" }, text, meter(used, limit, label));
 }
 

@@ -33,7 +33,7 @@ function evict(one) {
 
 export function show(root, parameters, signal) {
   const numeric = (title, key, format = number) => ({ title, numeric: true, cell: (one) => format(one[key]), value: (one) => one[key] });
-  const addressOf = (one) => [one.access && [badge("plain", name(one.access)), " "], name(one.address.replace(/^tcp:/, ""))];
+  const addressOf = (one) => [one.access && [badge("plain", name(one.access)), " "], name(one.address.replace(/^tcp:/, "").replace(/^unix:.*/s, "Unix socket"))];
   const columns = [
     { title: "Client", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
     { title: "Session", cell: (one) => one.session, value: (one) => String(one.session) },

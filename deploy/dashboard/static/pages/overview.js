@@ -39,14 +39,15 @@ const CHARTS = [
 export function show(root, parameters, signal) {
   const charts = CHARTS.map((options) => chart(options, signal));
   const [summary, unreported] = [h("div", { class: "stack" }, empty("Loading…")), h("small")];
-  const servers = h("div", { class: "servers" });
+  const [servers, notes] = [h("div", { class: "servers" }), h("div", { class: "stack" })];
   let status = null;
   const showSummary = (event) => {
     status = event.value ?? status;
     if (!status) return;
     render(summary, h("div", { class: "grid thirds" }, health(status, event), space(status), replication(status)), checks(status));
     render(servers, metaservers(status), chunkservers(status));
-    servers.classList.toggle("stale", Boolean(event.error));
+    render(notes, notesOf(status).map((note) => notice("info", note)));
+    for (const part of [servers, notes]) part.classList.toggle("stale", Boolean(event.error));
   };
   const showActivity = (activity) => {
     for (const one of charts) one.update(activity);
@@ -54,13 +55,14 @@ export function show(root, parameters, signal) {
     render(unreported, activity.unreported > 0 && `The data operations of ${sessions} of an older release are not shown.`);
   };
   const load = [h("div", { class: "grid thirds" }, charts.map((one) => one.element)), unreported];
-  root.append(heading("Overview"), liveBox("status", signal, summary, () => {}), liveBox("activity", signal, load, showActivity), servers);
+  root.append(heading("Overview"), liveBox("status", signal, summary, () => {}), liveBox("activity", signal, load, showActivity), servers, notes);
   listen("status", showSummary, signal);
 }
 
 function health(status, event) {
   const { tone, text } = healthOf(event);
-  const verdict = h("p", { class: `figure ${tone}` }, icon(tone === "plain" ? "info" : tone), text);
+  const remark = tone === "good" ? "all health checks pass" : !event.error && "see the health checks below";
+  const verdict = h("p", { class: `figure ${tone}` }, icon(tone === "plain" ? "info" : tone), text, h("small", {}, remark));
   const up = (servers) => `${servers.filter((one) => !["down", "unreachable"].includes(one.state ?? one.role)).length} of ${servers.length} up`;
   const pairs = [
     ["Metaservers", up(status.members)],
@@ -78,10 +80,11 @@ function checks(status) {
       h("div", { class: "heading" }, h("strong", {}, sentence(alert.cause)), badge(TONES[alert.severity], alert.name)),
       alert.remedy && h("p", {}, h("span", { class: "faint" }, "Remedy: "), sentence(alert.remedy)),
     ]);
-  const notes = status.notes.filter((note) => !alerts.some((alert) => note.startsWith(alert.cause)));
-  const findings = [...alerts.map(finding), ...notes.map((note) => notice("info", note))];
-  return findings.length > 0 && card("Health checks", h("div", { class: "stack", id: "checks" }, findings));
+  return alerts.length > 0 && card("Health checks", h("div", { class: "stack", id: "checks" }, alerts.map(finding)));
 }
+
+/** The notes that are not the findings of a health check. */
+const notesOf = (status) => status.notes.filter((note) => !status.alerts.some((alert) => note.startsWith(alert.cause)));
 
 function space(status) {
   if (!status.reachable) return card("Space", empty(UNKNOWN));

@@ -80,5 +80,5 @@ function figure(mode, meaning, result) {
   ];
   const outcome = h("p", {}, h("strong", {}, sentence(`${result.outcome}.`)));
   const timeline = h("div", { class: "timeline" }, drawing(result.timeline));
-  return card(null, top, h("div", { class: "stack result" }, outcome, facts(pairs), timeline, h("small", {}, `“${result.because}”`)));
+  return card(null, top, h("div", { class: "stack result" }, outcome, facts(pairs), timeline, h("small", {}, sentence(`“${result.because}”`))));
 }

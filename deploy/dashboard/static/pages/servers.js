@@ -52,6 +52,6 @@ function chunkserver(server, status) {
     "div",
     { class: "chunkserver", key: server.id },
     h("div", { class: "heading" }, h("strong", {}, titleOf(server)), stateBadge(server.state, status.in_maintenance.includes(server.id))),
-    isMeasured && [meter(total - free, total, "Used space"), h("small", {}, `${size(free)} free · ${count(server.chunks, "replica")}`)],
+    isMeasured && [meter(total - free, total, "Used space"), h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`)],
   );
 }
