@@ -83,9 +83,8 @@ def top(source: str, interval: str, reports: int | None, once: bool, as_json: bo
     except KeyboardInterrupt:
         if reports is not None:
             raise
-    except BaseExceptionGroup as group:
-        if group.subgroup(BrokenPipeError) is None:  # a closed pipe is normal, as with head(1)
-            raise
+    except BrokenPipeError:
+        pass  # a closed pipe is normal, as with head(1)
 
 
 def _seconds(text: str) -> float:
