@@ -71,8 +71,7 @@ class Namespace(Workload):
             worker.rng.choices([*ACTIONS], [*ACTIONS.values()])[0](tree)
 
     def _recover(self, tree: PrivateTree) -> None:
-        self._recoveries[tree.owner] += 1
-        tree.recover()
+        self._recoveries[tree.owner] += tree.recover()
 
     def interrupted(self, worker: Worker, error: InterruptedByFaultError) -> None:
         tree = self._trees[worker]

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
+from ..connection import Connection
 from ..model import Plan, Step, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
@@ -42,6 +43,8 @@ class PrivateTree:
         self._pending: list[Tree] = []
         """The state that the current call produces."""
         self._synced_s = now_s()
+        self._connection = Connection(owner)
+        self._was_killed = False
         self._steps: deque[Step] = deque(maxlen=STEPS_SHOWN)
 
     @property
@@ -107,10 +110,19 @@ class PrivateTree:
         possible = self._states if error.restarted else [self.state]
         self.candidates = [*self.candidates, *possible, *self._pending]
         self._pending = []
+        self._was_killed |= error.restarted
 
-    def recover(self) -> None:
-        """Find out which state the fault has left, and continue from that state."""
+    def recover(self) -> bool:
+        """Find out which state the fault has left, and continue from that state. Return False if
+        the state cannot be known yet: until a restarted ``coda`` mount is connected, it shows its
+        cache, which can lack changes that the killed client has sent."""
+        began_s = now_s()
         found = self._scan(self.owner)
+        if self._was_killed:
+            ended_s = now_s()
+            self._connection.probe()
+            if not self._connection.was_connected(began_s, ended_s):
+                return False
         matching = [state for state in self.candidates if not state.differences(found)]
         self.results += 1
         if not matching:
@@ -118,8 +130,9 @@ class PrivateTree:
             raise self._violation(PREFIX, self.owner, nearest, found)
         # A state that predicts fewer times is implied by the others.
         self._states.append(min(matching, key=_predicted_times))
-        self.candidates = []
+        self.candidates, self._was_killed = [], False
         self.sync()
+        return True
 
     def verify(self, worker: Worker) -> None:
         """Compare the whole tree on any mount."""

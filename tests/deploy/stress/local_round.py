@@ -14,9 +14,11 @@ from tidefs.deploy.stress.workloads.catalogue import load
 class LocalRound:
     """The mounts are named ``m1``, ``m2`` and so on. ``top``: the workload's directory."""
 
-    def __init__(self, name, directory, guarantees="strict", mounts=2, seed=1, commands=()):
+    def __init__(
+        self, name, directory, guarantees="strict", mounts=2, seed=1, commands=(), mode=""
+    ):
         plan = Plan("", [], "", guarantees, mounts, [name], [], [*commands], 1, seed, os.getcwd())
-        points = [Mount(f"m{at + 1}", str(directory), "") for at in range(mounts)]
+        points = [Mount(f"m{at + 1}", str(directory), mode) for at in range(mounts)]
         scratch, log = str(directory), str(directory / "faults")
         setting = Setting(plan, 1, points, None, "round", "", scratch, log)
         self.log = FaultLog(log)

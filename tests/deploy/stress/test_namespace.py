@@ -1,8 +1,10 @@
 """The workload ``namespace`` predicts a local disk, and accepts only a prefix after a crash."""
 
+import json
 import os
 
 import pytest
+from tidefs.deploy.stress.connection import STATS
 from tidefs.deploy.stress.model import ViolationError
 from tidefs.deploy.stress.worker import InterruptedByFaultError
 from tidefs.deploy.stress.workloads.name_races import CONSERVED, ONE_WINNER, Races
@@ -64,6 +66,29 @@ def test_a_killed_client_loses_only_a_suffix_after_fsync(tmp_path, guarantees, l
         else:
             with pytest.raises(ViolationError, match="is missing instead of a directory"):
                 tree.recover()
+
+
+def test_the_cache_of_a_restarted_coda_mount_does_not_decide_what_was_lost(tmp_path):
+    def report(state):
+        stats = {"connection": {"state": state, "state_ms": 60_000}}
+        os.setxattr(tmp_path, STATS, json.dumps(stats).encode())
+
+    with local_round("namespace", tmp_path, "coda", mounts=1, mode="coda") as round_:
+        [worker] = round_.workers
+        tree = PrivateTree(worker, round_.workload.setting.plan)
+        tree.call(Call("mkdir", ("a",)))
+        round_.fault(restarts=("m1",))
+        with pytest.raises(InterruptedByFaultError) as caught:
+            tree.look()
+        tree.interrupted(caught.value)
+        worker.wait_until_mounted()
+        (round_.top / tree.name / "a").rmdir()
+        report("reintegrating")
+        assert not tree.recover()
+        (round_.top / tree.name / "a").mkdir(tree.state.entry(("a",)).mode)
+        report("connected")
+        assert tree.recover()
+        assert tree.state.listing(()) == ["a"]
 
 
 def test_a_second_winner_is_detected(tmp_path):
