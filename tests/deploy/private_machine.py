@@ -14,6 +14,7 @@ import tempfile
 from pathlib import Path
 
 import tidefs
+from tidefs.tests.inherited_mounts import without_foreign_mounts
 
 TREE = Path(tidefs.__file__).parent
 USER = pwd.getpwnam("nobody")
@@ -81,9 +82,7 @@ class Machine:
         return done
 
     def _furnish(self):
-        # Drop inherited mounts, which would otherwise outlive an unmount outside the namespace.
-        away = "grep -w fuse.tidefs /proc/self/mounts | cut -d' ' -f2 | xargs -r umount -l"
-        self.root("sh", "-c", away)
+        self.root(*without_foreign_mounts("true"))
         number = os.stat("/dev/fuse").st_rdev
         self.root("mount", "-t", "tmpfs", "-o", "mode=755", "tmpfs", "/mnt")
         self.root("mknod", "-m", "666", "/mnt/fuse", "c", os.major(number), os.minor(number))

@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.tidy.packages import ROOT
 
 PACKAGES = ROOT / "build" / "exports"
@@ -77,8 +78,9 @@ class Gateway:
     def __init__(self, directory: Path, packages: Path = PACKAGES) -> None:
         _write_accounts(directory / "etc")
         namespaces = ["--net", "--mount", "--uts", "--pid", "--mount-proc", "--kill-child"]
+        boot = without_foreign_mounts("bash", "-c", _BOOT, "boot", packages, directory / "etc")
         self._first = subprocess.Popen(
-            ["unshare", *namespaces, "bash", "-c", _BOOT, "boot", packages, directory / "etc"],
+            ["unshare", *namespaces, *boot],
             env={"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
