@@ -12,6 +12,7 @@ from .deploy.admin.api.connecting import connect_async
 from .deploy.admin.results import (
     Alert,
     ClientSession,
+    FileClient,
     Lock,
     Mount,
     MountConnection,
@@ -20,6 +21,8 @@ from .deploy.admin.results import (
     ScheduleChange,
     Server,
     Snapshot,
+    SnapshotCopy,
+    SnapshotRestore,
     Status,
     TrashEntry,
     TrashListing,
@@ -32,6 +35,7 @@ __all__ = [
     "Alert",
     "AsyncAdmin",
     "ClientSession",
+    "FileClient",
     "Lock",
     "Mount",
     "MountConnection",
@@ -40,6 +44,8 @@ __all__ = [
     "ScheduleChange",
     "Server",
     "Snapshot",
+    "SnapshotCopy",
+    "SnapshotRestore",
     "Status",
     "TrashEntry",
     "TrashListing",
@@ -47,12 +53,14 @@ __all__ = [
     "Volume",
     "connect",
     "connect_async",
+    "copy_snapshot",
     "create_snapshot",
     "create_volume",
     "evict_clients",
     "find_clients",
     "get_volume",
     "list_clients",
+    "list_file_clients",
     "list_locks",
     "list_quotas",
     "list_schedules",
@@ -62,6 +70,7 @@ __all__ = [
     "move_volume",
     "remove_snapshot",
     "remove_volume",
+    "restore_snapshot",
     "restore_trash",
     "set_quota",
     "set_schedule",
@@ -87,10 +96,13 @@ set_quota = with_source(Admin.set_quota)
 create_snapshot = with_source(Admin.create_snapshot)
 list_snapshots = with_source(Admin.list_snapshots)
 remove_snapshot = with_source(Admin.remove_snapshot)
+restore_snapshot = with_source(Admin.restore_snapshot)
+copy_snapshot = with_source(Admin.copy_snapshot)
 list_schedules = with_source(Admin.list_schedules)
 set_schedule = with_source(Admin.set_schedule)
 list_clients = with_source(Admin.list_clients)
 find_clients = with_source(Admin.find_clients)
+list_file_clients = with_source(Admin.list_file_clients)
 evict_clients = with_source(Admin.evict_clients)
 list_locks = with_source(Admin.list_locks)
 set_trash_retention = with_source(Admin.set_trash_retention)

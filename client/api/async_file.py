@@ -15,7 +15,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import API_REQUEST_MAX_BYTES, FILE_MAX_BYTES
+from ...fs.limits import API_REQUEST_MAX_BYTES, CLONE_MIN_BYTES, FILE_MAX_BYTES
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from ..vfs.vfs import Vfs
@@ -231,3 +231,41 @@ class AsyncFile(trio.abc.AsyncResource):
             await settled(self._vfs.flush(self._handle, PROCESS))
         if self._appends:  # a process that stops now must not hold the append lock
             await self._vfs.core.locks.appender.finish(self._file)
+
+    async def _seek(self, offset: int, whence: int) -> int | None:
+        """SEEK_DATA or SEEK_HOLE; None if no data follows."""
+        try:
+            return await settled(self._vfs.lseek(self._handle, offset, whence))
+        except TideError as error:
+            if error.code is not Code.NO_SUCH_POSITION:
+                raise
+            return None
+
+
+async def copy_contents(source: AsyncFile, target: AsyncFile) -> None:
+    """Copy a whole file into an empty one. The chunkservers clone what they can, and holes remain
+    holes. Raises TideError or OSError."""
+    size, offset, written = source._file.size, 0, 0
+    try:
+        while source._vfs is target._vfs and size - offset >= CLONE_MIN_BYTES:
+            ends = source._handle, offset, target._handle, offset
+            if not (count := await settled(target._vfs.copy_file_range(*ends, size - offset))):
+                break
+            written = offset = offset + count
+    except TideError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+    data_end = min(size, offset + API_REQUEST_MAX_BYTES)  # a small file needs no search for holes
+    while offset < size:
+        if offset >= data_end:
+            if (start := await source._seek(offset, os.SEEK_DATA)) is None:
+                break
+            offset, data_end = start, await source._seek(start, os.SEEK_HOLE) or size
+        if not (piece := await source.read_at(offset, API_REQUEST_MAX_BYTES)):
+            size = offset  # another client has truncated the source
+            break
+        if piece != bytes(len(piece)):  # the metaserver knows no holes within a chunk
+            written = await target.write_at(offset, piece)
+        offset += len(piece)
+    if written < size:
+        await target.truncate(size)

@@ -56,10 +56,16 @@ class AsyncFileSystem:
         """SOURCE without a token, valid in any working directory."""
         self.cluster_id = tree.clients.own.meta.cluster
         """Identifies a file together with its ``st_ino``."""
+        self.top = tree.top
+        """The inode in which the path of the root was resolved. The access determines it."""
         self._tree = tree
 
     def __repr__(self) -> str:
         return f"<tidefs.AsyncFileSystem {self.source!r}>"
+
+    async def wait_unreachable(self) -> str:
+        """For closing: return the cause once the servers have been unavailable for too long."""
+        return await self._tree.clients.wait_unreachable()
 
     stat = _method(attributes.stat)
     lstat = _method(attributes.lstat)

@@ -4,7 +4,6 @@ import operator
 import os
 import stat as bits
 
-from ...fs import acl
 from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import NAME_MAX_BYTES
@@ -13,11 +12,10 @@ from ..fuse.translation import STATFS_UNIT_BYTES, statfs_figures
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
 from .paths import AnyPath
-from .permissions import check_owner, current_user, is_in_group, is_superuser
+from .permissions import UNCHANGED, check_chown, check_owner, current_user, is_in_group
 from .results import NS_PER_S, Stat, stat_of
 from .tree import Tree
 
-UNCHANGED = -1
 ID_END = (1 << 32) - 1
 _MISSING = (Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.SYMLINK_LOOP)
 
@@ -85,13 +83,7 @@ async def chown(
     if not all(UNCHANGED <= operator.index(one) < ID_END for one in (uid, gid)):
         raise TideError(Code.INVALID, "an id is -1 or a 32-bit number")
     found = await _changeable(tree, path, follow_symlinks=follow_symlinks)
-    has_privileges = acl.without_privileges(found.mode) != found.mode
-    if (uid, gid) != (UNCHANGED, UNCHANGED) or (has_privileges and found.kind is Kind.FILE):
-        check_owner(found)
-    if uid not in (UNCHANGED, found.uid) and not is_superuser():
-        raise TideError(Code.NOT_PERMITTED)
-    if gid not in (UNCHANGED, found.gid) and not is_in_group(gid):
-        raise TideError(Code.NOT_PERMITTED)
+    check_chown(found, uid, gid)
     owner, group = (None if one == UNCHANGED else int(one) for one in (uid, gid))
     await _change(tree, found, NewAttributes(uid=owner, gid=group))
 

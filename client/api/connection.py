@@ -10,7 +10,7 @@ import os
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from ...fs.errors import Code, TideError
 from .async_file_system import AsyncFileSystem
@@ -20,6 +20,17 @@ from .loop import Loop
 log = logging.getLogger(__name__)
 
 Opener: TypeAlias = Callable[[], AbstractAsyncContextManager[AsyncFileSystem]]
+
+
+class Reopener(Protocol):
+    """Opens further connections with the same paths. A pickle of a ``FileSystem`` contains it."""
+
+    @property
+    def top(self) -> int | None:
+        """The ``AsyncFileSystem.top`` of the first connection."""
+        ...
+
+    def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]: ...
 
 
 class _Layers(NamedTuple):
@@ -95,7 +106,7 @@ class Connection:
 
 
 async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
-    cause = await loop.resource._tree.clients.wait_unreachable()
+    cause = await loop.resource.wait_unreachable()
     detail = f"the data of files that were still open is lost: {cause}"
     loop.stop(lambda: os_error(TideError(Code.DISCONNECTED, detail)))
 

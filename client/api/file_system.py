@@ -23,7 +23,7 @@ from typing import (
 from .async_file_system import AsyncFileSystem
 from .blocking_files import RawFile, StagedFile, check_layers, raw_of, with_layers
 from .blocking_handles import Entries, Lock, Watch
-from .connection import Connection, Opener
+from .connection import Connection, Reopener
 from .errors import closed_error
 from .opening import FILE_PERMISSIONS, flags_of
 from .paths import AnyPath
@@ -67,14 +67,14 @@ class FileSystem:
     in a child process, opens a session of its own at its first call.
     """
 
-    def __init__(self, opener: Opener, connection: Connection | None = None) -> None:
+    def __init__(self, opener: Reopener, connection: Connection | None = None) -> None:
         self._opener = opener
         self._connection = connection
         self._is_closed = False
         self._connecting: dict[int, threading.Lock] = {}
         """A lock for each process, since a child may inherit one that is held."""
 
-    def __reduce__(self) -> tuple[type[Self], tuple[Opener]]:
+    def __reduce__(self) -> tuple[type[Self], tuple[Reopener]]:
         return type(self), (self._opener,)
 
     def __repr__(self) -> str:
@@ -113,6 +113,11 @@ class FileSystem:
     def cluster_id(self) -> str:
         """Identifies a file together with its ``st_ino``."""
         return self._connected().fs.cluster_id
+
+    @property
+    def top(self) -> int | None:
+        """The inode in which the path of the root was resolved. Sends no request."""
+        return self._opener.top
 
     stat = _blocking(AsyncFileSystem.stat)
     lstat = _blocking(AsyncFileSystem.lstat)

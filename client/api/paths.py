@@ -103,8 +103,9 @@ class Place(NamedTuple):
 class Walker:
     """Resolves the paths of one connection."""
 
-    def __init__(self, vfs: Vfs, permissions: Permissions, root: int) -> None:
+    def __init__(self, vfs: Vfs, permissions: Permissions, root: int, *, follows: bool) -> None:
         self.root = root
+        self._follows = follows
         self._vfs = vfs
         self._permissions = permissions
 
@@ -144,6 +145,8 @@ class Walker:
     async def _target(
         self, directory: Attributes, link: Attributes, count: int, *, is_last: bool
     ) -> bytes:
+        if not self._follows:
+            raise TideError(Code.SYMLINK_LOOP, "this connection follows no symbolic link")
         if count > SYMLINKS_FOLLOWED_MAX:
             raise TideError(Code.SYMLINK_LOOP)
         if is_last:

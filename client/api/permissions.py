@@ -7,6 +7,7 @@ hostile program (`docs/reference/access-control.md`).
 
 import os
 import stat
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,11 +16,14 @@ from ...fs.attributes import Attributes, Kind
 from ...fs.errors import Code, TideError
 from ...fs.permissions import READ, SEARCH, SUPERUSER, WRITE, User, permits
 from ..servers.future import settled
+from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import Caller
-from ..vfs.vfs import Vfs
 
+UNCHANGED = -1
+"""In place of a user or group id."""
 UMASK_WITHOUT_PROC = 0o077
 RUNS_AS_GROUP = stat.S_ISGID | stat.S_IXGRP
+_USER, _TRUSTED, _SECURITY = b"user.", b"trusted.", b"security."
 
 
 def current_user() -> User:
@@ -63,6 +67,22 @@ def check_owner(attributes: Attributes) -> None:
         raise TideError(Code.NOT_PERMITTED)
 
 
+def check_chown(found: Attributes, uid: int, gid: int) -> None:
+    """Raise NOT_PERMITTED unless the user may give an inode this owner and group."""
+    has_privileges = acl.without_privileges(found.mode) != found.mode
+    if (uid, gid) != (UNCHANGED, UNCHANGED) or (has_privileges and found.kind is Kind.FILE):
+        check_owner(found)
+    if uid not in (UNCHANGED, found.uid) and not is_superuser():
+        raise TideError(Code.NOT_PERMITTED)
+    if gid not in (UNCHANGED, found.gid) and not is_in_group(gid):
+        raise TideError(Code.NOT_PERMITTED)
+
+
+def visible_xattrs(names: list[bytes]) -> list[bytes]:
+    """The names that listxattr(2) shows to the user."""
+    return [name for name in names if is_superuser() or not name.startswith(_TRUSTED)]
+
+
 def creation_mode(directory: Attributes, mode: int) -> int:
     """The mode of a new file: no program runs as a group that its creator is not in."""
     inherits_group = directory.mode & stat.S_ISGID
@@ -74,8 +94,10 @@ def creation_mode(directory: Attributes, mode: int) -> int:
 class Permissions:
     """The checks for one connection. Each ``check`` method raises TideError."""
 
-    def __init__(self, vfs: Vfs, *, read_only: bool) -> None:
-        self._vfs = vfs
+    def __init__(
+        self, getxattr: Callable[[int, bytes], MaybeAwaitable[bytes]], *, read_only: bool
+    ) -> None:
+        self._getxattr = getxattr
         self._read_only = read_only
         self._protected_symlinks = _protection("symlinks")
         self._protected_hardlinks = _protection("hardlinks")
@@ -93,7 +115,7 @@ class Permissions:
         if not attributes.has_xattrs:
             return None
         try:
-            return await settled(self._vfs.getxattr(attributes.inode, acl.ACCESS))
+            return await settled(self._getxattr(attributes.inode, acl.ACCESS))
         except TideError as error:
             if error.code is not Code.NO_ATTRIBUTE:
                 raise
@@ -125,6 +147,27 @@ class Permissions:
             check_owner(victim)
         if as_directory != (victim.kind is Kind.DIRECTORY):
             raise TideError(Code.NOT_A_DIRECTORY if as_directory else Code.IS_A_DIRECTORY)
+
+    async def check_xattr(self, wanted: int, found: Attributes, name: bytes) -> None:
+        """Check that the user may READ or WRITE an extended attribute (xattr(7))."""
+        writes = wanted == WRITE
+        refusal = TideError(Code.NOT_PERMITTED if writes else Code.NO_ATTRIBUTE)
+        if writes:
+            self.check_writable()
+        if name in acl.NAMES:
+            if writes:
+                check_owner(found)
+        elif name.startswith((_TRUSTED, _SECURITY)):
+            if not is_superuser() and (writes or name.startswith(_TRUSTED)):
+                raise refusal
+        elif name.startswith(_USER):
+            if found.kind not in (Kind.FILE, Kind.DIRECTORY):
+                raise refusal
+            if writes and found.kind is Kind.DIRECTORY and found.mode & stat.S_ISVTX:
+                check_owner(found)
+            await self.check(wanted, found)
+        else:
+            raise TideError(Code.NOT_SUPPORTED, "a name begins with user., trusted. or security.")
 
     def check_follow(self, directory: Attributes, link: Attributes) -> None:
         """Refuse another user's symbolic link in a directory like /tmp, at the end of a path."""

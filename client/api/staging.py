@@ -26,7 +26,7 @@ from ...fs.limits import API_REQUEST_MAX_BYTES
 from ...fs.messages.replace import Replace
 from ..servers.future import settled
 from ..vfs.interface import NewAttributes
-from .async_file import AsyncFile
+from .async_file import AsyncFile, copy_contents
 from .errors import ConflictError, os_errors
 from .opening import FILE_PERMISSIONS, checked_file, open_path, place_to_create
 from .paths import AnyPath, Place
@@ -198,25 +198,6 @@ class AsyncStagedFile(AsyncFile):
             changing = vfs.setattr(own.inode, NewAttributes(mode, uid, gid), self._handle)
             self._attributes = (await settled(changing)).attributes
 
-    async def _copy_from(self, source: AsyncFile) -> None:
-        """Copy a whole file. The chunkservers clone what they can."""
-        offset = 0
-        if source._vfs is self._vfs:
-            size = source._file.size
-            try:
-                while offset < size:
-                    ends = source._handle, offset, self._handle, offset
-                    if not (
-                        count := await settled(self._vfs.copy_file_range(*ends, size - offset))
-                    ):
-                        break
-                    offset += count
-            except TideError as error:
-                if error.code is not Code.NOT_SUPPORTED:
-                    raise
-        while piece := await source.read_at(offset, API_REQUEST_MAX_BYTES):
-            offset = await self.write_at(offset, piece)
-
 
 async def stage(
     tree: Tree,
@@ -285,5 +266,5 @@ async def copy(
         await open_path(tree, source, os.O_RDONLY) as original,
         await stage(tree, destination, if_absent=if_absent, permissions=permissions) as file,
     ):
-        await file._copy_from(original)
+        await copy_contents(original, file)
         return await file.commit()

@@ -22,6 +22,7 @@ class View(NamedTuple):
     root: int = ROOT
     mode: str | None = None
     read_only: bool = False
+    follow_symlinks: bool = True
 
 
 class Tree:
@@ -35,8 +36,8 @@ class Tree:
         self.vfs = clients.own.vfs
         self.nursery = nursery
         self.randomness = randomness
-        self.permissions = Permissions(self.vfs, read_only=view.read_only)
-        self.walker = Walker(self.vfs, self.permissions, view.root)
+        self.permissions = Permissions(self.vfs.getxattr, read_only=view.read_only)
+        self.walker = Walker(self.vfs, self.permissions, view.root, follows=view.follow_symlinks)
         self.walk = self.walker.walk
         self.top = view.root
         """The directory in which the path of the root was resolved."""

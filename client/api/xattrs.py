@@ -1,19 +1,16 @@
 """Operations on extended attributes and ACLs, with the checks of xattr(7)."""
 
 import os
-import stat
 
 from ...fs import acl
-from ...fs.attributes import MODE_XATTR, Attributes, Kind
+from ...fs.attributes import MODE_XATTR, Kind
 from ...fs.errors import Code, TideError
 from ...fs.limits import XATTR_NAME_MAX_BYTES
 from ...fs.permissions import READ, WRITE
 from ..servers.future import settled
 from .paths import AnyPath
-from .permissions import check_owner, is_in_group, is_superuser
+from .permissions import is_in_group, visible_xattrs
 from .tree import Tree
-
-_USER, _TRUSTED, _SECURITY = b"user.", b"trusted.", b"security."
 
 
 def _name_of(attribute: str | bytes) -> bytes:
@@ -25,33 +22,11 @@ def _name_of(attribute: str | bytes) -> bytes:
     return name
 
 
-async def _check(tree: Tree, found: Attributes, name: bytes, wanted: int) -> None:
-    """Check that the user may READ or WRITE an attribute."""
-    writes = wanted == WRITE
-    refusal = TideError(Code.NOT_PERMITTED if writes else Code.NO_ATTRIBUTE)
-    if writes:
-        tree.permissions.check_writable()
-    if name in acl.NAMES:
-        if writes:
-            check_owner(found)
-    elif name.startswith((_TRUSTED, _SECURITY)):
-        if not is_superuser() and (writes or name.startswith(_TRUSTED)):
-            raise refusal
-    elif name.startswith(_USER):
-        if found.kind not in (Kind.FILE, Kind.DIRECTORY):
-            raise refusal
-        if writes and found.kind is Kind.DIRECTORY and found.mode & stat.S_ISVTX:
-            check_owner(found)
-        await tree.permissions.check(wanted, found)
-    else:
-        raise TideError(Code.NOT_SUPPORTED, "a name begins with user., trusted. or security.")
-
-
 async def getxattr(tree: Tree, path: AnyPath, attribute: str | bytes) -> bytes:
     """The value of an extended attribute."""
     name, place = _name_of(attribute), await tree.walk(path)
     found = place.existing()
-    await _check(tree, found, name, READ)
+    await tree.permissions.check_xattr(READ, found, name)
     if name == MODE_XATTR:
         return tree.mode_at(place).encode()
     return await settled(tree.vfs.getxattr(found.inode, name))
@@ -61,7 +36,7 @@ async def listxattr(tree: Tree, path: AnyPath) -> list[str]:
     """The names of the extended attributes."""
     found = (await tree.walk(path)).existing()
     names = await settled(tree.vfs.listxattr(found.inode)) if found.has_xattrs else []
-    return [os.fsdecode(name) for name in names if is_superuser() or not name.startswith(_TRUSTED)]
+    return [os.fsdecode(name) for name in visible_xattrs(names)]
 
 
 async def setxattr(
@@ -74,7 +49,7 @@ async def setxattr(
     found = (await tree.walk(path)).existing()
     if name == acl.DEFAULT and found.kind is not Kind.DIRECTORY:
         raise TideError(Code.ACCESS_DENIED, "only a directory has a default ACL")
-    await _check(tree, found, name, WRITE)
+    await tree.permissions.check_xattr(WRITE, found, name)
     kills = name == acl.ACCESS and not is_in_group(found.gid)
     async with tree.changing(found.inode):
         await settled(
@@ -87,6 +62,6 @@ async def setxattr(
 async def removexattr(tree: Tree, path: AnyPath, attribute: str | bytes) -> None:
     """Remove an extended attribute."""
     name, found = _name_of(attribute), (await tree.walk(path)).existing()
-    await _check(tree, found, name, WRITE)
+    await tree.permissions.check_xattr(WRITE, found, name)
     async with tree.changing(found.inode):
         await settled(tree.vfs.removexattr(found.inode, name, uid=os.geteuid()))

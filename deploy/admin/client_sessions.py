@@ -7,10 +7,10 @@ import trio
 
 from ...fs.errors import Code
 from ...fs.messages import clients
-from ...fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients
+from ...fs.messages.clients import CLIENTS_LISTED_MAX, EvictClient, ListClients, ListFileClients
 from ..exits import Exit, Failure
 from .batching import RequestSender
-from .results import ClientSession
+from .results import ClientSession, FileClient
 
 POLL_MS = 100
 PROGRESS_AFTER_MS = 1_000
@@ -24,6 +24,20 @@ async def list_sessions(leader: RequestSender) -> list[ClientSession]:
         page = await leader.call(ListClients(found[-1].session if found else 0, CLIENTS_LISTED_MAX))
         found += map(_session, page.sessions)
         if page.end or not page.sessions:
+            return found
+
+
+async def list_file_clients(leader: RequestSender, inode: int, name: bytes) -> list[FileClient]:
+    """The sessions that use an entry of a directory, the oldest first."""
+    found: list[FileClient] = []
+    while True:
+        page = await leader.call(ListFileClients(inode, name, found[-1].session if found else 0))
+        for one in page.clients:
+            lease = "write" if one.has_write_lease else "read" if one.has_lease else ""
+            found.append(
+                FileClient(one.session, one.host, one.pid, lease, one.recalled, one.is_open)
+            )
+        if page.end or not page.clients:
             return found
 
 

@@ -240,6 +240,40 @@ class Lock:
 
 
 @dataclass(frozen=True)
+class FileClient:
+    """A session that caches a file under a lease, or has the file open. ``lease``: read, write or
+    empty. ``recalled``: the leader waits for the client to release the lease."""
+
+    session: int
+    host: str
+    pid: int
+    lease: str
+    recalled: bool
+    open: bool
+
+
+@dataclass(frozen=True)
+class SnapshotRestore:
+    """The outcome of a restore: ``restored`` names at and below ``target`` differed from the
+    snapshot. ``previous``: the path of a new snapshot with the state before the restore; empty if
+    nothing was replaced."""
+
+    target: str
+    restored: int
+    copied_bytes: int
+    previous: str
+
+
+@dataclass(frozen=True)
+class SnapshotCopy:
+    """The outcome of a copy. ``files`` counts all names, including directories, that differed from
+    the snapshot."""
+
+    files: int
+    copied_bytes: int
+
+
+@dataclass(frozen=True)
 class TrashEntry:
     """A deleted name. ``path`` is its original path, and ``in_trash`` the path at which it can be
     read. ``replaced``: a rename gave the name to another file. ``size_bytes`` is 0 for a
@@ -256,11 +290,13 @@ class TrashEntry:
 @dataclass(frozen=True)
 class TrashListing:
     """Deleted names, the oldest first. The list omits the directories in ``denied``, which may not
-    be listed, and the trash of release 0.2 in ``unindexed``."""
+    be listed, and the trash of release 0.2 in ``unindexed``. ``older``: the number of entries that
+    ``newest`` has excluded."""
 
     entries: tuple[TrashEntry, ...]
     denied: tuple[str, ...]
     unindexed: tuple[str, ...]
+    older: int = 0
 
 
 @dataclass(frozen=True)

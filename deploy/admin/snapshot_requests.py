@@ -109,6 +109,13 @@ def removals(
     where: object, inode: int, existing: Listing, names: Sequence[str]
 ) -> list[RemoveOwnSnapshot]:
     """Build the requests that remove snapshots. Failure, with their names, if some do not exist."""
+    return [
+        RemoveOwnSnapshot(inode, SUPERUSER, one) for one in stored_names(where, existing, names)
+    ]
+
+
+def stored_names(where: object, existing: Listing, names: Sequence[str]) -> list[bytes]:
+    """The names of snapshots as bytes. Failure, with their names, if some do not exist."""
     found = [one.snapshot.name for one in existing.snapshots]
     by_name = {shown(name): name for name in found} | {os.fsdecode(name): name for name in found}
     if missing := [name for name in names if name not in by_name]:
@@ -118,7 +125,7 @@ def removals(
             f" {some([shown(name) for name in found]) or 'none'}",
             code=Code.NO_ENTRY,
         )
-    return [RemoveOwnSnapshot(inode, SUPERUSER, by_name[name]) for name in names]
+    return [by_name[name] for name in names]
 
 
 async def remove(session: RequestSender, requests: Sequence[RemoveOwnSnapshot]) -> None:

@@ -1,216 +1,218 @@
-"""Restores a directory tree from a snapshot, with ordinary file operations on the mount.
+"""Makes a tree equal to a tree in a snapshot, with ordinary file operations.
 
-Unchanged files are not touched. The servers copy each file (copy_file_range(2)) under a temporary
-name, so that every file is always either the old or the new version. Entries that are not in the
-snapshot are removed only after everything else is restored. Nested volumes are not part of the
-snapshot, so they and their ancestor directories are preserved.
+Unchanged files are not touched. Each file is copied under a temporary name, so that every file is
+always either the old or the new version. Entries that are not in the snapshot are removed only
+after everything else is restored. Nested volumes are not part of the snapshot, so they and their
+ancestor directories are preserved.
 """
 
-import filecmp
+from __future__ import annotations
+
 import os
 import stat
-from collections.abc import Callable, Collection, Iterator
-from contextlib import suppress
+import threading
+from collections.abc import Callable, Collection, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 from ...client.fuse.st_ino import inode_of
-from ...fs import linux
-from ...fs.snapshot_inodes import NAME, split
+from ...fs.errors import Code
+from ...fs.permissions import SEARCH, WRITE
+from ...fs.snapshot_inodes import split
 from ..exits import Exit, Failure
+from .file_operations import Files, Status, copy_attributes, copy_file, status_of
 
-UNFINISHED = ".being-restored-"
-"""The name prefix of a file until its copy is complete."""
-_PIECE_BYTES = 64 << 20
+_WHOLE = Path()
 
 
 class Difference(NamedTuple):
-    """An entry to restore: its path relative to the directory, and its status in the snapshot."""
+    """An entry to restore: its path relative to the tree, and its status in the snapshot and in the
+    live tree. ``others``: the names that only the live directory has."""
 
     path: Path
-    status: os.stat_result
+    then: Status
+    now: Status | None
+    others: Sequence[str] = ()
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.then.st_mode)
+
+    @property
+    def has_live_directory(self) -> bool:
+        return self.now is not None and stat.S_ISDIR(self.now.st_mode)
 
 
 class SnapshotRestore:
-    """The restore of one directory from one snapshot."""
+    """The restore of ``source``, a file or tree in a snapshot, at ``target``."""
 
     def __init__(
         self,
+        files: Files,
         source: Path,
         target: Path,
         volumes: Collection[int],
         on_progress: Callable[[int, int], None],
     ) -> None:
         """``volumes``: the roots of all other volumes. ``on_progress`` is called with the numbers
-        of files and bytes restored so far."""
-        self._source = source
-        self._target = target.resolve()
-        self._volumes = volumes
+        of names and bytes restored so far."""
+        self.files = files
+        self.source = source
+        self.target = target
+        self.volumes = volumes
+        self.restored = 0
+        self.copied_bytes = 0
         self._on_progress = on_progress
-        self._links: dict[int, Path] = {}
-        """The restored path of each file with hard links, by inode."""
+        self._counting = threading.Lock()
 
-    def differences(self) -> list[Difference]:
-        """Return the entries that differ from the snapshot, parents first."""
-        found = [*self._compare(Path(), has_live_parent=True)]
+    def differences(self, only: Path = _WHOLE) -> list[Difference]:
+        """Return the entries that differ from the snapshot, parents first. ``only`` selects one
+        file or subtree, with its missing ancestors."""
+        *above, top = self._path_to(only)
+        found = [(one, False) for one in above if not one.has_live_directory]
+        found += self._compare(top)
         # A file with hard links is restored under all its names, which changes their directories.
-        inodes = {one.status.st_ino for one, is_same in found if not is_same}
-        parents = {one.path.parent for one, _ in found if one.status.st_ino in inodes}
-        return [one for one, _ in found if one.status.st_ino in inodes or one.path in parents]
+        inodes = {one.then.st_ino for one, is_same in found if not is_same}
+        parents = {one.path.parent for one, _ in found if one.then.st_ino in inodes}
+        return [one for one, _ in found if one.then.st_ino in inodes or one.path in parents]
 
     def restore(self, differences: list[Difference]) -> None:
         """Restore the given entries, then remove the entries that are not in the snapshot."""
-        copied = 0
-        for count, one in enumerate(differences, 1):
-            self._restore(one)
-            copied += one.status.st_size if stat.S_ISREG(one.status.st_mode) else 0
-            self._on_progress(count, copied)
-        self._remove_others(Path())
-        for one in reversed(differences):  # restoring entries has changed the directory times
-            if stat.S_ISDIR(one.status.st_mode):
-                self._set_attributes(self._source / one.path, self._target / one.path, one.status)
-
-    def _compare(self, at: Path, *, has_live_parent: bool) -> Iterator[tuple[Difference, bool]]:
-        """Yield each entry of the snapshot, and whether it is unchanged. ``has_live_parent``: the
-        parent is also a directory in the live tree, where it may have become a symbolic link."""
-        then = (self._source / at).lstat()
-        now = status_of(self._target / at) if has_live_parent else None
-        if now is not None and now.st_ino in self._volumes:
-            return
-        yield (
-            Difference(at, then),
-            now is not None and _is_same(self._target / at, self._source / at),
-        )
-        if stat.S_ISDIR(then.st_mode):
-            is_directory = now is not None and stat.S_ISDIR(now.st_mode)
-            for name in sorted(os.listdir(self._source / at)):
-                yield from self._compare(at / name, has_live_parent=is_directory)
-
-    def _restore(self, one: Difference) -> None:
-        source, target = self._source / one.path, self._target / one.path
-        live, mode = status_of(target), one.status.st_mode
-        if stat.S_ISDIR(mode):
-            if live is None or not stat.S_ISDIR(live.st_mode):
-                if live is not None:
-                    target.unlink()
-                target.mkdir(mode=0o700)
-            _make_writable(target)
-            return
-        if live is not None and stat.S_ISDIR(live.st_mode):
-            self._remove(target)
-        new = target.with_name(f"{UNFINISHED}{one.status.st_ino}")
-        new.unlink(missing_ok=True)
-        linked = self._links.get(one.status.st_ino)
-        try:
-            if linked is not None:
-                os.link(linked, new, follow_symlinks=False)
+        directories = [one for one in differences if one.is_directory]
+        by_inode: dict[int, list[Difference]] = {}
+        for one in differences:
+            if one.is_directory:
+                self._restore_directory(one)
             else:
-                _copy(source, new, one.status)
-                self._set_attributes(source, new, one.status)
-            os.replace(new, target)
-        except OSError as error:
-            with suppress(OSError):
-                new.unlink()
-            raise OSError(error.errno, error.strerror, str(target)) from None
-        if one.status.st_nlink > 1:
-            self._links[one.status.st_ino] = target
+                by_inode.setdefault(one.then.st_ino, []).append(one)
+        restore = partial(self._restore_file, replace=replaces(differences))
+        self.files.run_all([partial(restore, names) for names in by_inode.values()])
+        for one in directories:
+            for name in one.others:
+                self._remove(self.target / one.path / name)
+        for one in reversed(directories):  # restoring entries has changed the directory times
+            copy_attributes(self.files, self.source / one.path, self.target / one.path, one.then)
 
-    def _remove_others(self, at: Path) -> None:
-        wanted = {*os.listdir(self._source / at)}
-        for name in os.listdir(self._target / at):
-            path = self._target / at / name
-            status = path.lstat()
-            if name not in wanted:
-                self._remove(path)
-            elif stat.S_ISDIR(status.st_mode) and status.st_ino not in self._volumes:
-                self._remove_others(at / name)
+    def directory_of(self, differences: list[Difference]) -> Path:
+        """The deepest live directory that contains all changes."""
+        paths = {
+            self.target / one.path
+            if one.is_directory and one.has_live_directory
+            else (self.target / one.path).parent
+            for one in differences
+        }
+        return Path(os.path.commonpath(paths))
 
-    def _remove(self, path: Path) -> None:
+    def _path_to(self, only: Path) -> Iterator[Difference]:
+        """Yield the entries from the top of the tree down to ``only``."""
+        has_live_parent = True
+        for at in (*reversed(only.parents), only):
+            then = self.files.lstat(self.source / at)
+            now = status_of(self.files, self.target / at) if has_live_parent else None
+            if now is not None and now.st_ino in self.volumes:
+                raise Failure(
+                    Exit.FAILURE,
+                    f"{self.target / at} is another volume, which the snapshot does not contain:"
+                    " restore to another path",
+                    code=Code.CROSS_DEVICE,
+                )
+            yield (found := Difference(at, then, now))
+            has_live_parent = found.has_live_directory
+
+    def _compare(self, top: Difference) -> Iterator[tuple[Difference, bool]]:
+        """Yield each entry of the snapshot, and whether it is unchanged."""
+        pending = [top]
+        while pending:
+            one = pending.pop()
+            if one.now is not None and one.now.st_ino in self.volumes:
+                continue
+            if not one.is_directory:
+                yield one, self._is_same(one)
+                continue
+            wanted = self.files.entries(self.source / one.path)
+            live = self.files.entries(self.target / one.path) if one.has_live_directory else {}
+            is_same = wanted.keys() == live.keys() and self._is_same(one)
+            yield one._replace(others=sorted(live.keys() - wanted.keys())), is_same
+            for name in sorted(wanted, reverse=True):
+                pending.append(Difference(one.path / name, wanted[name], live.get(name)))
+
+    def _is_same(self, one: Difference) -> bool:
+        """Whether a live entry equals its snapshot version. An equal ctime proves that, because
+        every change sets it. A restored entry has another ctime, and must be compared in full."""
+        now, then, files = one.now, one.then, self.files
+        if now is None:
+            return False
+        inode = inode_of(then.st_ino)
+        if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
+            return True
+        live, in_snapshot = self.target / one.path, self.source / one.path
+        if _seen(now) != _seen(then) or self._xattrs(live) != self._xattrs(in_snapshot):
+            return False
+        if stat.S_ISLNK(then.st_mode):
+            return files.readlink(live) == files.readlink(in_snapshot)
+        return not stat.S_ISREG(then.st_mode) or files.has_same_data(live, in_snapshot)
+
+    def _xattrs(self, path: Path) -> dict[bytes, bytes]:
+        return {name: self.files.getxattr(path, name) for name in self.files.listxattr(path)}
+
+    def _restore_directory(self, one: Difference) -> None:
+        target = self.target / one.path
+        if not one.has_live_directory:
+            if one.now is not None:
+                self.files.unlink(target)
+            self.files.mkdir(target, one.then)
+        self._make_writable(target)
+        self._count(0)
+
+    def _restore_file(self, names: list[Difference], *, replace: bool) -> None:
+        """Restore one inode under all its names."""
+        linked = None
+        for one in names:
+            source, target = self.source / one.path, self.target / one.path
+            if one.has_live_directory:
+                self._remove(target)
+            copy_file(self.files, source, target, one.then, linked=linked, replace=replace)
+            self._count(one.then.st_size if stat.S_ISREG(one.then.st_mode) and not linked else 0)
+            linked = target
+
+    def _count(self, copied_bytes: int) -> None:
+        with self._counting:
+            self.restored += 1
+            self.copied_bytes += copied_bytes
+            self._on_progress(self.restored, self.copied_bytes)
+
+    def _remove(self, top: Path) -> None:
         """Remove a tree like ``rm -r``, without entering other volumes."""
-        status = path.lstat()
-        if not stat.S_ISDIR(status.st_mode):
-            path.unlink()
-        elif status.st_ino not in self._volumes:
-            _make_writable(path)
-            for name in os.listdir(path):
-                self._remove(path / name)
-            if not os.listdir(path):
-                path.rmdir()
+        files, directories = self.files, list[Path]()
+        pending = [] if (status := status_of(files, top)) is None else [(top, status)]
+        while pending:
+            path, status = pending.pop()
+            if not stat.S_ISDIR(status.st_mode):
+                files.unlink(path)
+            elif status.st_ino not in self.volumes:
+                self._make_writable(path)
+                directories.append(path)
+                pending += [(path / name, one) for name, one in files.entries(path).items()]
+        for path in reversed(directories):
+            if not files.listdir(path):
+                files.rmdir(path)
 
-    def _set_attributes(self, source: Path, target: Path, status: os.stat_result) -> None:
-        """Copy the owner, extended attributes, mode and times. The ACL and the mode are set after
-        the ``user.`` attributes, for which an ordinary user needs write permission."""
-        os.chown(target, status.st_uid, status.st_gid, follow_symlinks=False)
-        if not stat.S_ISLNK(status.st_mode):
-            wanted, present = _xattrs(source), _xattrs(target)
-            for name in present.keys() - wanted.keys():
-                os.removexattr(target, name)
-            for name in sorted(wanted, key=lambda name: not name.startswith("user.")):
-                os.setxattr(target, name, wanted[name])
-            os.chmod(target, stat.S_IMODE(status.st_mode))
-        os.utime(target, ns=(status.st_atime_ns, status.st_mtime_ns), follow_symlinks=False)
+    def _make_writable(self, directory: Path) -> None:
+        """Grant the owner write permission if needed: only root can change a read-only
+        directory."""
+        if not self.files.allows(directory, WRITE | SEARCH):
+            mode = stat.S_IMODE(self.files.lstat(directory).st_mode)
+            self.files.change(directory, mode=mode | stat.S_IRWXU)
 
 
-def _make_writable(directory: Path) -> None:
-    """Grant the owner write permission if needed: only root can change a read-only directory."""
-    if not os.access(directory, os.W_OK | os.X_OK):
-        directory.chmod(stat.S_IMODE(directory.lstat().st_mode) | stat.S_IRWXU)
+def replaces(differences: list[Difference]) -> bool:
+    """Whether a restore changes anything that exists."""
+    return any(one.now is not None for one in differences)
 
 
-def status_of(path: Path) -> os.stat_result | None:
-    try:
-        return path.lstat()
-    except FileNotFoundError:
-        return None
-
-
-def _is_same(live: Path, in_snapshot: Path) -> bool:
-    """Whether a live entry equals its snapshot version. An equal ctime proves that, because every
-    change sets it. A restored entry has a different ctime, and must be compared in full."""
-    now, then = live.lstat(), in_snapshot.lstat()
-    inode = inode_of(then.st_ino)
-    if inode and (now.st_ino, now.st_ctime_ns) == (split(inode)[1], then.st_ctime_ns):
-        return True
-    if _seen(now) != _seen(then) or _xattrs(live) != _xattrs(in_snapshot):
-        return False
-    if stat.S_ISLNK(then.st_mode):
-        return os.readlink(live) == os.readlink(in_snapshot)
-    if stat.S_ISDIR(then.st_mode):
-        return {*os.listdir(live)} == {*os.listdir(in_snapshot)}
-    return not stat.S_ISREG(then.st_mode) or filecmp.cmp(live, in_snapshot, shallow=False)
-
-
-def _seen(status: os.stat_result) -> tuple[int, ...]:
+def _seen(status: Status) -> tuple[int, ...]:
     """Return the attributes that must be equal before the contents are worth comparing."""
     size = 0 if stat.S_ISDIR(status.st_mode) else status.st_size
     owner = status.st_uid, status.st_gid
     return (status.st_mode, *owner, size, status.st_mtime_ns, status.st_nlink, status.st_rdev)
-
-
-def _xattrs(path: Path) -> dict[str, bytes]:
-    if path.is_symlink():
-        return {}
-    return {name: os.getxattr(path, name) for name in os.listxattr(path)}
-
-
-def _copy(source: Path, target: Path, status: os.stat_result) -> None:
-    mode = status.st_mode
-    if stat.S_ISLNK(mode):
-        target.symlink_to(os.readlink(source))
-    elif not stat.S_ISREG(mode):
-        os.mknod(target, mode, status.st_rdev)
-    else:
-        target.touch(mode=0o600, exist_ok=False)  # others may not be allowed to read it
-        with source.open("rb") as old, target.open("r+b") as new:
-            while linux.copy_file_range(old.fileno(), new.fileno(), _PIECE_BYTES):
-                pass
-
-
-def snapshot_in(directory: Path, name: str) -> Path:
-    """Return the path of a snapshot. Failure if there is no snapshot of this name."""
-    path = directory / os.fsdecode(NAME) / name
-    if name in ("", ".", "..") or "/" in name or not path.is_dir():
-        raise Failure(
-            Exit.FAILURE, f"{directory} has no snapshot {name}: `tidefs snapshot list` shows them"
-        )
-    return path

@@ -24,7 +24,7 @@ from ...fs.messages.snapshots import (
 )
 from ...fs.messages.volumes import ListVolumes
 from ...fs.permissions import SUPERUSER
-from ...fs.snapshot_inodes import NAME, is_in_snapshot
+from ...fs.snapshot_inodes import FIRST, NAME, is_in_snapshot
 from ..console import count, echo
 from ..exits import Exit, Failure
 from . import snapshot_relay
@@ -65,6 +65,17 @@ class SnapshotDirectory(NamedTuple):
     def within(self, name: str) -> Path:
         """Return the path at which the snapshot ``name`` of the directory can be read."""
         return self.path / os.fsdecode(NAME) / name
+
+    def snapshot(self, name: str) -> Path:
+        """Like ``within``. Failure if there is no snapshot of this name."""
+        path = self.within(name)
+        if name in ("", ".", "..") or "/" in name or not path.is_dir():
+            message = f"{self.path} has no snapshot {name}: `tidefs snapshot list` shows them"
+            raise Failure(Exit.FAILURE, message)
+        if not is_in_snapshot(inode_of(path.stat().st_ino) or FIRST):
+            message = f"the entry {path.parent} hides the snapshots of {self.path}: rename it"
+            raise Failure(Exit.FAILURE, message)
+        return path
 
 
 def directory_at(path: Path) -> SnapshotDirectory:

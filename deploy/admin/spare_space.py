@@ -20,11 +20,11 @@ from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ...metaserver.service.trash_purger import FREE_PARTS
 from ..exits import Failure
 from .mount_call import is_in_tidefs, is_offline, mount_of
+from .mount_files import sync_directory
 from .paths import ROOT
 from .session import Session
 from .snapshots import directory_at
 from .trash import is_trash
-from .trash_files import sync_directory
 
 SECTOR_BYTES = 512
 """The unit of st_blocks (stat(2))."""

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import stat
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import count
@@ -13,9 +14,10 @@ from ...fs.errors import TideError
 from ...fs.messages.trash import INDEX_XATTR, IndexEntry, TrashIndex
 from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ..exits import Failure
+from .file_operations import Files, exists, is_directory
 from .mount_call import is_in_tidefs
+from .mount_files import MOUNT
 from .results import TrashEntry, TrashListing
-from .trash_files import MOUNT, TrashFiles, exists, is_directory
 
 _GONE = (errno.ENOENT, errno.ESTALE)
 """The errors for a directory that was purged or restored meanwhile."""
@@ -53,9 +55,11 @@ def resolved(path: Path) -> Path:
     return path.resolve() if path.is_dir() else path.parent.resolve() / path.name
 
 
-def search(path: Path, progress: Callable[[int], None], files: TrashFiles = MOUNT) -> Found:
+def search(
+    path: Path, progress: Callable[[int], None], files: Files = MOUNT, *, trees: bool = False
+) -> Found:
     """Find all trash entries at and below a resolved path. Failure if the path is not in a
-    mount."""
+    mount. ``trees``: omit the entries of deleted directories below the path."""
     found = Found([], [], [])
     top = _top_above(files, path)
     if top is None:
@@ -75,6 +79,8 @@ def search(path: Path, progress: Callable[[int], None], files: TrashFiles = MOUN
         item = pending.pop()
         found.items.append(item)
         progress(len(found.items))
+        if trees and item.entry.is_deleted and item.original != path:
+            continue
         try:
             pending += [*_entries_of(files, item)][::-1] if item.entry.is_directory else []
         except PermissionError:
@@ -108,29 +114,35 @@ def purge_below(path: Path, progress: Callable[[int], None] = lambda count: None
         return False
 
 
-def listing(files: TrashFiles, found: Found) -> TrashListing:
-    """Describe the deleted items of a search."""
+def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0) -> TrashListing:
+    """Describe the deleted items of a search: without the ``skip`` newest, and then only the
+    ``newest``."""
     entries = []
     deleted = [item for item in found.items if item.entry.is_deleted]
-    for item in sorted(deleted, key=lambda one: one.entry.deleted_ns):
+    deleted.sort(key=lambda one: one.entry.deleted_ns)
+    end = max(0, len(deleted) - skip)
+    older = 0 if newest is None else max(0, end - newest)
+    for item in deleted[older:end]:
         try:
             status = files.lstat(item.path)
         except (FileNotFoundError, PermissionError):
             continue  # it was purged, or its directory is not searchable
+        is_dir = stat.S_ISDIR(status.st_mode)
         entries.append(
             TrashEntry(
                 path=str(item.original),
                 in_trash=str(item.path),
-                deleted_ns=status.ctime_ns,
-                directory=status.is_directory,
+                deleted_ns=status.st_ctime_ns,
+                directory=is_dir,
                 replaced=item.entry.is_replaced,
-                size_bytes=0 if status.is_directory else status.size,
+                size_bytes=0 if is_dir else status.st_size,
             )
         )
-    return TrashListing(tuple(entries), (*map(str, found.denied),), (*map(str, found.unindexed),))
+    denied, unindexed = tuple(map(str, found.denied)), tuple(map(str, found.unindexed))
+    return TrashListing(tuple(entries), denied, unindexed, older)
 
 
-def _top_above(files: TrashFiles, path: Path) -> Path | None:
+def _top_above(files: Files, path: Path) -> Path | None:
     """Return the trash root of the volume that contains a path; None if the trash is empty."""
     existing = next(one for one in (path, *path.parents) if is_directory(files, one))
     root = files.prepare(existing)
@@ -143,7 +155,7 @@ def _top_above(files: TrashFiles, path: Path) -> Path | None:
     return None
 
 
-def is_trash(directory: Path, files: TrashFiles = MOUNT) -> bool:
+def is_trash(directory: Path, files: Files = MOUNT) -> bool:
     """Whether a directory is the trash root or lies below it."""
     try:
         files.getxattr(directory, INDEX_XATTR + b"0")
@@ -154,7 +166,7 @@ def is_trash(directory: Path, files: TrashFiles = MOUNT) -> bool:
     return True
 
 
-def _index(files: TrashFiles, directory: Path) -> Iterator[IndexEntry]:
+def _index(files: Files, directory: Path) -> Iterator[IndexEntry]:
     page, cookie = TrashIndex([], end=False), 0
     while not page.end:
         try:
@@ -167,7 +179,7 @@ def _index(files: TrashFiles, directory: Path) -> Iterator[IndexEntry]:
         cookie = page.entries[-1].cookie if page.entries else cookie
 
 
-def _entries_of(files: TrashFiles, directory: Item) -> Iterator[Item]:
+def _entries_of(files: Files, directory: Item) -> Iterator[Item]:
     return (_item(directory, entry) for entry in _index(files, directory.path))
 
 
@@ -178,7 +190,7 @@ def _item(directory: Item, entry: IndexEntry) -> Item:
     )
 
 
-def _named(files: TrashFiles, directory: Item, name: str) -> list[Item]:
+def _named(files: Files, directory: Item, name: str) -> list[Item]:
     """All versions of a name in a directory, the oldest first."""
     original = os.fsencode(name)
     try:
@@ -191,7 +203,7 @@ def _named(files: TrashFiles, directory: Item, name: str) -> list[Item]:
         return [*_directories_named(files, directory, name)]
 
 
-def _directories_named(files: TrashFiles, directory: Item, name: str) -> Iterator[Item]:
+def _directories_named(files: Files, directory: Item, name: str) -> Iterator[Item]:
     """Probe for the versions of a subdirectory in a directory that is searchable but not readable,
     such as /home with mode 711."""
 

@@ -11,32 +11,46 @@ import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
+from typing import NamedTuple
 
 from ...fs.errors import Code
-from ...fs.snapshot_inodes import TRASH_NAME
+from ...fs.messages.trash import IndexEntry
+from ...fs.snapshot_inodes import TRASH_ALIAS, TRASH_NAME
 from ..console import count, on_one_line
 from ..exits import Exit, Failure
+from .file_operations import Files, copy_attributes, copy_directory, copy_file, exists, is_directory
 from .trash import Found, Item, is_trash
-from .trash_files import TrashFiles, exists, is_directory
 
 PATHS_SHOWN = 10
 PAUSE_MAX_S = 30
 """Longer than a failover, during which an ``rm -r`` blocks."""
 
 
+class Selection(NamedTuple):
+    """Which deletions to restore; by default the last series.
+
+    ``within_s``: all deletions within this time before the last one. ``in_trash``: the entry at
+    this path in the trash counts as the last deletion.
+    """
+
+    within_s: float | None = None
+    in_trash: Path | None = None
+
+
 def plan(
-    files: TrashFiles,
+    files: Files,
     search: Callable[[Path], Found],
     path: Path,
     target: Path,
-    within_s: float | None,
+    selection: Selection,
 ) -> "TreeRestore":
     """Prepare the restore of ``path`` as ``target``. Failure if there is nothing to restore."""
     found = search(path)
-    chosen = _select(files, found.items, path, within_s)
+    last = _last_entry(found.items, path, selection.in_trash)
+    chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
     if target == path and _create_real_trash(files, chosen):
         found = search(path)
-        chosen = _select(files, found.items, path, within_s)
+        chosen = _select(files, _until(found.items, path, last), path, selection.within_s)
     if not chosen:
         message = f"the trash has nothing to restore at {path}: give the original path of the files"
         raise Failure(
@@ -48,9 +62,34 @@ def plan(
     return TreeRestore(files, found, chosen, path, target)
 
 
-def _select(
-    files: TrashFiles, items: Sequence[Item], path: Path, within_s: float | None
-) -> list[Item]:
+def _last_entry(items: Sequence[Item], path: Path, in_trash: Path | None) -> IndexEntry | None:
+    if in_trash is None:
+        return None
+    for one in items:
+        if one.path == in_trash and one.original == path and one.entry.is_deleted:
+            return one.entry
+    raise Failure(
+        Exit.FAILURE,
+        f"the trash has no version of {path} at {in_trash}, which may have been restored or purged:"
+        " list the trash again",
+        code=Code.NO_ENTRY,
+    )
+
+
+def _until(items: Sequence[Item], path: Path, last: IndexEntry | None) -> Sequence[Item]:
+    """Omit what was deleted after ``last``. One batch of deletions has one time, so versions of
+    the same name need a comparison of their own."""
+    if last is None:
+        return items
+    return [
+        one
+        for one in items
+        if one.entry.deleted_ns < last.deleted_ns
+        or (one.entry.deleted_ns == last.deleted_ns and (one.entry == last or one.original != path))
+    ]
+
+
+def _select(files: Files, items: Sequence[Item], path: Path, within_s: float | None) -> list[Item]:
     """Select the deleted entries to restore at and below ``path``, each directory before its
     entries. ``within_s``: select all deletions within this time before the last one, instead of the
     last series."""
@@ -105,21 +144,24 @@ def _above(item: Item) -> Iterator[Item]:
         yield item
 
 
-def _is_directory(files: TrashFiles, path: Path) -> bool:
+def _is_directory(files: Files, path: Path) -> bool:
     return is_directory(files, path) and not _is_virtual(files, path)
 
 
-def _is_virtual(files: TrashFiles, path: Path) -> bool:
+def _is_virtual(files: Files, path: Path) -> bool:
     return path.name == os.fsdecode(TRASH_NAME) and is_trash(path, files)
 
 
-def _create_real_trash(files: TrashFiles, chosen: Sequence[Item]) -> bool:
+def _create_real_trash(files: Files, chosen: Sequence[Item]) -> bool:
     """Create a real ``.trash`` directory if one is to be restored where the virtual trash has that
     name. Returns True if so: the trash then appears under its alias, and the paths of all items are
     stale."""
     for item in (above for one in chosen for above in (one, *_above(one))):
         if item.entry.is_directory and _is_virtual(files, item.original):
-            files.create_real_trash(item.path, item.original)
+            status, alias = files.lstat(item.path), os.fsdecode(TRASH_ALIAS)
+            source = item.original.with_name(alias) / item.path.relative_to(item.original)
+            files.mkdir(item.original, status)
+            copy_attributes(files, source, item.original, status, as_mv=True)
             return True
     return False
 
@@ -140,7 +182,7 @@ class TreeRestore:
     """
 
     def __init__(
-        self, files: TrashFiles, found: Found, chosen: Sequence[Item], path: Path, target: Path
+        self, files: Files, found: Found, chosen: Sequence[Item], path: Path, target: Path
     ) -> None:
         """``found``: all trash entries at and below ``path``, which is restored as ``target``."""
         items = found.items
@@ -184,7 +226,7 @@ class TreeRestore:
         for directory in self._created - self._moved:
             if (status := times.get(directory)) is not None:
                 with suppress(PermissionError):  # only the owner may set times
-                    self._files.set_times(directory, status)
+                    self._files.change(directory, times=status)
         for source in sorted(self._sources, key=lambda one: one.path, reverse=True):
             if self._is_in(source):
                 with suppress(OSError):  # it has other entries, or a rename has removed it
@@ -235,7 +277,7 @@ class TreeRestore:
     def _make_directory(self, item: Item) -> bool:
         target = self._target_of(item)
         try:
-            self._files.copy_directory(item.path, target)
+            copy_directory(self._files, item.path, target)
         except FileExistsError:
             if target not in self.conflicts:
                 self.conflicts.append(target)
@@ -264,9 +306,18 @@ class TreeRestore:
         except OSError as error:
             if error.errno != errno.EXDEV:
                 raise
-            self._files.copy_file(item.path, target, self.copies)
+            self._copy(item.path, target)
         self._moved.discard(target.parent)
         self.restored += 1
+
+    def _copy(self, source: Path, target: Path) -> None:
+        """Copy and then unlink a file, as mv(1) does after EXDEV."""
+        status = self._files.lstat(source)
+        linked = self.copies.get(status.st_ino)
+        copy_file(self._files, source, target, status, linked=linked, as_mv=True)
+        self.copies[status.st_ino] = target
+        self._files.sync(target.parent)  # until the sync, only the trash has the data durably
+        self._files.unlink(source)
 
     def _move_tree(self, item: Item, target: Path) -> bool:
         """Restore a directory with one rename, if that moves only selected items."""

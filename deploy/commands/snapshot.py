@@ -1,6 +1,5 @@
 """``tidefs snapshot``: create, list, schedule, restore and remove snapshots."""
 
-import errno
 import json
 import time
 from collections.abc import Callable
@@ -10,23 +9,18 @@ import click
 
 from ...fs.process.quantities import format_size
 from ...fs.replicated_limits import SCHEDULED_MAX
-from ..admin import snapshots
+from ..admin import restore_steps, snapshots
 from ..admin.mount_call import check_connected
-from ..admin.restore_checks import RestoreChecks
+from ..admin.mount_files import MOUNT
 from ..admin.results import Schedule, Snapshot
 from ..admin.snapshot_lists import schedule_of, snapshot_of
 from ..admin.snapshot_requests import new_name
-from ..admin.snapshot_restore import SnapshotRestore, snapshot_in
+from ..admin.snapshot_restore import SnapshotRestore
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
 _KEPT = click.IntRange(0, SCHEDULED_MAX)
 _HEADING = ["NAME", "MADE", "SPACE"]
-_REMEDIES = {
-    errno.EDQUOT: "delete files or have the quota raised,",
-    errno.ENOSPC: "free space",
-    errno.EPERM: "become the owner of the files (root has no privileges on a machine with --user),",
-}
 
 _path = click.argument("path", metavar="PATH", type=click.Path(path_type=Path))
 
@@ -194,43 +188,16 @@ def restore(path: Path, name: str) -> None:
     subject = snapshots.directory_at(path)
     check_connected(path)
     snapshots.check_owner(subject)
-    source, volumes = snapshot_in(path, name), snapshots.other_volumes(subject)
-    work = SnapshotRestore(source, path, volumes, Progress(echo, "restored"))
-    try:
-        found = work.differences()
-        if not found:
-            click.echo(f"{path} is as it was at {name}")
-            return
-        RestoreChecks(source, path, volumes).check(found)
-    except OSError as error:
-        raise Failure(
-            Exit.FAILURE,
-            f"{error.filename or path}: {error.strerror}; nothing was changed: repeat the command"
-            " as a user who can read the whole tree",
-        ) from None
-    before = _unused_name(subject, f"before-restore-{new_name()}")
-    snapshots.create(subject, before)
-    try:
-        work.restore(found)
-        snapshots.sync(path)
-    except OSError as error:
-        remedy = _REMEDIES.get(error.errno or 0, "remove the cause")
-        raise Failure(
-            Exit.FAILURE,
-            f"{error.filename or path}: {error.strerror}; the restore is incomplete, and the"
-            f" previous state is in {subject.within(before)}: {remedy} and repeat the command, or"
-            f" undo it with `tidefs snapshot restore {path} {before}`",
-        ) from None
-    click.echo(f"{path} is as it was at {name}; the previous state is in {subject.within(before)}")
-
-
-def _unused_name(subject: snapshots.SnapshotDirectory, wanted: str) -> str:
-    """Append a number to a snapshot name that is taken: two commands may run in the same second."""
-    name, number = wanted, 1
-    while subject.within(name).exists():
-        number += 1
-        name = f"{wanted}-{number}"
-    return name
+    source, volumes = subject.snapshot(name), snapshots.other_volumes(subject)
+    work = SnapshotRestore(MOUNT, source, path.resolve(), volumes, Progress(echo, "restored"))
+    found = restore_steps.checked_differences(work)
+    if not found:
+        click.echo(f"{path} is as it was at {name}")
+        return
+    saved = restore_steps.SavedState(path, restore_steps.name_for_state(MOUNT.snapshots_of(path)))
+    snapshots.create(subject, saved.name)
+    restore_steps.restore(work, found, saved, lambda: snapshots.sync(path))
+    click.echo(f"{path} is as it was at {name}; the previous state is in {saved.path}")
 
 
 @snapshot.command()

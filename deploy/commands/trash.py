@@ -12,10 +12,10 @@ import click
 
 from ...fs.errors import TideError
 from ...fs.process.quantities import format_size, parse_duration
+from ..admin.mount_files import MOUNT
 from ..admin.results import TrashEntry
 from ..admin.trash import Found, listing, purge, resolved, search
-from ..admin.trash_files import MOUNT
-from ..admin.trash_restore import plan, some
+from ..admin.trash_restore import Selection, plan, some
 from ..console import count, echo, on_one_line, table
 from ..exits import Exit, Failure
 
@@ -93,7 +93,7 @@ def restore(path: Path, target: Path | None, within_ms: int | None, everything: 
         path = resolved(path)
         target = path if target is None else resolved(target)
         within_s = math.inf if everything else None if within_ms is None else within_ms / 1000
-        work = plan(MOUNT, _search, path, target, within_s)
+        work = plan(MOUNT, _search, path, target, Selection(within_s))
     with _os_errors("the rest is still in the trash: remove the cause, and repeat the command"):
         work.run(_progress("restored"))
     click.echo(f"restored {count(work.restored, 'name')} at {target}")

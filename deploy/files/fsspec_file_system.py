@@ -16,7 +16,7 @@ from fsspec.spec import make_instance
 
 from ...client.api.file_system import FileSystem
 from ...client.api.opening import flags_of
-from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top, top_of
+from ..library.connecting import CONNECT_TIMEOUT_S, TIMEOUT_S, check_top
 from . import fsspec_patterns as patterns
 from . import fsspec_urls as urls
 from .fsspec_connections import (
@@ -80,7 +80,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Any, ...]:
         options = {**self._options._asdict(), "auto_mkdir": self.auto_mkdir}
-        options["_top"] = self._top if self._connection is None else top_of(self._connection)
+        options["_top"] = self._top if self._connection is None else self._connection.top
         return make_instance, (type(self), (), options)
 
     def to_dict(self, *, include_password: bool = True) -> dict[str, Any]:
@@ -97,7 +97,7 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
         Other instances share it, so do not close it."""
         if self._connection is None:
             shared = connection_for(self._options, None, None)
-            check_top(self._top, top_of(shared))
+            check_top(self._top, shared.top)
             self._connection = shared
         return self._connection
 

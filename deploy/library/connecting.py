@@ -11,11 +11,12 @@ from functools import partial
 import trio
 
 from ...client.api.async_file_system import AsyncFileSystem
-from ...client.api.clients import CLOSE_TO_OPEN, Clients, options_for
+from ...client.api.clients import CLOSE_TO_OPEN, options_for
 from ...client.api.connection import Connection
-from ...client.api.errors import os_error, os_errors
+from ...client.api.errors import os_errors
 from ...client.api.file_system import FileSystem
 from ...client.api.tree import Tree, View
+from ...client.api.tree_lifetime import open_tree
 from ...client.client import Client, Identity, open_client
 from ...client.modes import Mode
 from ...fs.access.keyring import Keyring, Limits, client_network, keyring_directory
@@ -47,6 +48,7 @@ def connect(
     connect_timeout: float = CONNECT_TIMEOUT_S,
     token: str | None = None,
     host: str | None = None,
+    follow_symlinks: bool = True,
 ) -> FileSystem:
     """Connect to a running cluster.
 
@@ -55,22 +57,28 @@ def connect(
     mode of open files; by default that of their directory, or else close-to-open. A call that waits
     ``timeout`` seconds for the servers raises TimeoutError; None waits for ever. ``token`` enrols
     this user in a secured cluster. Reads prefer the replicas on ``host``, by default this machine.
+    Without ``follow_symlinks``, a path through a symbolic link fails with ELOOP.
 
     Raises ValueError for a bad argument, ConnectionError if no leader answers within
     ``connect_timeout`` seconds, and PermissionError if the cluster refuses this machine.
     """
-    settings = Settings(
-        text_of(source), os.fsdecode(root), volume, mode, read_only, timeout, connect_timeout, host
-    ).checked()
+    settings = (
+        Settings(
+            text_of(source),
+            os.fsdecode(root),
+            volume,
+            mode,
+            read_only,
+            timeout,
+            connect_timeout,
+            host,
+        )
+        ._replace(follow_symlinks=follow_symlinks)
+        .checked()
+    )
     connection = Connection(partial(_connected, settings, token))
-    settings = settings._replace(source=connection.fs.source, top=connection.fs._tree.top)
+    settings = settings._replace(source=connection.fs.source, top=connection.fs.top)
     return FileSystem(_Reconnect(settings), connection)
-
-
-def top_of(fs: FileSystem) -> int | None:
-    """The ``Settings.top`` of a connection. Sends no request."""
-    assert isinstance(fs._opener, _Reconnect)
-    return fs._opener.settings.top
 
 
 def check_top(expected: int | None, found: int | None) -> None:
@@ -94,11 +102,23 @@ def connect_async(
     connect_timeout: float = CONNECT_TIMEOUT_S,
     token: str | None = None,
     host: str | None = None,
+    follow_symlinks: bool = True,
 ) -> AbstractAsyncContextManager[AsyncFileSystem]:
     """Like ``connect``, for ``async with`` in a trio program."""
-    settings = Settings(
-        text_of(source), os.fsdecode(root), volume, mode, read_only, timeout, connect_timeout, host
-    ).checked()
+    settings = (
+        Settings(
+            text_of(source),
+            os.fsdecode(root),
+            volume,
+            mode,
+            read_only,
+            timeout,
+            connect_timeout,
+            host,
+        )
+        ._replace(follow_symlinks=follow_symlinks)
+        .checked()
+    )
     return _connected(settings, token)
 
 
@@ -107,6 +127,10 @@ class _Reconnect:
     """Opens a further connection. This is what a pickle of a ``FileSystem`` contains."""
 
     settings: Settings
+
+    @property
+    def top(self) -> int | None:
+        return self.settings.top
 
     def __call__(self) -> AbstractAsyncContextManager[AsyncFileSystem]:
         return _connected(self.settings, None)
@@ -117,29 +141,11 @@ class _Reconnect:
 
 @asynccontextmanager
 async def _connected(settings: Settings, token: str | None) -> AsyncIterator[AsyncFileSystem]:
-    """The tasks of the clients are shielded, so that a cancelled application still closes its
-    files. An error is raised outside the nursery, to avoid an exception group."""
     reactor.decline()
     target = await _target_of(settings, token)
-    failure: BaseException | None = None
     with ExitStack() as caches:
-        async with trio.open_nursery() as nursery:
-            tasks: trio.Nursery = await nursery.start(_hold_shielded_tasks)
-            try:
-                async with _tree_of(target, settings, tasks, caches) as tree:
-                    yield AsyncFileSystem(tree, target.source)
-            except BaseException as error:
-                failure = error
-            tasks.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
-
-
-async def _hold_shielded_tasks(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-    async with trio.open_nursery() as nursery:
-        nursery.cancel_scope.shield = True
-        task_status.started(nursery)
-        await trio.sleep_forever()
+        async with _tree_of(target, settings, caches) as tree:
+            yield AsyncFileSystem(tree, target.source)
 
 
 async def _target_of(settings: Settings, token: str | None) -> Target:
@@ -150,9 +156,7 @@ async def _target_of(settings: Settings, token: str | None) -> Target:
 
 
 @asynccontextmanager
-async def _tree_of(
-    target: Target, settings: Settings, tasks: trio.Nursery, caches: ExitStack
-) -> AsyncIterator[Tree]:
+async def _tree_of(target: Target, settings: Settings, caches: ExitStack) -> AsyncIterator[Tree]:
     addresses, limits = target.metaserver_addresses(), Limits()
     if target.cluster is None:
         limits = Keyring(keyring_directory()).limits(addresses)
@@ -162,28 +166,20 @@ async def _tree_of(
     identity = Identity(addresses, host, os.getpid(), readdress, target.memory())
     ports = real_ports()
     network = client_network(ports, target.connection_settings.identity)
-    tasks.start_soon(network.keep_renewed, addresses)
 
-    async def open_in(mode: Mode) -> Client:
+    async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
+        if mode is CLOSE_TO_OPEN:  # the first client
+            tasks.start_soon(network.keep_renewed, addresses)
         disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
         options = options_for(mode, settings.timeout_ms, read_only=read_only)
         timeout_ms = round(settings.connect_timeout * 1000)
         own_ports = ports._replace(network=network, disk=disk)
         return await open_client(own_ports, identity, options, tasks, timeout_ms=timeout_ms)
 
-    try:
-        clients = Clients(await open_in(CLOSE_TO_OPEN), open_in)
-    except TideError as error:
-        raise os_error(error) from error
-    tree = Tree(
-        clients, View(limits.volume or ROOT, settings.mode, read_only), tasks, ports.randomness
-    )
-    try:
+    view = View(limits.volume or ROOT, settings.mode, read_only, settings.follow_symlinks)
+    async with open_tree(open_in, view, ports.randomness) as tree:
         await _choose_root(tree, settings)
         yield tree
-    finally:
-        with trio.CancelScope(shield=True):
-            await tree.close()
 
 
 async def _choose_root(tree: Tree, settings: Settings) -> None:

@@ -21,6 +21,7 @@ class Settings(NamedTuple):
     host: str | None
     top: int | None = None
     """The inode in which the first connection has resolved ``root``. The access determines it."""
+    follow_symlinks: bool = True
 
     def checked(self) -> Self:
         """The settings with the path of a URL as their root. Raises ValueError."""

@@ -10,7 +10,7 @@ from ...fs.errors import TideError
 from ...fs.limits import TRASH_MS
 from ...fs.messages.snapshots import SetTrash
 from ...fs.snapshot_inodes import NAME as SNAPSHOTS
-from ..admin import trash, trash_files
+from ..admin import mount_files, trash
 from ..admin.session import in_session
 from ..admin.target import Target
 from ..console import on_one_line
@@ -35,7 +35,7 @@ def remove(setting: Setting) -> Check:
             load(name).clean(setting)
         retained = _remove_files(top)
         if setting.plan.is_temporary:
-            trash_files.sync_directory(top.parent)
+            mount_files.sync_directory(top.parent)
             _set_retention(setting, TRASH_MS // 1000)
         elif not trash.purge_below(top):
             reason = f"`tidefs trash empty` purges the remaining files of {DIRECTORY_PREFIX}*"

@@ -70,7 +70,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
 UNLIMITED_ONLY_REQUESTS = frozenset(
     {
         *(volumes.CreateVolume, volumes.SetVolume, volumes.MountVolume, volumes.RemoveVolume),
-        *(clients.ListClients, clients.EvictClient),
+        *(clients.ListClients, clients.ListFileClients, clients.EvictClient),
         *(quotas.SetQuota, quotas.ListQuotas, quotas.ReserveBudgets),
         *(raft.GetDigest, raft.ChangeMembers, raft.TransferLeadership, raft.GetMetrics),
         *(names.FindNames, names.GetNames, locks.ListLocks),

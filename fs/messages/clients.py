@@ -1,4 +1,4 @@
-"""Requests about client sessions, from commands to the leader (method numbers 0x0c1.)."""
+"""Requests about client sessions, from commands to the leader (method numbers 0x0c1., 0x0cc.)."""
 
 from .base import Done, Message, Request, method
 
@@ -43,6 +43,36 @@ class ListClients(Request[ClientSessions]):
 
     after: int
     count: int
+
+
+class FileClient(Message):
+    """A session that caches an inode or has it open. ``recalled``: its lease is being recalled."""
+
+    session: int
+    host: str
+    pid: int
+    has_lease: bool
+    has_write_lease: bool
+    recalled: bool
+    is_open: bool
+
+
+class FileClients(Message):
+    """Sessions in the order of their ids. ``end``: no more follow."""
+
+    clients: list[FileClient]
+    end: bool
+
+
+@method(0x0CC0)
+class ListFileClients(Request[FileClients]):
+    """The sessions with ids above ``after`` that use the entry ``name`` of the directory ``inode``,
+    or with an empty name ``inode`` itself: at most CLIENTS_LISTED_MAX. Unlike a ``Lookup``, the
+    request recalls no write lease. A name that the leader does not know has no clients."""
+
+    inode: int
+    name: bytes
+    after: int
 
 
 @method(0x0C11)

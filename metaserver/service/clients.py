@@ -17,9 +17,14 @@ from ...fs.messages.clients import (
     ClientSession,
     ClientSessions,
     EvictClient,
+    FileClient,
+    FileClients,
     ListClients,
+    ListFileClients,
 )
+from ...fs.replicated_limits import NAME_MAX_BYTES
 from ...fs.rpc.peer import Peer
+from ..sessions.counted_marks import NO_SESSION
 from ..state.keys import NUMBER_MAX
 from ..state.read_requests import Answer
 from ..state.records import SessionRecord
@@ -49,6 +54,34 @@ class ClientAdministration:
         found = list(islice(records, count + 1))
         described = [self._described(record) for record in found[:count]]
         return Answer(ClientSessions(described, end=len(found) <= count))
+
+    def list_for_file(self, request: ListFileClients) -> Answer:
+        """Answer a ``ListFileClients``."""
+        state, sessions, inode = self._leader.state, self._leader.sessions, request.inode
+        if inode > NUMBER_MAX or len(request.name) > NAME_MAX_BYTES:
+            raise TideError(Code.INVALID, "the inode number or the name is too large")
+        if request.name:
+            inode = state.resolve(inode, request.name)
+        leases, opened = sessions.leases, {*sessions.open_files.holders(inode)}
+        recalled = {one.session: one for one in leases.pending(NO_SESSION, (inode,))}
+        leased = {*leases.holders(inode), *recalled}
+        found = sorted(one for one in leased | opened if one > request.after)
+        clients = []
+        for session in found[:CLIENTS_LISTED_MAX]:
+            record, recall = state.session(session), recalled.get(session)
+            is_exclusive = recall is not None and inode in recall.exclusive
+            clients.append(
+                FileClient(
+                    session=session,
+                    host="" if record is None else record.host,
+                    pid=0 if record is None else record.pid,
+                    has_lease=session in leased,
+                    has_write_lease=is_exclusive or leases.is_exclusive_to(session, inode),
+                    recalled=recall is not None,
+                    is_open=session in opened,
+                )
+            )
+        return Answer(FileClients(clients, end=len(found) <= CLIENTS_LISTED_MAX))
 
     def evict(self, request: EvictClient) -> Answer:
         """Answer an ``EvictClient``."""

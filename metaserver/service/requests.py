@@ -25,7 +25,7 @@ from ...fs.messages.chunkservers import (
     ForgetChunkservers,
     ListChunkservers,
 )
-from ...fs.messages.clients import EvictClient, ListClients
+from ...fs.messages.clients import EvictClient, ListClients, ListFileClients
 from ...fs.messages.disks import ChangeDisk, ListDisks, ReportDisks
 from ...fs.messages.feed import OpenFeed, ReadFeed
 from ...fs.messages.hello import CHUNKSERVER
@@ -158,6 +158,7 @@ class Service:
             meta.KeepAlive: self._keep_alive,
             meta.CloseSession: self._close_session,
             ListClients: lambda request, caller: self._clients.list_all(request),
+            ListFileClients: lambda request, caller: self._clients.list_for_file(request),
             EvictClient: lambda request, caller: self._clients.evict(request),
             ListChunkservers: lambda request, caller: administration.list_all(request),
             DrainChunkservers: lambda request, caller: administration.drain(request),

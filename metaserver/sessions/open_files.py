@@ -29,6 +29,10 @@ class OpenFiles:
     def is_open_in(self, session: int, inode: int) -> bool:
         return session in self._holders.get(inode, ())
 
+    def holders(self, inode: int) -> list[int]:
+        """The sessions that have the inode open."""
+        return sorted(self._holders.get(inode, ()))
+
     def count_of(self, session: int) -> int:
         """The number of inodes that the session has open."""
         return len(self._inodes.get(session, ()))

@@ -2,7 +2,9 @@
 
 import functools
 import math
+import os
 from collections.abc import Callable, Coroutine, Iterable
+from pathlib import Path
 from typing import Any, ParamSpec, TypeVar
 
 from ....fs.messages.own_snapshots import ListedSnapshot, SetOwnSchedule
@@ -13,22 +15,29 @@ from .. import client_sessions, locks, quotas, snapshot_lists, snapshot_requests
 from ..library_errors import library_errors
 from ..results import (
     ClientSession,
+    FileClient,
     Lock,
     Quota,
     Schedule,
     ScheduleChange,
     Snapshot,
+    SnapshotCopy,
+    SnapshotRestore,
     Status,
     TrashListing,
     TrashRestore,
     Volume,
 )
 from ..status import query_status
+from ..trash_restore import Selection
 from . import arguments as check
 from . import trash
 from .arguments import PathArgument
 from .connection import Route
 from .locations import directory_at, snapshots_at, top_of
+from .server_files import ServerFiles
+from .server_paths import TOP, ServerPaths
+from .snapshot_restores import Progress, SnapshotRestores, Source
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -216,6 +225,65 @@ class AsyncAdmin:
                 await snapshot_requests.remove(session, removals)
 
     @_operation
+    async def restore_snapshot(
+        self,
+        path: PathArgument,
+        name: str,
+        *,
+        entry: PathArgument = ".",
+        to: PathArgument | None = None,
+        replace: bool = False,
+        volume: str | None = None,
+        as_user: bool = False,
+        on_progress: Progress | None = None,
+    ) -> SnapshotRestore:
+        """Restore the directory ``path`` from its snapshot, or only the file or tree ``entry``
+        within it. ``to``: another path for the restored file or tree.
+
+        FileExistsError if the target exists and differs, unless ``replace``: the current state is
+        then saved in a new snapshot first. ``as_user``: the permissions of the calling user apply.
+        ``on_progress`` receives the numbers of names and bytes restored so far.
+        """
+        directory, inner = Path(check.plain_path("path", path)), check.plain_path("entry", entry)
+        target = None if to is None else Path(check.plain_path("to", to))
+        check.text("name", name)
+        check.flag("replace", replace)
+        check.flag("as_user", as_user)
+        async with self._route.files() as tree:
+            top = await top_of(self._route.target, tree.vfs.core.meta, volume)
+            work = SnapshotRestores(tree, top, on_progress, as_user=as_user)
+            source = Source(top, directory, name)
+            return await work.restore(source, Path(inner[1:]), target, replace=replace)
+
+    @_operation
+    async def copy_snapshot(
+        self,
+        path: PathArgument,
+        name: str,
+        *,
+        to_volume: str,
+        to: PathArgument = "/",
+        replace: bool = False,
+        volume: str | None = None,
+        on_progress: Progress | None = None,
+    ) -> SnapshotCopy:
+        """Copy a snapshot of ``path`` into the existing directory ``to`` of ``to_volume``, which
+        gets the attributes of the snapshot's directory last.
+
+        OSError(ENOTEMPTY) if that directory has entries, unless ``replace`` overwrites or removes
+        the entries that differ. That also resumes an interrupted copy.
+        """
+        directory, target = Path(check.plain_path("path", path)), Path(check.plain_path("to", to))
+        check.text("name", name)
+        check.text("to_volume", to_volume)
+        check.flag("replace", replace)
+        async with self._route.files() as tree:
+            top = functools.partial(top_of, self._route.target, tree.vfs.core.meta)
+            work = SnapshotRestores(tree, await top(to_volume), on_progress, as_user=False)
+            source = Source(await top(volume), directory, name)
+            return await work.copy(source, target, replace=replace)
+
+    @_operation
     async def list_schedules(
         self, path: PathArgument | None = None, *, volume: str | None = None
     ) -> list[Schedule]:
@@ -266,6 +334,17 @@ class AsyncAdmin:
         return client_sessions.sessions_named(sessions, client)
 
     @_operation
+    async def list_file_clients(
+        self, path: PathArgument, *, volume: str | None = None
+    ) -> list[FileClient]:
+        """List the sessions that cache a file or directory under a lease, or have the file open.
+        The call recalls no lease on that file. A missing file has no clients."""
+        parent, name = os.path.split(check.plain_path("path", path))
+        leader = await self._route.reader()
+        inode = await directory_at(self._route.target, leader, parent, volume)
+        return await client_sessions.list_file_clients(leader, inode, os.fsencode(name))
+
+    @_operation
     async def evict_clients(
         self,
         sessions: Iterable[int],
@@ -303,13 +382,29 @@ class AsyncAdmin:
 
     @_operation
     async def list_trash(
-        self, path: PathArgument = "/", *, volume: str | None = None
+        self,
+        path: PathArgument = "/",
+        *,
+        volume: str | None = None,
+        trees: bool = False,
+        newest: int | None = None,
+        skip: int = 0,
+        as_user: bool = False,
     ) -> TrashListing:
-        """List what was deleted or replaced at or below ``path``, within the volume of ``path``."""
+        """List what was deleted or replaced at or below ``path``, within the volume of ``path``.
+
+        ``trees``: list a deleted directory below ``path`` without its entries. ``skip`` omits so
+        many of the newest entries, and ``newest`` limits the number of the remaining entries.
+        ``as_user``: the permissions of the calling user apply.
+        """
         path = check.plain_path("path", path)
-        leader = await self._route.reader()
+        check.flag("trees", trees)
+        check.optional_number("newest", newest)
+        check.number("skip", skip)
+        paths = ServerPaths(await self._route.reader(), as_user=check.flag("as_user", as_user))
+        await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
         return await trash.list_deleted(
-            leader, await top_of(self._route.target, leader, volume), path
+            ServerFiles(paths), path, trees=trees, newest=newest, skip=skip
         )
 
     @_operation
@@ -321,12 +416,16 @@ class AsyncAdmin:
         within: float | None = None,
         everything: bool = False,
         volume: str | None = None,
+        in_trash: PathArgument | None = None,
+        as_user: bool = False,
+        on_progress: Callable[[int], None] | None = None,
     ) -> TrashRestore:
         """Undo the last deletion at ``path``: restore the file or tree that one process removed.
 
-        ``to``: another path in the same volume. ``within``: restore all deletions within so many
+        ``to``: another path. ``within``: restore all deletions within so many
         seconds before the last one; ``everything``: all deletions. No file is replaced: if names
-        exist, the others are restored, and FileExistsError follows.
+        exist, the others are restored, and FileExistsError follows. ``in_trash``, from a
+        ``TrashEntry``, selects an earlier deletion. ``on_progress`` receives the number of names.
         """
         path = check.plain_path("path", path)
         target = path if to is None else check.plain_path("to", to)
@@ -335,6 +434,10 @@ class AsyncAdmin:
             if within is not None:
                 raise check.bad("give either within or everything=True")
             within_s = math.inf
-        async with self._route.session() as session:
-            top = await top_of(self._route.target, session, volume)
-            return await trash.restore(session, top, path, target, within_s)
+        version = None if in_trash is None else Path(check.plain_path("in_trash", in_trash))
+        check.flag("as_user", as_user)
+        async with self._route.files() as tree:
+            paths = ServerPaths(tree.vfs.core.meta, as_user=as_user)
+            await paths.add_top(TOP, await top_of(self._route.target, paths.leader, volume))
+            files, selection = ServerFiles(paths, tree), Selection(within_s, version)
+            return await trash.restore(files, path, target, selection, on_progress)

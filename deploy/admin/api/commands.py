@@ -2,17 +2,19 @@
 
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, TypeVar
 
+from ....client.api.tree import Tree
 from ..batching import RequestSender
-from ..group_view import GroupObserver
+from ..group_view import LEADER_TIMEOUT_MS, GroupObserver
 from ..leader_client import LeaderClient
 from ..library_errors import command_errors
 from ..rpc_client import RpcClient, run_with_client, with_client
 from ..session import Session, in_session
 from ..target import Target
 from .asynchronous import AsyncAdmin
+from .file_session import open_files
 
 T = TypeVar("T")
 
@@ -22,6 +24,7 @@ class CommandRoute:
 
     def __init__(self, target: Target, client: RpcClient, session: Session | None) -> None:
         self.target = target
+        self._network = client.network
         self._observer = target.observer(client)
         self._sender = session or LeaderClient(self._observer)
 
@@ -34,6 +37,10 @@ class CommandRoute:
     @asynccontextmanager
     async def session(self) -> AsyncIterator[RequestSender]:
         yield self._sender
+
+    def files(self) -> AbstractAsyncContextManager[Tree]:
+        addresses = self.target.metaserver_addresses()
+        return open_files(self.target, addresses, LEADER_TIMEOUT_MS, self._network)
 
 
 def with_session(target: Target, work: Callable[[AsyncAdmin], Awaitable[T]]) -> T:

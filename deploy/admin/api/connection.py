@@ -10,6 +10,7 @@ from typing import Protocol
 
 import trio
 
+from ....client.api.tree import Tree
 from ....fs.errors import Code, TideError
 from ....fs.messages.hello import ANY_CLUSTER
 from ..batching import RequestSender
@@ -18,6 +19,7 @@ from ..leader_client import LeaderClient
 from ..rpc_client import RpcClient
 from ..session import open_session
 from ..target import Target
+from .file_session import open_files
 
 
 class Route(Protocol):
@@ -35,6 +37,10 @@ class Route(Protocol):
 
     def session(self) -> AbstractAsyncContextManager[RequestSender]:
         """Provide a sender for the requests of one change."""
+        ...
+
+    def files(self) -> AbstractAsyncContextManager[Tree]:
+        """Provide a client for a change that copies file data."""
         ...
 
 
@@ -62,16 +68,31 @@ class Connection:
     @asynccontextmanager
     async def session(self) -> AsyncIterator[RequestSender]:
         await self._check_reachable()
-        addresses = [*dict.fromkeys([*self.target.metaserver_addresses(), *self._members])]
         network = self._client.network
-        async with open_session(self.target, addresses, self._timeout_ms, network) as session:
-            if session.cluster != self._client.cluster:
-                raise TideError(
-                    Code.WRONG_CLUSTER,
-                    f"another cluster answers at {self.target.name} now: check the address, and"
-                    " connect again",
-                )
+        async with open_session(
+            self.target, self._addresses(), self._timeout_ms, network
+        ) as session:
+            self._check_cluster(session.cluster)
             yield session
+
+    @asynccontextmanager
+    async def files(self) -> AsyncIterator[Tree]:
+        await self._check_reachable()
+        network = self._client.network
+        async with open_files(self.target, self._addresses(), self._timeout_ms, network) as tree:
+            self._check_cluster(tree.clients.own.meta.cluster)
+            yield tree
+
+    def _addresses(self) -> list[str]:
+        return [*dict.fromkeys([*self.target.metaserver_addresses(), *self._members])]
+
+    def _check_cluster(self, cluster: str) -> None:
+        if cluster != self._client.cluster:
+            raise TideError(
+                Code.WRONG_CLUSTER,
+                f"another cluster answers at {self.target.name} now: check the address, and"
+                " connect again",
+            )
 
     async def _check_reachable(self) -> None:
         """Fail at once for a stopped local cluster, and for addresses that have never answered."""

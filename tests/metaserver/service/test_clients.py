@@ -4,9 +4,10 @@ import logging
 
 import pytest
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.clients import EvictClient, ListClients
+from tidefs.fs.messages.clients import EvictClient, ListClients, ListFileClients
 from tidefs.fs.messages.locks import LockKind, SetLock
 from tidefs.fs.process.config import Duration
 
@@ -47,6 +48,25 @@ async def test_sessions_are_listed_in_pages_with_their_resources(server):
     rest = await admin.call(ListClients(one.session, 1))
     assert ([one.session for one in rest.sessions], rest.end) == ([bob.session], True)
     assert (await admin.call(ListClients(2**64 - 1, 0))).sessions == []
+
+
+async def test_the_clients_of_a_file_are_listed_without_a_recall(server):
+    ann, bob, admin = await LeaseHolder.begin(server), await server.client(), await server.connect()
+    inode = await ann.create("file")
+    await bob.call(meta.Open(inode, 0))
+    await ann.claim(inode)
+    for request in (ListFileClients(ROOT, b"file", 0), ListFileClients(inode, b"", 0)):
+        found = (await admin.call(request)).clients
+        assert [(one.session, one.has_write_lease, one.recalled, one.is_open) for one in found] == [
+            (ann.session, True, False, False),
+            (bob.session, False, False, True),
+        ]
+    [rest] = (await admin.call(ListFileClients(inode, b"", ann.session))).clients
+    assert (rest.session, rest.has_lease) == (bob.session, False)
+    for parent in (ROOT, inode, 0):
+        assert (await admin.call(ListFileClients(parent, b"none", 0))).clients == []
+    with pytest.raises(TideError, match="too large"):
+        await admin.call(ListFileClients(ROOT, b"x" * 5000, 0))
 
 
 async def test_locks_are_released_when_the_client_abandons_the_session(server, caplog):

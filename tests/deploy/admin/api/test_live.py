@@ -297,11 +297,6 @@ def test_a_restore_undoes_the_last_deletion_and_replaces_nothing(make_cluster):
         assert [(one.deleted_ns, one.size_bytes) for one in entries] == [
             (one["deleted_ns"], one["bytes"]) for one in shown
         ]
-        cluster.create_volume("other")
-        with pytest.raises(OSError, match="another volume") as caught:
-            cluster.restore_trash("/tree", to="/other/tree")
-        assert (caught.value.errno, os.listdir(point / "other")) == (errno.EXDEV, [])
-
         assert cluster.restore_trash("/tree") == admin.TrashRestore("/tree", 5, 1)
         assert sorted(os.listdir(tree)) == sorted(["below", names[1], names[3]])
         assert (tree / "below/file").read_text() == "below/file"

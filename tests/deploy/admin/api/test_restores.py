@@ -1,0 +1,307 @@
+"""Restores and copies of ``tidefs.admin``, which use no mount. A mount only builds and compares."""
+
+import errno
+import os
+import random
+import stat
+import uuid
+from contextlib import contextmanager
+
+import pytest
+import tidefs
+import trio
+from tidefs import admin
+from tidefs.fs import acl
+from tidefs.tests.api.conftest import live  # noqa: F401
+from tidefs.tests.api.urls import address_of
+from tidefs.tests.waiting import wait_until
+
+MIB = 1 << 20
+ANN, BOB = 1001, 1002
+ODD = os.fsdecode(b"\xff\n%#?'\"") + "\u202e"
+NO_ID = 2**32 - 1
+SHARED = acl.encode(
+    [
+        acl.AclEntry(acl.Tag.USER_OBJ, 7, NO_ID),
+        acl.AclEntry(acl.Tag.USER, 5, BOB),
+        acl.AclEntry(acl.Tag.GROUP_OBJ, 0, NO_ID),
+        acl.AclEntry(acl.Tag.MASK, 5, NO_ID),
+        acl.AclEntry(acl.Tag.OTHER, 0, NO_ID),
+    ]
+)
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files to others")
+
+
+@pytest.fixture(scope="module")
+def point(live):  # noqa: F811
+    return live.mount("mnt", "-o", "writeback=off")
+
+
+@pytest.fixture(scope="module")
+def cluster(live):  # noqa: F811
+    with admin.connect(address_of(live)) as connection:
+        yield connection
+
+
+@pytest.fixture
+def volume(cluster, point):
+    """Create a volume, and return its path in the mount."""
+
+    def create(**settings):
+        name = cluster.create_volume(uuid.uuid4().hex, **settings).name
+        cluster.set_trash_retention(name, 3600)
+        return point / name
+
+    return create
+
+
+@contextmanager
+def as_ann():
+    os.setegid(ANN)
+    os.seteuid(ANN)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+
+
+def fill(top):
+    """Create one entry of each kind."""
+    (top / "tree/deep").mkdir(parents=True)
+    (top / "tree/deep" / ODD).write_text("odd")
+    (top / "empty").touch()
+    (top / "large").write_bytes(random.Random(1).randbytes(2 * MIB + 5))
+    (top / "medium").write_bytes(random.Random(2).randbytes(100_000))
+    with (top / "sparse").open("wb") as file:
+        file.write(b"start")
+        file.truncate(200 * MIB)
+    os.link(top / "medium", top / "tree/link")
+    (top / "symlink").symlink_to(f"../{ODD}")
+    os.mkfifo(top / "fifo")
+    os.mknod(top / "device", stat.S_IFCHR | 0o640, os.makedev(1, 3))
+    for name in ("tree", "medium", "symlink", "."):
+        os.chown(top / name, ANN, BOB, follow_symlinks=False)
+    (top / "medium").chmod(0o6750)
+    os.setxattr(top / "medium", "user.colour", b"blue")
+    os.setxattr(top / "large", acl.ACCESS, SHARED)
+    os.setxattr(top / "tree", acl.DEFAULT, SHARED)
+    os.setxattr(top, "user.top", b"1")
+    (top / "tree/deep").chmod(0o500)
+
+
+def look(top):
+    """Everything that a restore preserves, except the atime, which looking changes."""
+    found = {}
+    for path in (top, *top.rglob("*")):
+        one = path.lstat()
+        names = os.listxattr(path, follow_symlinks=False)
+        data = os.readlink(path) if path.is_symlink() else None
+        if stat.S_ISREG(one.st_mode):
+            with path.open("rb") as file:
+                data = one.st_size, hash(file.read(3 * MIB))
+        found[path.relative_to(top)] = (
+            *(one.st_mode, one.st_uid, one.st_gid, one.st_mtime_ns, one.st_nlink, one.st_rdev),
+            {name: os.getxattr(path, name, follow_symlinks=False) for name in names},
+            data,
+        )
+    return found
+
+
+def test_a_copy_in_a_detached_volume_equals_the_snapshot(cluster, volume, point):
+    top, progress = volume(), []
+    (top / ".snapshots").mkdir()
+    (top / ".trash").mkdir()
+    fill(top)
+    os.utime(top / "empty", ns=(5, 7))
+    cluster.create_snapshot("/", ODD, volume=top.name)
+    seen = look(top)
+    (top / "large").write_text("later")
+    cluster.create_volume("copy", detached=True, bytes_max=10 * MIB)
+    done = cluster.copy_snapshot(
+        "/", ODD, volume=top.name, to_volume="copy", on_progress=lambda *now: progress.append(now)
+    )
+    assert (done.files, done.copied_bytes) == progress[-1]
+    assert done.files == len(seen)
+    cluster.move_volume("copy", "/copy")
+    assert (point / "copy/empty").stat().st_atime_ns == 5
+    assert look(point / "copy") == seen
+    assert (point / "copy/sparse").stat().st_blocks * 512 <= 2 * MIB
+    assert (point / "copy/medium").samefile(point / "copy/tree/link")
+    with pytest.raises(OSError, match="replace=True") as caught:
+        cluster.copy_snapshot("/", ODD, volume=top.name, to_volume="copy")
+    assert caught.value.errno == errno.ENOTEMPTY
+
+
+def test_a_cancelled_copy_is_resumed(live, cluster, volume):  # noqa: F811
+    top, target = volume(), volume()
+    for number in range(60):
+        (top / str(number)).write_text(str(number))
+    cluster.create_snapshot(f"/{top.name}", "one")
+    arguments = {"path": f"/{top.name}", "name": "one", "to_volume": target.name}
+
+    async def interrupted():
+        async with admin.connect_async(live.directory) as connection:
+            with trio.CancelScope() as scope:
+                await connection.copy_snapshot(
+                    **arguments, on_progress=lambda names, _: names > 5 and scope.cancel()
+                )
+
+    trio.run(interrupted)
+    names = os.listdir(target)
+    assert 5 <= len(names) < 60
+    assert all((target / name).read_text() == name for name in names if name.isdigit())
+    assert cluster.copy_snapshot(**arguments, replace=True).files <= 56
+    assert look(target) == look(top)
+
+
+def test_a_copy_that_cannot_fit_changes_nothing(cluster, volume):
+    top, target = volume(), volume(bytes_max=MIB)
+    (top / "large").write_bytes(b"x" * 2 * MIB)
+    cluster.create_snapshot(f"/{top.name}", "one")
+    with pytest.raises(OSError, match="needs space") as caught:
+        cluster.copy_snapshot(f"/{top.name}", "one", to_volume=target.name)
+    assert (caught.value.errno, os.listdir(target)) == (errno.EDQUOT, [])
+    for path, name, to in (("/none", "one", "/"), ("/", "none", "/"), ("/", "one", "/none")):
+        with pytest.raises(FileNotFoundError, match="none"):
+            cluster.copy_snapshot(path, name, volume=top.name, to_volume=target.name, to=to)
+
+
+def test_a_tree_is_replaced_only_on_request_and_the_previous_state_is_saved(cluster, volume, point):
+    top = volume()
+    path = f"/{top.name}"
+    fill(top)
+    seen = look(top)
+    cluster.create_snapshot(path, "one")
+    assert cluster.restore_snapshot(path, "one") == admin.SnapshotRestore(path, 0, 0, "")
+    (top / "medium").write_text("changed")
+    (top / "empty").unlink()
+    (top / "empty/new").mkdir(parents=True)
+    (top / "tree/deep").rename(top / "moved")
+    (top / "tree/deep").symlink_to("../moved")
+    changed = look(top)
+    with pytest.raises(FileExistsError, match="replace=True"):
+        cluster.restore_snapshot(path, "one")
+    assert look(top) == changed
+    done = cluster.restore_snapshot(path, "one", replace=True)
+    assert look(top) == seen
+    assert look(point / done.previous[1:]) == changed
+
+
+def test_one_file_is_restored_in_place_beside_itself_or_with_its_ancestors(cluster, volume, point):
+    top = volume()
+    path, file = f"/{top.name}", top / "a/b/file"
+    file.parent.mkdir(parents=True)
+    file.parent.chmod(0o711)
+    file.write_text("old")
+    (top / "a/b/other").touch()
+    cluster.create_snapshot(path, "one")
+    file.write_text("new")
+    (top / "later").touch()
+    for to in (None, f"{path}/later"):
+        with pytest.raises(FileExistsError):
+            cluster.restore_snapshot(path, "one", entry="a/b/file", to=to)
+    with pytest.raises(OSError, match="another volume"):
+        cluster.restore_snapshot(path, "one", entry="a/b/file", to=path, replace=True)
+    with pytest.raises(FileNotFoundError):
+        cluster.restore_snapshot(path, "one", entry="later", replace=True)
+    assert cluster.restore_snapshot(path, "one", entry="a/b/file", to=f"{path}/x").previous == ""
+    assert ((top / "x").read_text(), file.read_text()) == ("old", "new")
+
+    done = cluster.restore_snapshot(path, "one", entry="a/b/file", replace=True)
+    assert (file.read_text(), (point / done.previous[1:] / "a/b/file").read_text()) == (
+        "old",
+        "new",
+    )
+
+    (top / "a").rename(top / "moved")
+    assert cluster.restore_snapshot(path, "one", entry="a/b/file").restored == 3
+    assert (os.listdir(file.parent), stat.S_IMODE(file.parent.stat().st_mode)) == (["file"], 0o711)
+    assert (top / "later").exists()
+
+
+def test_the_trash_is_restored_into_another_volume_with_all_attributes(cluster, volume):
+    top, other = volume(), volume()
+    (top / "all").mkdir()
+    os.setxattr(other, acl.DEFAULT, SHARED)
+    fill(top / "all")
+    seen = look(top / "all")
+    with tidefs.connect(top.parent) as fs:
+        fs.rmtree(f"/{top.name}/all")
+    assert [one.path for one in cluster.list_trash(volume=top.name, trees=True).entries] == ["/all"]
+    cluster.restore_trash(f"/{top.name}/all", to=f"/{other.name}/all")
+
+    def without_directory_times(found):
+        return {k: v[:3] + v[4:] if stat.S_ISDIR(v[0]) else v for k, v in found.items()}
+
+    assert without_directory_times(look(other / "all")) == without_directory_times(seen)
+    assert cluster.list_trash(volume=top.name).entries == ()
+
+
+def test_a_directory_named_like_the_trash_is_restored(cluster, volume):
+    top = volume()
+    (top / ".trash").mkdir(mode=0o750)
+    (top / ".trash/file").write_text("mine")
+    with tidefs.connect(top.parent) as fs:
+        fs.rmtree(f"/{top.name}/.trash")
+    cluster.restore_trash("/.trash", volume=top.name)
+    wait_until(lambda: os.listdir(top) == [".trash"] and os.listdir(top / ".trash") == ["file"])
+    assert stat.S_IMODE((top / ".trash").stat().st_mode) == 0o750
+
+
+def test_an_earlier_deletion_is_listed_in_pages_and_restored(cluster, volume):
+    top = volume()
+    for text in ("1", "22", "333"):
+        (top / "file").write_text(text)
+        (top / "file").unlink()
+    page = cluster.list_trash(volume=top.name, newest=1, skip=1)
+    assert ([one.size_bytes for one in page.entries], page.older) == ([2], 1)
+    cluster.restore_trash("/file", volume=top.name, in_trash=page.entries[0].in_trash)
+    assert (top / "file").read_text() == "22"
+    with pytest.raises(FileNotFoundError, match="list the trash again"):
+        cluster.restore_trash("/file", volume=top.name, in_trash="/.trash/none")
+
+
+def test_the_permissions_of_the_user_apply_on_request(cluster, volume):
+    top = volume()
+    path = f"/{top.name}"
+    for name, owner, mode in (("ann", ANN, 0o755), ("bob", BOB, 0o700), ("open", BOB, 0o755)):
+        (top / name).mkdir(mode=mode)
+        for file in ("file", "deleted"):
+            (top / name / file).write_text("old")
+        for one in (top / name, *(top / name).iterdir()):
+            os.chown(one, owner, owner)
+    cluster.create_snapshot(path, "one")
+    for name in ("ann", "bob", "open"):
+        (top / name / "file").write_text("new")
+        (top / name / "deleted").unlink()
+    cluster.restore_snapshot(path, "one", entry="ann/file", to=f"{path}/copy")
+    before = look(top / "bob"), look(top / "open")
+    with as_ann():
+        listed = cluster.list_trash(path, as_user=True)
+        assert {one.path for one in listed.entries} == {
+            f"{path}/ann/deleted",
+            f"{path}/open/deleted",
+        }
+        assert len(listed.denied) == 1
+        with pytest.raises(PermissionError):
+            cluster.restore_trash(f"{path}/open/deleted", as_user=True)
+        for entry, to in (
+            ("open/file", None),
+            ("bob/file", f"{path}/ann/stolen"),
+            ("ann/file", f"{path}/open/planted"),
+            (".", None),
+        ):
+            with pytest.raises(PermissionError):
+                cluster.restore_snapshot(
+                    path, "one", entry=entry, to=to, replace=True, as_user=True
+                )
+        cluster.restore_trash(f"{path}/ann/deleted", as_user=True)
+        done = cluster.restore_snapshot(path, "one", entry="ann/file", replace=True, as_user=True)
+    assert done.previous.startswith(f"{path}/ann/.snapshots/before-restore-")
+    assert {one.name: one.read_text() for one in (top / "ann").iterdir()} == {
+        "file": "old",
+        "deleted": "old",
+    }
+    assert (look(top / "bob"), look(top / "open")) == before
