@@ -265,7 +265,7 @@ async def copy_contents(source: AsyncFile, target: AsyncFile) -> None:
             size = offset  # another client has truncated the source
             break
         if piece != bytes(len(piece)):  # the metaserver knows no holes within a chunk
-            written = await target.write_at(offset, piece)
+            written = await target.write_at(offset, piece.rstrip(b"\0"))
         offset += len(piece)
     if written < size:
         await target.truncate(size)

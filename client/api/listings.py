@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import operator
 import os
+import sys
 from collections import deque
 from contextlib import suppress
 from typing import NamedTuple
@@ -19,16 +21,28 @@ from .results import DirEntry
 from .tree import Tree
 
 
+class Part(NamedTuple):
+    """At most ``limit`` entries after a position."""
+
+    after: int = 0
+    limit: int = sys.maxsize
+
+
+_WHOLE = Part()
+
+
 class Scan:
     """An async iterator over a directory. It holds one page of entries, and nothing that needs
     closing. Like a mount, it returns at most as many entries as the directory had at first."""
 
-    def __init__(self, tree: Tree, path: str, directory: Attributes, *, may_search: bool) -> None:
+    def __init__(
+        self, tree: Tree, path: str, directory: Attributes, part: Part, *, may_search: bool
+    ) -> None:
         self.path = path
         self.may_search = may_search
         self._tree = tree
         self._inode = directory.inode
-        self._cookie = 0
+        self._cookie, self._limit = part
         self._left: int | None = None
         self._page: deque[DirEntry] = deque()
 
@@ -39,14 +53,14 @@ class Scan:
         core = self._tree.vfs.core
         try:
             reply = await core.meta.call(
-                ReadDirectory(self._inode, self._cookie, READDIR_ENTRIES_MAX)
+                ReadDirectory(self._inode, self._cookie, min(self._limit, READDIR_ENTRIES_MAX))
             )
         except TideError as error:
             if error.code is not Code.STALE_HANDLE:
                 raise
             return []  # the directory was removed, so it was empty
         if self._left is None:
-            self._left = max(reply.directory.size, len(reply.entries))
+            self._left = min(self._limit, max(reply.directory.size, len(reply.entries)))
             core.metadata.absorb(reply.directory)
             core.metadata.was_read(self._inode)
         entries = reply.entries[: self._left]
@@ -60,7 +74,12 @@ class Scan:
         shown = self._tree.walker.with_local_writes
         with os_errors(self.path):
             return [
-                DirEntry(self.path, one.name, shown(one.attributes) if self.may_search else None)
+                DirEntry(
+                    self.path,
+                    one.name,
+                    one.cookie,
+                    shown(one.attributes) if self.may_search else None,
+                )
                 for one in await self.next_raw_page()
             ]
 
@@ -75,15 +94,22 @@ class Scan:
         return self._page.popleft()
 
 
-async def _scan(tree: Tree, path: str, directory: Attributes) -> Scan:
+async def _scan(tree: Tree, path: str, directory: Attributes, part: Part = _WHOLE) -> Scan:
     await tree.permissions.check(READ, directory)
-    return Scan(tree, path, directory, may_search=await tree.permissions.allows(SEARCH, directory))
+    return Scan(
+        tree, path, directory, part, may_search=await tree.permissions.allows(SEARCH, directory)
+    )
 
 
-async def scandir(tree: Tree, path: AnyPath = "/") -> Scan:
+async def scandir(
+    tree: Tree, path: AnyPath = "/", *, after: int = 0, limit: int | None = None
+) -> Scan:
     """An iterator over the entries of a directory, with their attributes, in the order of their
-    creation."""
-    return await _scan(tree, os.fsdecode(path), (await tree.walk(path)).existing_directory())
+    creation: at most ``limit``, beginning after the entry with the ``position`` ``after``."""
+    part = Part(after) if limit is None else Part(after, limit)
+    if not (0 <= operator.index(after) <= sys.maxsize and operator.index(part.limit) > 0):
+        raise ValueError("after must be the position of an entry, and limit at least 1")
+    return await _scan(tree, os.fsdecode(path), (await tree.walk(path)).existing_directory(), part)
 
 
 async def listdir(tree: Tree, path: AnyPath = "/") -> list[str]:

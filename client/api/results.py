@@ -79,12 +79,16 @@ def stat_of(attributes: Attributes) -> Stat:
 class DirEntry:
     """An entry of a directory. Its methods send no request, and do not follow symbolic links."""
 
-    __slots__ = ("_stat", "name", "path")
+    __slots__ = ("_stat", "name", "path", "position")
 
-    def __init__(self, directory: str, name: bytes, attributes: Attributes | None) -> None:
+    def __init__(
+        self, directory: str, name: bytes, position: int, attributes: Attributes | None
+    ) -> None:
         """``attributes`` is None if the directory may be read but not searched."""
         self.name = os.fsdecode(name)
         self.path = os.path.join(directory, self.name)
+        self.position = position
+        """``scandir`` continues after this entry, even once the entry is removed."""
         self._stat = None if attributes is None else stat_of(attributes)
 
     def stat(self) -> Stat:

@@ -58,8 +58,8 @@ class ClientAdministration:
     def list_for_file(self, request: ListFileClients) -> Answer:
         """Answer a ``ListFileClients``."""
         state, sessions, inode = self._leader.state, self._leader.sessions, request.inode
-        if inode > NUMBER_MAX or len(request.name) > NAME_MAX_BYTES:
-            raise TideError(Code.INVALID, "the inode number or the name is too large")
+        if len(request.name) > NAME_MAX_BYTES:
+            raise TideError(Code.INVALID, "the name is too long")
         if request.name:
             inode = state.resolve(inode, request.name)
         leases, opened = sessions.leases, {*sessions.open_files.holders(inode)}

@@ -50,13 +50,13 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 def _blocking(
-    operation: Callable[Concatenate["ServerFiles", Path, P], Awaitable[T]],
-) -> Callable[Concatenate["ServerFiles", Path, P], T]:
+    operation: Callable[Concatenate[ServerFiles, Path, P], Awaitable[T]],
+) -> Callable[Concatenate[ServerFiles, Path, P], T]:
     """Only errors about a file become OSErrors. The callers ignore some of those, and must not take
     a lost connection or a refused request for a missing file."""
 
     @functools.wraps(operation)
-    def method(self: "ServerFiles", path: Path, /, *arguments: P.args, **named: P.kwargs) -> T:
+    def method(self: ServerFiles, path: Path, /, *arguments: P.args, **named: P.kwargs) -> T:
         try:
             call = functools.partial(operation, self, path, *arguments, **named)
             return trio.from_thread.run(call)

@@ -63,9 +63,9 @@ async def test_the_clients_of_a_file_are_listed_without_a_recall(server):
         ]
     [rest] = (await admin.call(ListFileClients(inode, b"", ann.session))).clients
     assert (rest.session, rest.has_lease) == (bob.session, False)
-    for parent in (ROOT, inode, 0):
+    for parent in (ROOT, inode, 0, 2**64 - 1):
         assert (await admin.call(ListFileClients(parent, b"none", 0))).clients == []
-    with pytest.raises(TideError, match="too large"):
+    with pytest.raises(TideError, match="too long"):
         await admin.call(ListFileClients(ROOT, b"x" * 5000, 0))
 
 
