@@ -20,6 +20,8 @@ from .paths import AnyPath
 from .results import DirEntry
 from .tree import Tree
 
+POSITION_END = 1 << 64
+
 
 class Part(NamedTuple):
     """At most ``limit`` entries after a position."""
@@ -107,7 +109,7 @@ async def scandir(
     """An iterator over the entries of a directory, with their attributes, in the order of their
     creation: at most ``limit``, beginning after the entry with the ``position`` ``after``."""
     part = Part(after) if limit is None else Part(after, limit)
-    if not (0 <= operator.index(after) <= sys.maxsize and operator.index(part.limit) > 0):
+    if not (0 <= operator.index(after) < POSITION_END and operator.index(part.limit) > 0):
         raise ValueError("after must be the position of an entry, and limit at least 1")
     return await _scan(tree, os.fsdecode(path), (await tree.walk(path)).existing_directory(), part)
 

@@ -263,9 +263,13 @@ def test_an_earlier_deletion_is_listed_in_pages_and_restored(cluster, volume):
         cluster.restore_trash("/file", volume=top.name, in_trash="/.trash/none")
 
 
-def test_the_permissions_of_the_user_apply_on_request(cluster, volume, monkeypatch):
+def test_the_permissions_of_the_user_apply_on_request(live, volume, monkeypatch):  # noqa: F811
     monkeypatch.setenv("XDG_CONFIG_HOME", "/nonexistent")  # the keyring of root is private
-    top = volume()
+    with admin.connect(address_of(live)) as cluster:
+        check_permissions_of_ann(cluster, volume())
+
+
+def check_permissions_of_ann(cluster, top):
     path = f"/{top.name}"
     for name, owner, mode in (("ann", ANN, 0o755), ("bob", BOB, 0o700), ("open", BOB, 0o755)):
         (top / name).mkdir(mode=mode)
