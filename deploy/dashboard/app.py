@@ -15,6 +15,7 @@ from ... import __version__
 from ..semantics.style import TIMELINE
 from . import clients, overview, semantics, volumes
 from .context import Context
+from .files.routes import routes as file_routes
 from .guard import STATIC, Guard, Secret
 from .web import body, get, post, refusal
 
@@ -22,6 +23,7 @@ PAGES: list[Callable[[Context], list[Route]]] = [
     overview.routes,
     volumes.routes,
     clients.routes,
+    file_routes,
     semantics.routes,
 ]
 """Each function returns the routes of a page, and registers its feeds."""

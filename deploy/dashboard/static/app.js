@@ -17,6 +17,8 @@ const PAGES = [
   { name: "volumes", title: "Volumes", module: "./pages/volumes.js" },
   { name: "clients", title: "Clients", module: "./pages/clients.js" },
   { name: "locks", title: "Locks", module: "./pages/locks.js" },
+  { name: "files", title: "Files", module: "./files/page.js" },
+  { name: "trash", title: "Trash", module: "./files/trash.js" },
   { name: "semantics", title: "Semantics", module: "./pages/semantics.js" },
 ];
 

@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 
 import pytest
-from tidefs.tests.api.conftest import live  # noqa: F401 - a fixture
+from tidefs.tests.api.conftest import connect, fs, live, root  # noqa: F401 - fixtures
 from tidefs.tests.deploy.dashboard.browsing import chromium, tab
 from tidefs.tests.deploy.dashboard.running import Dashboard
 

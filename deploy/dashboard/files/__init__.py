@@ -1,0 +1,1 @@
+"""The pages Files and Trash: browsing, downloads and restores, without a mount."""

@@ -1,0 +1,180 @@
+"""Describes a directory with one page of its entries, or a file with its replicas and clients."""
+
+import grp
+import json
+import pwd
+import stat
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from pathlib import PurePosixPath
+from typing import Any
+
+import trio
+from starlette.requests import Request
+
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.results import DirEntry, Stat
+from ....fs.limits import CHUNK_BYTES
+from ..context import Context
+from ..web import message_of
+from .places import Place, connected, number, origin_of, tree_of
+
+WHOLE_ENTRIES_MAX = 500
+"""A directory of up to so many entries is sent whole, so that the page can sort it."""
+PAGE_ENTRIES = 100
+PAGE_CHUNKS = 32
+REQUESTS_AT_ONCE = 16
+_KINDS = {
+    stat.S_IFREG: "file",
+    stat.S_IFDIR: "directory",
+    stat.S_IFLNK: "symbolic link",
+    stat.S_IFIFO: "named pipe",
+    stat.S_IFSOCK: "socket",
+    stat.S_IFCHR: "character device",
+    stat.S_IFBLK: "block device",
+}
+
+Fields = dict[str, Any]
+
+
+async def entry(context: Context, request: Request) -> Fields:
+    """Everything about one path, except its versions. ``after`` selects a page of entries or of
+    chunks."""
+    place, after = Place.of(request), number(request, "after")
+    path = place.path
+    async with connected(context, place) as fs:
+        clients = await _clients(context, place)  # first, because lstat recalls a write lease
+        try:
+            status = await fs.lstat(path)
+        except FileNotFoundError:
+            return {"path": str(path), "kind": "missing"}
+        found = await _with_details(fs, path, described(status), status)
+        found |= {"path": str(path), "tree": tree_of(status), "links": status.st_nlink}
+        found |= {"occupied": status.st_blocks * 512, "changed_ns": status.st_ctime_ns}
+        if found["tree"] == "snapshot":
+            found["origin"] = await _origin(fs, path)
+        if status.is_dir():
+            found |= await _page(fs, path, status, after)
+        elif status.is_file():
+            found |= clients | await _chunks(fs, path, status, after)
+        return found
+
+
+def described(status: Stat) -> Fields:
+    """The attributes that a row shows. The size of a directory is the number of its entries."""
+    return {
+        "kind": _KINDS[stat.S_IFMT(status.st_mode)],
+        "size": status.st_size,
+        "mode": stat.filemode(status.st_mode),
+        "owner": _name(pwd.getpwuid, status.st_uid),
+        "group": _name(grp.getgrgid, status.st_gid),
+        "modified_ns": status.st_mtime_ns,
+    }
+
+
+@lru_cache(maxsize=4096)
+def _name(look_up: Callable[[int], Sequence[Any]], identifier: int) -> str:
+    try:
+        return str(look_up(identifier)[0])
+    except KeyError:
+        return str(identifier)
+
+
+async def run_all(jobs: Sequence[Callable[[], Awaitable[object]]]) -> None:
+    """Run requests concurrently. The first OSError ends them, and is raised outside a group."""
+    pending, errors = [*reversed(jobs)], list[OSError]()
+
+    async def work() -> None:
+        while pending and not errors:
+            try:
+                await pending.pop()()
+            except OSError as error:
+                errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(REQUESTS_AT_ONCE):
+            nursery.start_soon(work)
+    if errors:
+        raise errors[0]
+
+
+async def _with_details(
+    fs: AsyncFileSystem, path: PurePosixPath, fields: Fields, status: Stat
+) -> Fields:
+    """Add the recursive size of a directory, or the target of a link, if the user may read it and
+    no client has removed it meanwhile."""
+    try:
+        if status.is_symlink():
+            fields["target"] = await fs.readlink(path)
+        elif status.is_dir() and tree_of(status) == "live":
+            totals = json.loads(await fs.getxattr(path, "user.tidefs.du"))
+            fields["no_totals" if "error" in totals else "totals"] = totals.get("error", totals)
+    except (ConnectionError, TimeoutError):
+        raise
+    except OSError as error:
+        fields["no_totals"] = error.strerror
+    return fields
+
+
+async def _page(fs: AsyncFileSystem, path: PurePosixPath, status: Stat, after: int) -> Fields:
+    limit = WHOLE_ENTRIES_MAX if status.st_size <= WHOLE_ENTRIES_MAX else PAGE_ENTRIES
+    found = [one async for one in await fs.scandir(path, after=after, limit=limit + 1)]
+    rows, jobs = [], []
+    for one in found[:limit]:
+        rows.append({"name": one.name, "kind": "unknown"})
+        if (known := _status(one)) is not None:
+            rows[-1] |= described(known)
+            if known.is_dir() or known.is_symlink():
+                jobs.append(partial(_with_details, fs, path / one.name, rows[-1], known))
+    await run_all(jobs)
+    return {"entries": rows, "next": str(found[limit - 1].position) if found[limit:] else None}
+
+
+def _status(found: DirEntry) -> Stat | None:
+    """None if the user may list the directory, but not search it."""
+    with suppress(PermissionError):
+        return found.stat()
+    return None
+
+
+async def _origin(fs: AsyncFileSystem, path: PurePosixPath) -> Fields | None:
+    if (origin := await origin_of(fs, path)) is None:
+        return None
+    live, is_taken = origin.directory / origin.entry, True
+    with suppress(PermissionError):
+        is_taken = await fs.exists(live, follow_symlinks=False)
+    return {
+        "directory": str(origin.directory),
+        "snapshot": origin.name,
+        "entry": str(origin.entry),
+        "live": str(live),
+        "is_taken": is_taken,
+    }
+
+
+async def _clients(context: Context, place: Place) -> Fields:
+    """A limited access may not list clients, and the page is useful without them."""
+    try:
+        return {"clients": await context.admin.list_file_clients(place.path, volume=place.volume)}
+    except (OSError, ValueError) as error:
+        return {"no_clients": message_of(error)}
+
+
+async def _chunks(fs: AsyncFileSystem, path: PurePosixPath, status: Stat, first: int) -> Fields:
+    start, length = first * CHUNK_BYTES, PAGE_CHUNKS * CHUNK_BYTES
+    try:
+        found = await fs.locations(path, start, length, holes=False)
+    except PermissionError:
+        return {"is_readable": False}
+    chunks = [
+        {
+            "index": one.offset // CHUNK_BYTES,
+            "offset": one.offset,
+            "length": one.length,
+            "replicas": [replica._asdict() for replica in one.replicas],
+        }
+        for one in found
+    ]
+    following = str(first + PAGE_CHUNKS) if start + length < status.st_size else None
+    return {"is_readable": True, "chunks": chunks, "next": following}

@@ -1,0 +1,107 @@
+"""Finds the versions of a path in the snapshots of all directories above it."""
+
+import errno
+from functools import partial
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+from starlette.requests import Request
+
+from ....client.api.async_file_system import AsyncFileSystem
+from ....client.api.results import Snapshot, Stat
+from ....fs.snapshot_inodes import is_in_snapshot, split
+from ..context import Context
+from .browsing import Fields, described, run_all
+from .places import Place, connected, inode_number, number
+
+PAGE_SNAPSHOTS = 200
+_NOT_THERE = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ESTALE, errno.ENAMETOOLONG)
+
+
+class _Candidate(NamedTuple):
+    directory: PurePosixPath
+    snapshot: Snapshot
+
+
+async def versions(context: Context, request: Request) -> Fields:
+    """The versions in one page of snapshots, the newest first. The path need not exist. Adjacent
+    snapshots with the same version of a file form one row."""
+    place, skip = Place.of(request), number(request, "skip")
+    path, denied = place.path, set[PurePosixPath]()
+    roots = {one.inode for one in await context.admin.list_volumes()}
+    async with connected(context, place) as fs:
+        current, candidates = await _candidates(fs, path, roots, denied)
+        candidates.sort(key=lambda one: -one.snapshot.created_ns)
+        page, found = candidates[skip : skip + PAGE_SNAPSHOTS], dict[_Candidate, Stat]()
+
+        async def look_up(one: _Candidate) -> None:
+            inside = PurePosixPath(one.snapshot.path) / path.relative_to(one.directory)
+            status = await _status(fs, inside, denied)
+            # A real directory with the name .snapshots hides the snapshots.
+            if status is not None and is_in_snapshot(inode_number(status)):
+                found[one] = status
+
+        await run_all([partial(look_up, one) for one in page])
+    rows: list[Fields] = []
+    previous = None
+    for one in (one for one in page if one in found):
+        identity = _identity(found[one])
+        if identity is not None and identity == previous:
+            rows[-1]["older"] += 1
+        else:
+            is_current = current is not None and identity and identity == _identity(current)
+            rows.append(_row(one, path, found[one]) | {"is_current": bool(is_current)})
+        previous = identity
+    following = skip + PAGE_SNAPSHOTS if skip + PAGE_SNAPSHOTS < len(candidates) else None
+    return {"versions": rows, "next": following, "denied": len(denied)}
+
+
+async def _candidates(
+    fs: AsyncFileSystem, path: PurePosixPath, roots: set[int], denied: set[PurePosixPath]
+) -> tuple[Stat | None, list[_Candidate]]:
+    """The status of a path, and the snapshots of its volume that may contain the path."""
+    found: list[_Candidate] = []
+    status = None
+    for directory in (*reversed(path.parents), path):
+        status = await _status(fs, directory, denied)
+        if status is None or not status.is_dir():
+            return status if directory == path else None, found
+        if status.st_ino in roots:
+            found.clear()
+        try:
+            found += [_Candidate(directory, one) for one in await fs.snapshots(directory)]
+        except PermissionError:
+            denied.add(directory)
+    return status, found
+
+
+async def _status(
+    fs: AsyncFileSystem, path: PurePosixPath, denied: set[PurePosixPath]
+) -> Stat | None:
+    try:
+        return await fs.lstat(path)
+    except PermissionError:
+        denied.add(path)
+    except OSError as error:
+        if error.errno not in _NOT_THERE:
+            raise
+    return None
+
+
+def _identity(status: Stat) -> tuple[int, int] | None:
+    """What equal versions of a file share. The ctime of a directory ignores changes below it."""
+    inode = inode_number(status)
+    live = split(inode)[1] if is_in_snapshot(inode) else inode
+    return None if status.is_dir() else (live, status.st_ctime_ns)
+
+
+def _row(one: _Candidate, path: PurePosixPath, status: Stat) -> Fields:
+    entry = path.relative_to(one.directory)
+    return described(status) | {
+        "directory": str(one.directory),
+        "snapshot": one.snapshot.name,
+        "entry": str(entry),
+        "path": str(one.snapshot.path / entry),
+        "created_ns": one.snapshot.created_ns,
+        "older": 0,
+    }

@@ -1,0 +1,77 @@
+// The page Trash: #/trash?volume=NAME&path=PATH&skip=COUNT.
+
+import { get } from "../lib/api.js";
+import { h, render } from "../lib/dom.js";
+import { count, number, size, time } from "../lib/format.js";
+import { table } from "../lib/table.js";
+import { link } from "../lib/urls.js";
+import { badge, card, empty, errorBox, heading, notice, sentence } from "../lib/widgets.js";
+import { breadcrumbs, downloadButton, entryLink, fileLink, locationBar, pageLinks, placeOf } from "./parts.js";
+import { readOnlyHint, restoreList, trashButton } from "./restores.js";
+
+const SCOPE = "each volume has its own trash. `tidefs volume set SOURCE VOLUME --trash 7d` sets the retention.";
+
+function columnsOf(place) {
+  // A deleted directory leads to its deleted entries, which can be restored one by one.
+  const href = (row) =>
+    row.directory && row.path !== place.path ? link("trash", { ...place, path: row.path }) : fileLink(place, row.in_trash);
+  const title = (row) => [
+    entryLink(href(row), row.directory ? "directory" : "file", row.path),
+    row.replaced && [" ", badge("plain", "replaced")],
+  ];
+  const actions = (row) => [row.size_bytes > 0 && downloadButton(place, row.in_trash), trashButton(place, row)];
+  return [
+    { title: "Original path", cell: title },
+    { title: "Deleted", cell: (row) => time(row.deleted_ns) },
+    { title: "Size", numeric: true, cell: (row) => !row.directory && size(row.size_bytes) },
+    { cell: actions },
+  ];
+}
+
+function contentOf(place, { entries, older, denied, unindexed }, skip) {
+  const [rows, end] = [entries.toReversed(), skip + entries.length];
+  const pager = pageLinks(
+    `${number(skip + 1)}–${number(end)} of ${number(end + older)}, the newest first`,
+    ["Newest", skip > 0 && link("trash", place)],
+    ["Older", older > 0 && link("trash", { ...place, skip: end })],
+  );
+  const hidden = `the user who started the dashboard may not list ${count(denied.length, "directory", "directories")}.`;
+  const released = (path) => h("p", {}, entryLink(fileLink(place, path), "directory", path));
+  return [
+    denied.length > 0 && notice("warn", hidden),
+    unindexed.length > 0 &&
+      notice("info", [h("p", {}, "Release 0.2 has deleted further files; restore them on a mount:"), unindexed.map(released)]),
+    card(
+      null,
+      h("div", { class: "stack" }, [
+        (skip > 0 || older > 0) && pager,
+        rows.length
+          ? table({ label: "deleted files", columns: columnsOf(place), rows, key: (row) => row.in_trash })
+          : empty("The trash has nothing at or below this path."),
+        h("small", {}, sentence(SCOPE)),
+        rows.length > 0 && readOnlyHint(),
+      ]),
+    ),
+  ];
+}
+
+export async function show(root, parameters, signal) {
+  const [place, skip] = [placeOf(parameters), parameters.skip || null];
+  const content = h("div", { class: "files" }, empty("Loading…"));
+
+  async function load() {
+    try {
+      render(content, contentOf(place, await get("/api/files/trash", { ...place, skip }, signal), Number(skip)));
+    } catch (error) {
+      render(content, errorBox(error));
+    }
+  }
+
+  root.append(
+    heading("Trash", locationBar("trash", place, signal)),
+    restoreList(load, signal),
+    breadcrumbs("trash", place),
+    content,
+  );
+  await load();
+}
