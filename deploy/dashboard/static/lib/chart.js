@@ -13,16 +13,22 @@ const clock = (seconds) => new Date(seconds * 1000).toLocaleTimeString("en-GB");
  *  steps that are powers of two. Returns {element, update({times, series})}. */
 export function chart({ title, lines, format, least, binary = false }, signal) {
   const names = Object.keys(lines);
-  const [canvas, legend, moment] = [h("div", { class: "plot", "aria-hidden": "true" }), h("dl", { class: "legend" }), h("small")];
+  const [canvas, legend, moment] = [
+    h("div", { class: "plot", "aria-hidden": "true" }),
+    h("dl", { class: "legend" }),
+    h("small"),
+  ];
   const probe = h("span", { hidden: true });
   const heading = h("div", { class: "heading" }, h("h2", {}, title), moment);
   const element = h("section", { class: "card chart" }, heading, legend, canvas, probe);
 
   // A canvas does not resolve CSS variables. uPlot calls these functions each time that it draws.
-  const colour = (variable, percent = 100) => () => {
-    probe.style.color = `color-mix(in srgb, var(${variable}) ${percent}%, transparent)`;
-    return getComputedStyle(probe).color;
-  };
+  const colour =
+    (variable, percent = 100) =>
+    () => {
+      probe.style.color = `color-mix(in srgb, var(${variable}) ${percent}%, transparent)`;
+      return getComputedStyle(probe).color;
+    };
 
   function showLegend({ data, cursor }) {
     const at = cursor.idx ?? data[0].length - 1;
@@ -35,7 +41,12 @@ export function chart({ title, lines, format, least, binary = false }, signal) {
     render(moment, at < 0 ? "Measuring…" : clock(data[0][at]));
   }
 
-  const axis = { stroke: colour("--faint"), font: FONT, ticks: { show: false }, grid: { stroke: colour("--rule"), width: 1 } };
+  const axis = {
+    stroke: colour("--faint"),
+    font: FONT,
+    ticks: { show: false },
+    grid: { stroke: colour("--rule"), width: 1 },
+  };
   const line = (name, index) => ({
     stroke: colour(`--series-${index + 1}`),
     fill: colour(`--series-${index + 1}`, 12),
@@ -62,7 +73,9 @@ export function chart({ title, lines, format, least, binary = false }, signal) {
   const plot = new uPlot(options, [[], ...names.map(() => [])], canvas);
   showLegend(plot);
 
-  const resizing = new ResizeObserver(() => canvas.clientWidth && plot.setSize({ width: canvas.clientWidth, height: HEIGHT }));
+  const resizing = new ResizeObserver(
+    () => canvas.clientWidth && plot.setSize({ width: canvas.clientWidth, height: HEIGHT }),
+  );
   resizing.observe(canvas);
   addEventListener("themechange", () => plot.redraw(false, true), { signal });
   signal.addEventListener("abort", () => {

@@ -18,7 +18,13 @@ export function field(name, label, { hint, choices, value = "", ...attributes } 
   const input = choices
     ? h("select", common, choices.map(option))
     : h("input", { type: "text", value, autocomplete: "off", autocapitalize: "off", spellcheck: "false", ...common });
-  return h("div", { class: "field" }, h("label", { for: common.id }, label), input, hint && h("small", { id: `hint-${name}` }, hint));
+  return h(
+    "div",
+    { class: "field" },
+    h("label", { for: common.id }, label),
+    input,
+    hint && h("small", { id: `hint-${name}` }, hint),
+  );
 }
 
 /** Shows `content`, and calls `await action(valuesOfFields)` when the user confirms. After an error,
@@ -51,7 +57,14 @@ export function ask({ title, content, confirm, danger = false, action }) {
     setBusy(false);
   }
 
-  const form = h("form", { onsubmit }, h("h2", { id: "dialog-title" }, title), content, problem, h("div", { class: "actions" }, cancel, submit));
+  const form = h(
+    "form",
+    { onsubmit },
+    h("h2", { id: "dialog-title" }, title),
+    content,
+    problem,
+    h("div", { class: "actions" }, cancel, submit),
+  );
   const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
   document.body.append(dialog);
   dialog.showModal();

@@ -112,7 +112,7 @@ async function read(parameters, outer) {
   const response = await request(withQuery("/api/events", parameters), { signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let unfinished = "";
-  for (let part; !(part = await reader.read()).done; ) {
+  for (let part; !(part = await reader.read()).done;) {
     expectMore();
     const events = (unfinished + part.value).split("\n\n");
     unfinished = events.pop();

@@ -15,11 +15,19 @@ export function table({ label, columns, rows, key, header = (column) => [{}, col
   const kind = (column) => (column.numeric ? "numeric" : !column.title && "row-actions");
   const head = (column) => {
     const [attributes, content] = header(column);
-    return h("th", { scope: "col", class: kind(column), ...attributes }, content || h("span", { class: "unseen" }, "Actions"));
+    return h(
+      "th",
+      { scope: "col", class: kind(column), ...attributes },
+      content || h("span", { class: "unseen" }, "Actions"),
+    );
   };
   const cell = (row) => (column) => h("td", { class: kind(column), "data-title": column.title }, column.cell(row));
   const body = rows.map((row) => h("tr", { key: key?.(row) }, columns.map(cell(row))));
-  return h("div", { class: "table" }, h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, columns.map(head))), h("tbody", {}, body)));
+  return h(
+    "div",
+    { class: "table" },
+    h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, columns.map(head))), h("tbody", {}, body)),
+  );
 }
 
 /** A table with a filter, sorting and pages, for any number of rows. Add `element` to the page
@@ -27,7 +35,13 @@ export function table({ label, columns, rows, key, header = (column) => [{}, col
 export function pagedTable({ label, columns, key, nothing, filter = "" }) {
   let [rows, page, order] = [null, 0, null];
   const oninput = () => turnTo(0);
-  const search = h("input", { type: "search", value: filter, placeholder: "Filter", "aria-label": `Filter ${label}`, oninput });
+  const search = h("input", {
+    type: "search",
+    value: filter,
+    placeholder: "Filter",
+    "aria-label": `Filter ${label}`,
+    oninput,
+  });
   const [pager, content] = [h("div", { class: "pager" }), h("div", {}, empty("Loading…"))];
 
   function turnTo(wanted) {
@@ -42,14 +56,20 @@ export function pagedTable({ label, columns, key, nothing, filter = "" }) {
       order = { column, sign: -sign || (column.numeric ? -1 : 1) };
       turnTo(0);
     };
-    return [{ "aria-sort": sign !== 0 && (sign > 0 ? "ascending" : "descending") }, h("button", { type: "button", onclick }, column.title)];
+    return [
+      { "aria-sort": sign !== 0 && (sign > 0 ? "ascending" : "descending") },
+      h("button", { type: "button", onclick }, column.title),
+    ];
   }
 
   function selected() {
     const words = search.value.toLowerCase().split(/\s+/).filter(Boolean);
     const searched = columns.filter((column) => column.value && !column.numeric);
     const matches = (row) => {
-      const text = searched.map((column) => column.value(row)).join(" ").toLowerCase();
+      const text = searched
+        .map((column) => column.value(row))
+        .join(" ")
+        .toLowerCase();
       return words.every((word) => text.includes(word));
     };
     const found = words.length ? rows.filter(matches) : [...rows];
@@ -67,9 +87,19 @@ export function pagedTable({ label, columns, key, nothing, filter = "" }) {
     const shown = found.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
     const range = last ? `${number(page * PAGE_ROWS + 1)}–${number(page * PAGE_ROWS + shown.length)} of ` : "";
     // A disabled button would lose the focus.
-    const turn = (text, step, isAtEnd) => button(text, () => turnTo(page + step), "small", { "aria-disabled": String(isAtEnd) });
-    render(pager, h("span", {}, `${range}${number(found.length)} in total`), last > 0 && [turn("Previous", -1, page === 0), turn("Next", 1, page === last)]);
-    render(content, shown.length ? table({ label, columns, rows: shown, key, header }) : empty(rows.length ? "No row matches the filter." : nothing));
+    const turn = (text, step, isAtEnd) =>
+      button(text, () => turnTo(page + step), "small", { "aria-disabled": String(isAtEnd) });
+    render(
+      pager,
+      h("span", {}, `${range}${number(found.length)} in total`),
+      last > 0 && [turn("Previous", -1, page === 0), turn("Next", 1, page === last)],
+    );
+    render(
+      content,
+      shown.length
+        ? table({ label, columns, rows: shown, key, header })
+        : empty(rows.length ? "No row matches the filter." : nothing),
+    );
   }
 
   return {

@@ -36,6 +36,9 @@ export function link(page, parameters) {
 /** The page and the parameters in the address bar. */
 export function currentRoute() {
   const [, name, query] = location.hash.match(/^#?\/?([^?]*)\??(.*)$/s);
-  const pairs = query.split("&").filter(Boolean).map((pair) => pair.match(/^([^=]*)=?(.*)$/s));
+  const pairs = query
+    .split("&")
+    .filter(Boolean)
+    .map((pair) => pair.match(/^([^=]*)=?(.*)$/s));
   return { name, parameters: Object.fromEntries(pairs.map(([, key, text]) => [key, decode(text)])) };
 }

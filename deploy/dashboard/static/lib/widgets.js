@@ -8,8 +8,7 @@ import { icon } from "./icons.js";
 export const heading = (title, ...actions) =>
   h("div", { class: "heading" }, h("h1", {}, title), h("div", { class: "actions" }, actions));
 
-export const card = (title, ...children) =>
-  h("section", { class: "card" }, title && h("h2", {}, title), children);
+export const card = (title, ...children) => h("section", { class: "card" }, title && h("h2", {}, title), children);
 
 export const badge = (tone, text) => h("span", { class: `badge ${tone}` }, text);
 
@@ -30,13 +29,22 @@ export function sentence(text) {
 
 /** A coloured box. `message` is a string for `sentence`, or nodes. */
 export const notice = (tone, message) =>
-  h("div", { class: `notice ${tone}` }, icon(tone), h("div", {}, typeof message === "string" ? sentence(message) : message));
+  h(
+    "div",
+    { class: `notice ${tone}` },
+    icon(tone),
+    h("div", {}, typeof message === "string" ? sentence(message) : message),
+  );
 
 export const errorBox = (error) => h("div", { role: "alert" }, notice("bad", error.message));
 
 /** A list of [term, value] pairs. */
 export const facts = (pairs) =>
-  h("dl", { class: "facts" }, pairs.filter(Boolean).map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value))));
+  h(
+    "dl",
+    { class: "facts" },
+    pairs.filter(Boolean).map(([term, value]) => h("div", {}, h("dt", {}, term), h("dd", {}, value))),
+  );
 
 /** An amount and its limit, with a bar. A limit of 0 means unlimited. */
 export function usage(used, limit, format, label) {
@@ -49,6 +57,11 @@ export function usage(used, limit, format, label) {
 export function meter(used, total, label, tone) {
   const percent = Number(total) ? Math.min(100, (100 * used) / total) : 0;
   tone ??= percent >= 95 ? "bad" : percent >= 85 ? "warn" : "info";
-  const attributes = { class: `meter ${tone}`, role: "meter", "aria-label": label, "aria-valuenow": Math.round(percent) };
+  const attributes = {
+    class: `meter ${tone}`,
+    role: "meter",
+    "aria-label": label,
+    "aria-valuenow": Math.round(percent),
+  };
   return h("div", attributes, h("span", { style: { width: `${percent}%` } }));
 }

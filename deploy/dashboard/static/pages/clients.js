@@ -18,7 +18,8 @@ export const processOf = (one) => [h("strong", {}, name(one.host)), " ", h("smal
 
 /** The column with a button that evicts the session of a row; none in a read-only dashboard. */
 export function evictionColumns() {
-  const cell = (one) => button("Evict", () => evict(one), "small danger", { "aria-label": `Evict session ${one.session}` });
+  const cell = (one) =>
+    button("Evict", () => evict(one), "small danger", { "aria-label": `Evict session ${one.session}` });
   return session.allow_changes ? [{ cell }] : [];
 }
 
@@ -27,13 +28,27 @@ function evict(one) {
     await post("/api/clients/evict", { session: one.session });
     toast(`evicted session ${one.session}`);
   };
-  const content = [facts([["Host", name(one.host)], ["Process", one.pid]]), notice("warn", LOSS)];
+  const content = [
+    facts([
+      ["Host", name(one.host)],
+      ["Process", one.pid],
+    ]),
+    notice("warn", LOSS),
+  ];
   ask({ title: `Evict session ${one.session}?`, content, confirm: "Evict", danger: true, action });
 }
 
 export function show(root, parameters, signal) {
-  const numeric = (title, key, format = number) => ({ title, numeric: true, cell: (one) => format(one[key]), value: (one) => one[key] });
-  const addressOf = (one) => [one.access && [badge("plain", name(one.access)), " "], name(one.address.replace(/^tcp:/, "").replace(/^unix:.*/s, "Unix socket"))];
+  const numeric = (title, key, format = number) => ({
+    title,
+    numeric: true,
+    cell: (one) => format(one[key]),
+    value: (one) => one[key],
+  });
+  const addressOf = (one) => [
+    one.access && [badge("plain", name(one.access)), " "],
+    name(one.address.replace(/^tcp:/, "").replace(/^unix:.*/s, "Unix socket")),
+  ];
   const columns = [
     { title: "Client", cell: processOf, value: (one) => `${one.host} ${one.pid}` },
     { title: "Session", cell: (one) => one.session, value: (one) => String(one.session) },

@@ -44,26 +44,56 @@ export function show(root, parameters, signal) {
   const showSummary = (event) => {
     status = event.value ?? status;
     if (!status) return;
-    render(summary, h("div", { class: "grid thirds" }, health(status, event), space(status), replication(status)), checks(status));
+    render(
+      summary,
+      h("div", { class: "grid thirds" }, health(status, event), space(status), replication(status)),
+      checks(status),
+    );
     render(servers, metaservers(status), chunkservers(status));
-    render(notes, notesOf(status).map((note) => notice("info", note)));
+    render(
+      notes,
+      notesOf(status).map((note) => notice("info", note)),
+    );
     for (const part of [servers, notes]) part.classList.toggle("stale", Boolean(event.error));
   };
   const showActivity = (activity) => {
     for (const one of charts) one.update(activity);
     const sessions = count(activity.unreported, "session");
-    render(unreported, activity.unreported > 0 && `The data operations of ${sessions} of an older release are not shown.`);
+    render(
+      unreported,
+      activity.unreported > 0 && `The data operations of ${sessions} of an older release are not shown.`,
+    );
   };
-  const load = [h("div", { class: "grid thirds" }, charts.map((one) => one.element)), unreported];
-  root.append(heading("Overview"), liveBox("status", signal, summary, () => {}), liveBox("activity", signal, load, showActivity), servers, notes);
+  const load = [
+    h(
+      "div",
+      { class: "grid thirds" },
+      charts.map((one) => one.element),
+    ),
+    unreported,
+  ];
+  root.append(
+    heading("Overview"),
+    liveBox("status", signal, summary, () => {}),
+    liveBox("activity", signal, load, showActivity),
+    servers,
+    notes,
+  );
   listen("status", showSummary, signal);
 }
 
 function health(status, event) {
   const { tone, text } = healthOf(event);
   const remark = tone === "good" ? "all health checks pass" : !event.error && "see the health checks below";
-  const verdict = h("p", { class: `figure ${tone}` }, icon(tone === "plain" ? "info" : tone), text, h("small", {}, remark));
-  const up = (servers) => `${servers.filter((one) => !["down", "unreachable"].includes(one.state ?? one.role)).length} of ${servers.length} up`;
+  const verdict = h(
+    "p",
+    { class: `figure ${tone}` },
+    icon(tone === "plain" ? "info" : tone),
+    text,
+    h("small", {}, remark),
+  );
+  const up = (servers) =>
+    `${servers.filter((one) => !["down", "unreachable"].includes(one.state ?? one.role)).length} of ${servers.length} up`;
   const pairs = [
     ["Metaservers", up(status.members)],
     ["Chunkservers", status.reachable ? up(status.chunkservers) : "–"],
@@ -88,9 +118,14 @@ const notesOf = (status) => status.notes.filter((note) => !status.alerts.some((a
 
 function space(status) {
   if (!status.reachable) return card("Space", empty(UNKNOWN));
-  const parts = Object.entries({ Files: status.stored_bytes, Snapshots: status.snapshot_bytes, Trash: status.trash_bytes });
+  const parts = Object.entries({
+    Files: status.stored_bytes,
+    Snapshots: status.snapshot_bytes,
+    Trash: status.trash_bytes,
+  });
   const stored = parts.reduce((sum, [, bytes]) => sum + Number(bytes), 0);
-  const segment = ([, bytes], index) => bytes > 0 && h("span", { class: `series-${index + 1}`, style: { flexGrow: (100 * bytes) / stored } });
+  const segment = ([, bytes], index) =>
+    bytes > 0 && h("span", { class: `series-${index + 1}`, style: { flexGrow: (100 * bytes) / stored } });
   const term = (text, index) => [h("i", { class: `swatch series-${index + 1}` }), text];
   const free = `${size(status.free_bytes)} of ${size(status.total_bytes)} raw space free`;
   return card(
@@ -107,7 +142,11 @@ function replication(status) {
   const figure = left
     ? [count(left, "chunk"), h("small", {}, `to re-replicate; ${number(peak - left)} of ${number(peak)} done`)]
     : ["Complete", h("small", {}, "no chunk lacks a replica")];
-  const pairs = [["Replica count", status.replicas], ["Chunks", number(status.chunks)], ["Inodes", number(status.inodes)]];
+  const pairs = [
+    ["Replica count", status.replicas],
+    ["Chunks", number(status.chunks)],
+    ["Inodes", number(status.inodes)],
+  ];
   return card(
     "Replication",
     h("p", { class: "figure", id: "replication" }, figure),

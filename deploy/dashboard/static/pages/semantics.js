@@ -19,7 +19,11 @@ export async function show(root, parameters, signal) {
   const catalogue = await get("/api/semantics", {}, signal);
   const modes = Object.keys(catalogue.modes).map((mode) => [mode, mode]);
   const tests = Object.entries(catalogue.tests).map(([key, test]) => [key, `${key}: ${test.question}`]);
-  const [buttons, problem, output] = [h("div", { class: "actions" }), h("div"), h("div", { class: "stack", id: "run" })];
+  const [buttons, problem, output] = [
+    h("div", { class: "actions" }),
+    h("div"),
+    h("div", { class: "stack", id: "run" }),
+  ];
   let [isFirst, isBusy] = [true, false];
 
   async function send(path, body) {
@@ -57,11 +61,16 @@ export async function show(root, parameters, signal) {
 function view(run, catalogue) {
   if (run.state === "idle") return empty("Choose a test and two modes, and press Run.");
   if (run.state === "failed") return errorBox(run);
-  if (run.state !== "done") return h("div", { role: "status" }, notice("info", [h("progress"), " ", sentence(run.message)]));
+  if (run.state !== "done")
+    return h("div", { role: "status" }, notice("info", [h("progress"), " ", sentence(run.message)]));
   const { question, setup, source } = catalogue.tests[run.test];
   return [
     h("div", { role: "status" }, h("h2", {}, question), h("p", {}, setup), h("small", {}, source)),
-    h("div", { class: "grid" }, run.modes.map((mode) => figure(mode, catalogue.modes[mode], run.results[mode]))),
+    h(
+      "div",
+      { class: "grid" },
+      run.modes.map((mode) => figure(mode, catalogue.modes[mode], run.results[mode])),
+    ),
     h("small", {}, LEGEND),
   ];
 }
@@ -70,15 +79,35 @@ const drawing = (node) => (Array.isArray(node) ? svg(node[0], node[1], node.slic
 
 function figure(mode, meaning, result) {
   const verdict = result && (result.forbidden.length ? badge("bad", "forbidden") : badge("good", "allowed"));
-  const top = [h("div", { class: "heading" }, h("h2", { class: "mono" }, mode), verdict), h("p", { class: "faint" }, meaning)];
-  if (!result) return card(null, top, empty("This test needs a mount that works offline. This mode waits for its servers."));
+  const top = [
+    h("div", { class: "heading" }, h("h2", { class: "mono" }, mode), verdict),
+    h("p", { class: "faint" }, meaning),
+  ];
+  if (!result)
+    return card(null, top, empty("This test needs a mount that works offline. This mode waits for its servers."));
   const pairs = [
-    ["Seen", Object.entries(result.observed).map(([outcome, times]) => `${outcome} ×${times}`).join(", ")],
+    [
+      "Seen",
+      Object.entries(result.observed)
+        .map(([outcome, times]) => `${outcome} ×${times}`)
+        .join(", "),
+    ],
     ["Allowed", result.allowed.join(" or ")],
     result.stale_us !== null && ["Stale for", `${result.became_fresh ? "" : "> "}${number(result.stale_us / 1000)} ms`],
     result.round_trips !== null && ["Round trips", number(result.round_trips)],
   ];
   const outcome = h("p", {}, h("strong", {}, sentence(`${result.outcome}.`)));
   const timeline = h("div", { class: "timeline" }, drawing(result.timeline));
-  return card(null, top, h("div", { class: "stack result" }, outcome, facts(pairs), timeline, h("small", {}, sentence(`“${result.because}”`))));
+  return card(
+    null,
+    top,
+    h(
+      "div",
+      { class: "stack result" },
+      outcome,
+      facts(pairs),
+      timeline,
+      h("small", {}, sentence(`“${result.because}”`)),
+    ),
+  );
 }

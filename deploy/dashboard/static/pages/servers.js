@@ -32,10 +32,17 @@ export function metaservers({ members, term }) {
 
 export function chunkservers(status) {
   const { chunkservers: servers, domain_label: label } = status;
-  const domains = Map.groupBy(servers, (one) => (one.domain ? `${label} ${one.domain}` : one.host && `host ${one.host}`));
+  const domains = Map.groupBy(servers, (one) =>
+    one.domain ? `${label} ${one.domain}` : one.host && `host ${one.host}`,
+  );
   const domain = (title) => {
     const inside = domains.get(title).toSorted((a, b) => collator.compare(a.name, b.name));
-    return h("div", { class: "domain", key: title }, title && h("h3", {}, name(title)), inside.map((one) => chunkserver(one, status)));
+    return h(
+      "div",
+      { class: "domain", key: title },
+      title && h("h3", {}, name(title)),
+      inside.map((one) => chunkserver(one, status)),
+    );
   };
   const titles = [...domains.keys()].sort(collator.compare);
   return card(
@@ -51,7 +58,15 @@ function chunkserver(server, status) {
   return h(
     "div",
     { class: "chunkserver", key: server.id },
-    h("div", { class: "heading" }, h("strong", {}, titleOf(server)), stateBadge(server.state, status.in_maintenance.includes(server.id))),
-    isMeasured && [meter(total - free, total, "Used space"), h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`)],
+    h(
+      "div",
+      { class: "heading" },
+      h("strong", {}, titleOf(server)),
+      stateBadge(server.state, status.in_maintenance.includes(server.id)),
+    ),
+    isMeasured && [
+      meter(total - free, total, "Used space"),
+      h("small", {}, `${size(free)} free, ${count(server.chunks, "chunk")}`),
+    ],
   );
 }

@@ -26,8 +26,17 @@ function edited(values, before = {}) {
 }
 
 const limitFields = (texts) => [
-  field("size", "Size limit", { value: texts.size, placeholder: "No limit", hint: "For example 10 GiB, counting one replica." }),
-  field("inodes_max", "File limit", { value: texts.inodes_max, placeholder: "No limit", hint: "Directories count as files.", ...WHOLE }),
+  field("size", "Size limit", {
+    value: texts.size,
+    placeholder: "No limit",
+    hint: "For example 10 GiB, counting one replica.",
+  }),
+  field("inodes_max", "File limit", {
+    value: texts.inodes_max,
+    placeholder: "No limit",
+    hint: "Directories count as files.",
+    ...WHOLE,
+  }),
 ];
 
 async function settingFields(texts) {
@@ -35,14 +44,20 @@ async function settingFields(texts) {
   return [
     limitFields(texts),
     field("replicas", "Replica count", { value: texts.replicas, placeholder: "As for the cluster", ...WHOLE }),
-    field("mode", "Consistency mode", { value: texts.mode, choices: [["", "Default"], ...modes.map((mode) => [mode, mode])] }),
+    field("mode", "Consistency mode", {
+      value: texts.mode,
+      choices: [["", "Default"], ...modes.map((mode) => [mode, mode])],
+    }),
   ];
 }
 
 export async function create() {
   const content = [
     field("name", "Name", { required: true }),
-    field("path", "Path", { placeholder: "/NAME", hint: "Starts at the root of the file system, and must not exist yet." }),
+    field("path", "Path", {
+      placeholder: "/NAME",
+      hint: "Starts at the root of the file system, and must not exist yet.",
+    }),
     h("label", {}, h("input", { type: "checkbox", name: "detached" }), " Detached: attach the volume to no directory"),
     await settingFields(textsOf()),
   ];
@@ -70,7 +85,12 @@ export function move(volume) {
     await post("/api/volumes/move", { name: volume.name, path: path || null });
     toast(path ? `moved the volume ${volume.name}` : `detached the volume ${volume.name}`);
   };
-  ask({ title: `Move the volume ${volume.name}`, content: field("path", "Path", { value: volume.path, hint }), confirm: "Move", action });
+  ask({
+    title: `Move the volume ${volume.name}`,
+    content: field("path", "Path", { value: volume.path, hint }),
+    confirm: "Move",
+    action,
+  });
 }
 
 export function setRetention(volume) {
@@ -106,7 +126,12 @@ export function remove(volume) {
 export function setQuota(volume, quota) {
   const texts = textsOf(quota);
   const owner = !quota && [
-    field("kind", "Kind", { choices: [["user", "User"], ["group", "Group"]] }),
+    field("kind", "Kind", {
+      choices: [
+        ["user", "User"],
+        ["group", "Group"],
+      ],
+    }),
     field("owner", "Name or id", { required: true, hint: "A name is looked up on the dashboard's machine." }),
   ];
   const action = async (values) => {

@@ -34,14 +34,24 @@ export function show(root, parameters, signal) {
 }
 
 function showAll(root, signal) {
-  const nameOf = (one) => h("strong", {}, one.removed ? name(one.name) : h("a", { href: link("volumes", { name: one.name }) }, name(one.name)));
+  const nameOf = (one) =>
+    h(
+      "strong",
+      {},
+      one.removed ? name(one.name) : h("a", { href: link("volumes", { name: one.name }) }, name(one.name)),
+    );
   const columns = [
     { title: "Volume", cell: nameOf, value: (one) => one.name },
     { title: "Path", cell: pathOf, value: (one) => one.path },
     ...USAGE,
     ...SETTINGS,
   ];
-  const list = pagedTable({ label: "volumes", columns, key: (one) => one.name, nothing: "The access of this machine reaches no volume." });
+  const list = pagedTable({
+    label: "volumes",
+    columns,
+    key: (one) => one.name,
+    nothing: "The access of this machine reaches no volume.",
+  });
   root.append(
     heading("Volumes", session.allow_changes && button("Create volume", changes.create, "primary")),
     liveBox("volumes", signal, card(null, list.element), list.update),
@@ -74,15 +84,24 @@ function actions(volume) {
 }
 
 function quotasOf(volume, signal) {
-  const ownerOf = (one) => (one.name ? [h("strong", {}, name(one.name)), " ", h("small", {}, one.id)] : h("strong", {}, one.id));
-  const edit = (one) => button("Edit", () => changes.setQuota(volume, one), "small", { "aria-label": `Edit the quota of ${one.kind} ${one.name || one.id}` });
+  const ownerOf = (one) =>
+    one.name ? [h("strong", {}, name(one.name)), " ", h("small", {}, one.id)] : h("strong", {}, one.id);
+  const edit = (one) =>
+    button("Edit", () => changes.setQuota(volume, one), "small", {
+      "aria-label": `Edit the quota of ${one.kind} ${one.name || one.id}`,
+    });
   const columns = [
     { title: "Owner", cell: ownerOf, value: (one) => `${one.name} ${one.id}` },
     { title: "Kind", cell: (one) => one.kind, value: (one) => one.kind },
     ...USAGE,
     ...(session.allow_changes ? [{ cell: edit }] : []),
   ];
-  const list = pagedTable({ label: "quotas", columns, key: (one) => `${one.kind} ${one.id}`, nothing: "No user or group has files or a quota here." });
+  const list = pagedTable({
+    label: "quotas",
+    columns,
+    key: (one) => `${one.kind} ${one.id}`,
+    nothing: "No user or group has files or a quota here.",
+  });
   const add = session.allow_changes && button("Set a quota", () => changes.setQuota(volume));
   const top = h("div", { class: "heading" }, h("h2", {}, "Quotas of users and groups"), add);
   return card(null, top, liveBox(`quotas:${volume}`, signal, list.element, list.update));
