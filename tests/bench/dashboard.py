@@ -1,6 +1,6 @@
 """What an open dashboard costs the leader, and how soon it shows a failed leader.
 
-    python tests/bench/dashboard.py [--seconds 10] [--clients 10] [--rate 200] [--locks 2000]
+    python tests/bench/dashboard.py [--seconds 15] [--clients 10] [--rate 0] [--locks 2000]
         [--volumes 200] [--failures 3]
 
 Starts its own cluster (three metaservers, three chunkservers) and Chromium. The leader's share of a
@@ -95,7 +95,7 @@ def delays(cluster: LiveCluster, page, number: signal.Signals, rounds: int) -> N
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    defaults = {"seconds": 10, "clients": 10, "rate": 200, "locks": 2000, "volumes": 200}
+    defaults = {"seconds": 15, "clients": 10, "rate": 0, "locks": 2000, "volumes": 200}
     for name, default in (defaults | {"failures": 3}).items():
         parser.add_argument(f"--{name}", type=int, default=default)
     options = parser.parse_args()
