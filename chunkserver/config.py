@@ -49,6 +49,10 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     metrics: str = ""
     """The address of the HTTP endpoint for Prometheus: ``HOST:PORT``, or ``PORT`` for 127.0.0.1.
     Empty disables the endpoint."""
+    readiness: str = ""
+    """The address of the HTTP endpoint for readiness probes, in the form of ``metrics``.
+    ``GET /ready`` returns 200 while this chunkserver is registered with the leader and has reported
+    all its replicas, and otherwise 503. Empty disables the endpoint."""
     identity: str = ""
     """The directory that holds the server's ``certificate.pem`` and ``key.pem``. If set, all TCP
     connections use mutual TLS."""
@@ -77,6 +81,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
             ("listen", bool(self.listen), "must name an address, such as tcp:127.0.0.1:0"),
             ("metaservers", bool(self.metaservers), "must name the address of a metaserver"),
             ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
+            ("readiness", not self.readiness or is_metrics_address(self.readiness), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
             ("access", bool(self.identity) or not self.access, "requires the key identity"),
             (

@@ -11,6 +11,7 @@ from ..fs.access.renewer import Renewer
 from ..fs.errors import TideError, first_error
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.messages.locations import ServerAddress
+from ..fs.metrics.endpoint import serve_readiness
 from ..fs.ports import Ports
 from ..fs.ports.directories import Directories
 from ..fs.ports.network import Listener
@@ -121,6 +122,10 @@ async def _serve(
             tasks.start_soon(reporter.run, location, store, fence, service.handle)
             if config.metrics:
                 tasks.start_soon(export_metrics, config, ports, service, store.space)
+            if config.readiness:
+                tasks.start_soon(
+                    serve_readiness, ports.network, config.readiness, reporter.obstacle
+                )
             log.info("listening on %s", ", ".join(addresses))
             task_status.started(addresses)
             await stopping.wait()

@@ -61,6 +61,8 @@ class Reporter:
         self._capabilities = capabilities
         self._labels = labels
         self._sends_time = True
+        self._reported_to: Peer | None = None
+        """The connection on which the last report of all replicas was completed."""
         self._changed_chunks: dict[int, None] = {}
         self._wake = trio.Event()
         self._damage = DamageReports(self._wake_up)
@@ -77,6 +79,12 @@ class Reporter:
 
     def _wake_up(self) -> None:
         self._wake.set()
+
+    async def obstacle(self) -> str:
+        """Why the leader cannot use all replicas of this server; empty if it can."""
+        if self._reported_to is None or self._reported_to.closed:
+            return "this chunkserver has not reported its replicas to a current leader"
+        return ""
 
     # --- the connection to the leader ----------------------------------------------------------
 
@@ -146,6 +154,7 @@ class Reporter:
             await self._report_disks(peer, store)
             if listed is not None:
                 listed = await self._report_all(peer, store, listed, pause_s)
+                self._reported_to = peer if listed is None else None
             await self._report_changes(peer, store)
             with trio.move_on_after(pause_s):
                 await self._wake.wait()

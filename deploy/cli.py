@@ -100,6 +100,7 @@ COMMANDS = {
         "Show chunkservers; add, drain or remove them; --config FILE: run one in the foreground",
     ),
     "disk": (".commands.disk", "Show the disks of chunkservers; add, drain or remove them"),
+    "pod": (".commands.pod", "Prepare a pod of the Helm chart; run by its init containers"),
     "metaserver": ("..metaserver.server", "Run one metaserver in the foreground"),
 }
 """The module of each subcommand and its summary, so that ``tidefs --help`` imports no module."""

@@ -75,6 +75,10 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
     metrics: str = ""
     """The address of the HTTP endpoint for Prometheus: ``HOST:PORT``, or ``PORT`` for the loopback
     interface. Empty: no endpoint."""
+    readiness: str = ""
+    """The address of the HTTP endpoint for readiness probes, in the form of ``metrics``.
+    ``GET /ready`` returns 200 while this metaserver votes, reaches a leader and has applied all
+    committed changes, and otherwise 503. Empty: no endpoint."""
     identity: str = ""
     """The directory with this server's ``certificate.pem`` and ``key.pem``. If it is set, all TCP
     connections require mutual TLS."""
@@ -145,6 +149,7 @@ class MetaserverConfig(Config, frozen=True, kw_only=True):
             ("replicas", 0 < self.replicas <= REPLICAS_MAX, f"must be 1 to {REPLICAS_MAX}"),
             ("replicas_min", self.replicas_min > 0, "must be at least 1"),
             ("metrics", not self.metrics or is_metrics_address(self.metrics), FORMS),
+            ("readiness", not self.readiness or is_metrics_address(self.readiness), FORMS),
             ("log_level", self.log_level in LEVELS, f"must be one of {', '.join(LEVELS)}"),
             ("access", bool(self.identity) or not self.access, "requires identity"),
             ("checkpoint_entries", self.checkpoint_entries > 0, "must be at least 1"),

@@ -14,7 +14,7 @@ from ..fs.access.guard import Guard
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
 from ..fs.messages.hello import METASERVER
-from ..fs.metrics.endpoint import serve_metrics
+from ..fs.metrics.endpoint import serve_metrics, serve_readiness
 from ..fs.ports import Ports
 from ..fs.ports.network import Listener
 from ..fs.rpc.handshake import Identity
@@ -184,9 +184,11 @@ class _Node:
             self._nursery.start_soon(self._admission.run)
         for listener in listeners:
             self._nursery.start_soon(self._serve, listener)
+        network = self._ports.network
         if address := self._config.metrics:
-            network = self._ports.network
             self._nursery.start_soon(serve_metrics, network, address, self._monitor.samples)
+        if address := self._config.readiness:
+            self._nursery.start_soon(serve_readiness, network, address, self._view.obstacle)
 
     async def _remember_members(self, memory: MembersFile, addresses: MemberAddresses) -> None:
         """Store the member list outside the data directory: commands need it if that is lost."""

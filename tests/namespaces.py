@@ -26,8 +26,11 @@ class Net:
 
     def inside(self, part: str, *command: str | Path) -> list[str]:
         """The command line that runs ``command`` on a machine. Its mounts are globally visible."""
-        namespace = f"/run/netns/{self._prefix}-{part}"
-        return ["nsenter", f"--net={namespace}", *map(str, command)]
+        return ["nsenter", f"--net={self.path(part)}", *map(str, command)]
+
+    def path(self, part: str) -> str:
+        """The file of a machine's namespace."""
+        return f"/run/netns/{self._prefix}-{part}"
 
     def pids(self, part: str) -> list[int]:
         """The processes that run on a machine."""
@@ -38,22 +41,23 @@ class Net:
         run("ip", "netns", "add", f"{self._prefix}-hub")
         run(*self.inside("hub", "ip", "link", "add", "bridge", "type", "bridge"))
         run(*self.inside("hub", "ip", "link", "set", "bridge", "up"))
-        for part, number in self._numbers.items():
-            namespace = f"{self._prefix}-{part}"
-            run("ip", "netns", "add", namespace)
-            port = f"port{number}"
-            run(
-                *self.inside("hub", "ip", "link", "add", port, "type", "veth"),
-                *("peer", "name", "eth0", "netns", namespace),
-            )
-            run(*self.inside("hub", "ip", "link", "set", port, "master", "bridge", "up"))
-            run(
-                *self.inside(part, "ip", "address", "add", f"{self.address(part)}/24", "dev"),
-                "eth0",
-            )
-            run(*self.inside(part, "ip", "link", "set", "eth0", "up"))
-            run(*self.inside(part, "ip", "link", "set", "lo", "up"))
+        for part in self._numbers:
+            self.add(part)
         return self
+
+    def add(self, part: str) -> None:
+        """Create a machine."""
+        number = self._numbers.setdefault(part, len(self._numbers) + 1)
+        namespace, port = f"{self._prefix}-{part}", f"port{number}"
+        run("ip", "netns", "add", namespace)
+        run(
+            *self.inside("hub", "ip", "link", "add", port, "type", "veth"),
+            *("peer", "name", "eth0", "netns", namespace),
+        )
+        run(*self.inside("hub", "ip", "link", "set", port, "master", "bridge", "up"))
+        run(*self.inside(part, "ip", "address", "add", f"{self.address(part)}/24", "dev", "eth0"))
+        run(*self.inside(part, "ip", "link", "set", "eth0", "up"))
+        run(*self.inside(part, "ip", "link", "set", "lo", "up"))
 
     def __exit__(self, *_: object) -> None:
         for part in [*self._numbers, "hub"]:

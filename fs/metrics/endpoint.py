@@ -1,7 +1,8 @@
-"""The HTTP endpoint of a process: ``GET /metrics``, one request for each connection.
+"""The HTTP endpoints of a process: ``GET /metrics`` and ``GET /ready``, each on its own port.
 
-Nothing that happens on this port may harm the file system. Connections, request size and time are
-bounded, the text is built at most once a second, and every failure is only logged.
+A connection carries one request. Nothing that happens on such a port may harm the file system.
+Connections, request size and time are bounded, the text is built at most once a second, and every
+failure is only logged.
 """
 
 import logging
@@ -24,6 +25,8 @@ log = logging.getLogger(__name__)
 
 Collect = Callable[[], Awaitable[list[Sample]]]
 Render = Callable[[Iterable[Sample]], Iterator[bytes]]
+Obstacle = Callable[[], Awaitable[str]]
+"""Returns why a server is not ready; empty if it is."""
 
 CONNECTIONS_MAX = 32
 """A further connection closes the oldest one, so idle connections cannot lock Prometheus out."""
@@ -44,29 +47,43 @@ async def serve_metrics(network: Network, address: str, collect: Collect) -> Non
     except ImportError as error:
         log.error("metrics are not served: %s; run `pip install prometheus_client`", error)
         return
-    endpoint, once = _Endpoint(collect, exposition), WarningLimiter(log)
-    parsed = parse_metrics_address(address)
+    endpoint = _Endpoint("/metrics", _Metrics(collect, exposition).respond)
+    await _serve(network, address, endpoint, "metrics")
+
+
+async def serve_readiness(network: Network, address: str, obstacle: Obstacle) -> None:
+    """Like ``serve_metrics``, for ``GET /ready``: 200 if there is no obstacle, otherwise 503."""
+
+    async def respond() -> list[bytes]:
+        why = await obstacle()
+        body = f"{why or 'ready'}\n".encode()
+        return [_head(HTTPStatus.SERVICE_UNAVAILABLE if why else HTTPStatus.OK, len(body)), body]
+
+    await _serve(network, address, _Endpoint("/ready", respond), "readiness probes")
+
+
+async def _serve(network: Network, address: str, endpoint: "_Endpoint", what: str) -> None:
+    parsed, once = parse_metrics_address(address), WarningLimiter(log)
     while True:
         try:
             with closing(await without_tls(network).listen(f"tcp:{parsed}")) as listener:
-                log.info("serving metrics at http://%s/metrics", parsed)
+                log.info("serving %s at http://%s%s", what, parsed, endpoint.path)
                 await listener.accept_forever(endpoint.handle)
         except* (TideError, OSError) as group:
             reason = str(group.exceptions[0])
             once.warn(
-                reason, "metrics are not served: %s (retrying every %d s)", reason, LISTEN_AGAIN_S
+                reason, "%s are not served: %s (retrying every %d s)", what, reason, LISTEN_AGAIN_S
             )
         await trio.sleep(LISTEN_AGAIN_S)
 
 
 class _Endpoint:
-    def __init__(self, collect: Collect, render: Render) -> None:
-        self._collect = collect
-        self._render = render
+    """Answers the requests for one path. ``respond`` returns the head and the body."""
+
+    def __init__(self, path: str, respond: Callable[[], Awaitable[list[bytes]]]) -> None:
+        self.path = path
+        self._respond = respond
         self._connections: dict[trio.CancelScope, None] = {}  # the oldest first
-        self._building = trio.Lock()
-        self._text: bytes | None = None
-        self._built_s = -math.inf
 
     async def handle(self, stream: Stream) -> None:
         """Answer the request on a new connection."""
@@ -84,19 +101,34 @@ class _Endpoint:
 
     async def _response(self, head: bytes) -> list[bytes]:
         if not _END_OF_HEAD.search(head):
-            return _refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE)
+            return _refusal(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, self.path)
         request = _REQUEST_LINE.match(head)
         if request is None:
-            return _refusal(HTTPStatus.BAD_REQUEST)
+            return _refusal(HTTPStatus.BAD_REQUEST, self.path)
         if request[1] not in (b"GET", b"HEAD"):
-            return _refusal(HTTPStatus.METHOD_NOT_ALLOWED)
-        if request[2] != b"/metrics":
-            response = _refusal(HTTPStatus.NOT_FOUND)
-        elif (text := await self._current_text()) is None:
-            response = _refusal(HTTPStatus.INTERNAL_SERVER_ERROR)
+            return _refusal(HTTPStatus.METHOD_NOT_ALLOWED, self.path)
+        if request[2] == self.path.encode():
+            response = await self._respond()
         else:
-            response = [_head(HTTPStatus.OK, len(text)), text]
+            response = _refusal(HTTPStatus.NOT_FOUND, self.path)
         return response[:1] if request[1] == b"HEAD" else response
+
+
+class _Metrics:
+    """The text of the metrics, which is cached."""
+
+    def __init__(self, collect: Collect, render: Render) -> None:
+        self._collect = collect
+        self._render = render
+        self._building = trio.Lock()
+        self._text: bytes | None = None
+        self._built_s = -math.inf
+
+    async def respond(self) -> list[bytes]:
+        """Return the head and the body of the response."""
+        if (text := await self._current_text()) is None:
+            return _refusal(HTTPStatus.INTERNAL_SERVER_ERROR, "/metrics")
+        return [_head(HTTPStatus.OK, len(text)), text]
 
     async def _current_text(self) -> bytes | None:
         """Return the cached or rebuilt metrics text, or None if the collection failed."""
@@ -141,8 +173,8 @@ async def _send(stream: Stream, parts: list[bytes]) -> None:
             await stream.wait_writable()
 
 
-def _refusal(status: HTTPStatus) -> list[bytes]:
-    body = f"{status.phrase}: this port answers GET /metrics\n".encode()
+def _refusal(status: HTTPStatus, path: str) -> list[bytes]:
+    body = f"{status.phrase}: this port answers GET {path}\n".encode()
     return [_head(status, len(body)), body]
 
 

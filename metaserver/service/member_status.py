@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import msgspec
 
+from ...fs.errors import TideError
 from ...fs.messages.locations import ServerAddress
 from ...fs.messages.raft import Configuration, MemberStatus, Metrics
 from ...fs.ports.clock import Clock, elapsed_ns
@@ -79,6 +80,16 @@ class MemberView:
             lag=self._lag(),
             spare_bytes=driver.space.space().spare_bytes if driver.space is not None else 0,
         )
+
+    async def obstacle(self) -> str:
+        """Why the group cannot rely on this member at the moment; empty if it can."""
+        if self.server not in self._driver.core.configuration.voters:
+            return "this metaserver is not a voting member"
+        try:
+            await self._driver.confirm()
+        except TideError:
+            return "this metaserver reaches no leader, or has not caught up"
+        return ""
 
     def storage_problem(self) -> str:
         """A message on why this member cannot create checkpoints; empty if it can."""

@@ -1,0 +1,15 @@
+{{- /* The rules that relate several values; values.schema.json has all others. */}}
+{{- if include "tidefs.hasServers" . }}
+{{- $replicas := int (.Values.metaserver.config.replicas | default 3) }}
+{{- if lt (int .Values.chunkserver.count) $replicas }}
+{{- fail (printf "chunkserver.count is below the replica count %d: raise it, or lower metaserver.config.replicas" $replicas) }}
+{{- end }}
+{{- if .Values.existingCluster.identitySecret }}
+{{- fail "existingCluster.identitySecret needs existingCluster.metaservers" }}
+{{- end }}
+{{- if and .Values.csi.enabled .Values.storageClass.create (has (include "tidefs.storageClass" .) (list .Values.metaserver.storage.className .Values.chunkserver.storage.className)) }}
+{{- fail "the servers cannot store their data in their own StorageClass: change storage.className" }}
+{{- end }}
+{{- else if not .Values.csi.enabled }}
+{{- fail "there is nothing to install: set csi.enabled, or remove existingCluster.metaservers" }}
+{{- end }}

@@ -1,0 +1,96 @@
+"""Gives the administration pod and the pods of the CSI driver their identities.
+
+The administration pod issues an owner identity for itself, and enrols the driver once. The pods of
+the driver share that identity through a Secret, so their nodes never receive the authority's key.
+"""
+
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+import trio
+
+from ...fs.access.authority_files import AUTHORITY
+from ...fs.access.identity_files import CERTIFICATE, KEY
+from ...fs.access.keyring import Keyring, keyring_directory
+from ...fs.access.tokens import enrol
+from ...fs.messages.access import OWNER, Access, Enrolled, RemoveAccess
+from ...fs.messages.hello import CLIENT
+from ...fs.ports.network import Principal
+from ...fs.ports.randomness import RealRandomness
+from ...fs.tls.certificates import holder_of, issue, new_key, public_key_of
+from ...fs.tls.signatures import certificates_in, is_key_of
+from ..admin.enrolment import authorise, with_leader
+from ..admin.joining import split_token
+from ..admin.target import Target
+from ..exits import Exit, Failure
+from ..local_cluster.access import real_ports
+from ..local_cluster.cluster_file import new_server_id
+from .api import Secrets
+from .cluster_secret import ClusterSecret
+from .patience import patiently
+
+FILES = (AUTHORITY, CERTIFICATE, KEY)
+"""The keys of the driver's Secret."""
+
+
+def become_owner(secret: ClusterSecret, addresses: Sequence[str]) -> str:
+    """Store an owner identity for these addresses in the keyring. Returns the cluster's id."""
+    record, key = patiently(secret.existing), new_key()
+    principal = Principal(record.cluster, CLIENT, OWNER)
+    enrolled = Enrolled(record.cluster, issue(record.authority, principal, public_key_of(key)))
+    Keyring(keyring_directory()).store(enrolled, key, record.authority.certificate, addresses)
+    return record.cluster
+
+
+def enrol_driver(secrets: Secrets, name: str, cluster: str, target: Target) -> str:
+    """Enrol the driver and store its identity in the Secret ``name``, unless the Secret has an
+    identity of this cluster. Waits for a leader only in the first case. Returns a message."""
+    found = patiently(lambda: secrets.read(name))
+    holder = None if found is None else holder_of(found.data.get(CERTIFICATE, b""))
+    if holder is not None and holder.cluster == cluster:
+        return f"the Secret {name} has the identity of the CSI driver"
+    # With a fixed name, a second pod would revoke the identity that the first pod has stored.
+    machine = f"csi-driver-{RealRandomness().bytes(4).hex()}"
+    files = patiently(lambda: _enrol(target, machine))
+
+    def store() -> bool:
+        if secrets.create(name, files) if found is None else secrets.update(found, files):
+            return True
+        stored = secrets.read(name)  # the reply to an earlier attempt may have been lost
+        return stored is not None and stored.data.get(KEY) == files[KEY]
+
+    if not patiently(store):
+        patiently(lambda: with_leader(target, lambda session: session.call(RemoveAccess(machine))))
+        return f"another pod has stored the identity of the CSI driver in the Secret {name}"
+    return f"enrolled the CSI driver as {machine}, and stored its identity in the Secret {name}"
+
+
+def _enrol(target: Target, machine: str) -> dict[str, bytes]:
+    """Grant unlimited access, redeem its token, and return the files of the identity."""
+    access = Access(new_server_id(), machine)
+    token, _ = split_token(with_leader(target, lambda session: authorise(session, target, access)))
+    assert token is not None
+    with tempfile.TemporaryDirectory() as name:
+        enrolled = trio.run(enrol, real_ports(), target.addresses, token, Keyring(Path(name)))
+        return {file: Path(name, enrolled.cluster, file).read_bytes() for file in FILES}
+
+
+def adopt_identity(directory: Path, addresses: Sequence[str]) -> str:
+    """Copy the identity in a mounted Secret into the keyring, where it is private and can be
+    renewed. Returns the cluster's id."""
+    authority, certificate, key = (
+        path.read_bytes() if (path := directory / file).exists() else b"" for file in FILES
+    )
+    holder = holder_of(certificate)
+    is_complete = certificates_in(authority) and is_key_of(certificate, key)
+    if holder is None or holder.role != CLIENT or not is_complete:
+        raise Failure(
+            Exit.CONFIG,
+            f"{directory} has no identity of a client: create the Secret from {', '.join(FILES)} in"
+            " ~/.config/tidefs/identities/CLUSTER of an enrolled machine",
+        )
+    Keyring(keyring_directory()).store(
+        Enrolled(holder.cluster, certificate), key, authority, addresses
+    )
+    return holder.cluster

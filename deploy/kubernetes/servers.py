@@ -1,0 +1,198 @@
+"""Prepares the claim and the configuration file of a server, before each start of its pod.
+
+A formatted claim determines its cluster and its server, and starts without the Kubernetes API. An
+empty claim gets a new server id, unless it is the first claim of a founder: a metaserver that
+returned without its log could vote twice, or found an empty group whose garbage collection would
+delete all chunks. Each step can be interrupted and repeated.
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import trio
+from msgspec.structs import asdict, replace
+
+from ...chunkserver.config import ChunkserverConfig
+from ...fs.ids import ServerId, server_name
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
+from ...fs.messages.locations import ServerAddress
+from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.network import Principal
+from ...fs.ports.randomness import RealRandomness
+from ...fs.process.config import parse
+from ...fs.process.process import locked
+from ...fs.rpc.handshake import Identity
+from ...fs.tls.certificates import Authority, new_authority
+from ...fs.tls.signatures import is_key_of
+from ...metaserver.config import MetaserverConfig
+from ...metaserver.storage.data_directory import format_directory
+from ..console import echo
+from ..exits import Exit, Failure
+from ..local_cluster.cluster_file import new_server_id, toml_lines
+from ..recovery.authority import trusted_in
+from ..recovery.census import answers_anonymously
+from .claim import Claim
+from .cluster_secret import ClusterSecret, Founder, Record, pod_of
+from .patience import not_yet, patiently
+
+SETTINGS = "the server's `config` in the chart's values"
+
+
+class Pod(NamedTuple):
+    """The pod of a server. ``address`` is its stable address, ``metaservers`` are those of all
+    metaserver pods, and ``settings`` are further configuration keys."""
+
+    secret: ClusterSecret
+    claim: Path
+    config: Path
+    address: str
+    metaservers: list[str]
+    settings: dict[str, Any]
+
+
+def prepare_chunkserver(pod: Pod, node: str) -> str:
+    """Prepare a chunkserver, which formats its data directory itself. Returns a message."""
+    claim = Claim(pod.claim, CHUNKSERVER)
+    owner, what = claim.owner(), "uses its existing data"
+    if owner is None:
+        owner = Principal(patiently(pod.secret.existing).cluster, CHUNKSERVER, new_server_id())
+        what = "is new, because its claim is empty"
+    _identify(pod, claim, owner)
+    _configure(pod, claim, owner, {"host": node, "metaservers": pod.metaservers})
+    return f"{_name(owner)} {what}"
+
+
+def prepare_metaserver(pod: Pod, *, may_format: bool = True) -> str:
+    """Prepare a metaserver, and return a message. Without ``may_format``, an empty claim gets only
+    an identity, as ``tidefs backup restore`` needs it."""
+    claim = Claim(pod.claim, METASERVER)
+    owner, founders = claim.owner(), None
+    is_empty = owner is None
+    if owner is None:
+        number = claim.number()
+        owner, founders = patiently(lambda: _admit(pod, number))
+    _identify(pod, claim, owner)
+    own = ServerAddress(owner.number, pod_of(pod.address), [pod.address])
+    _configure(pod, claim, owner, {"host": own.host}, ["[[members]]", *toml_lines(asdict(own))])
+    if is_empty and not may_format:
+        return f"{_name(owner)} has no data, and its claim stays unformatted"
+    data, identity = str(claim.data), Identity(owner.cluster, METASERVER, owner.number)
+    if is_empty:
+        with locked(data, METASERVER):
+            trio.run(format_directory, RealDisk(data), identity, data, founders)
+    else:
+        _publish_authority(pod.secret, claim, owner.cluster)
+    claim.forget_number()
+    if not is_empty:
+        return f"{_name(owner)} uses its existing data"
+    if founders is not None:
+        return f"{_name(owner)} is a founder of the new cluster"
+    address = pod.address.removeprefix("tcp:")
+    return (
+        f"{_name(owner)} has an empty claim, but the cluster exists. The metaserver waits until you"
+        f" run `tidefs cluster replace SOURCE {own.host} --address {address}` for a lost claim, or"
+        " `tidefs cluster add` for a larger group. To discard the cluster instead, uninstall the"
+        f" release, and delete its claims and the Secret {pod.secret.name}"
+    )
+
+
+def _admit(pod: Pod, number: int) -> tuple[Principal, list[ServerAddress] | None]:
+    """Return the server of the empty claim ``number``, and the founders if it is one of them."""
+    record = pod.secret.read() or _found(pod)
+    own = next((one for one in record.founders if one.address == pod.address), None)
+    if own is None or own.claim not in (0, number):
+        return Principal(record.cluster, METASERVER, number), None
+    founders = [replace(one, claim=number) if one is own else one for one in record.founders]
+    if not own.claim and not pod.secret.set_founders(record, founders):
+        raise not_yet(f"another pod has changed the Secret {pod.secret.name}")
+    return Principal(record.cluster, METASERVER, own.server), [one.place for one in founders]
+
+
+def _found(pod: Pod) -> Record:
+    """Record a new cluster, unless another pod does so first. Returns the record that prevails."""
+    for address in pod.metaservers:
+        if trio.run(answers_anonymously, address):
+            raise not_yet(
+                f"the Secret {pod.secret.name} is missing, but {pod_of(address)} runs: restart that"
+                " pod, which restores the Secret"
+            )
+    cluster = RealRandomness().bytes(8).hex()
+    founders = [Founder(new_server_id(), address) for address in pod.metaservers]
+    if pod.secret.create(cluster, new_authority(cluster), founders):
+        echo(f"recorded the new cluster {cluster} in the Secret {pod.secret.name}")
+    return pod.secret.existing()
+
+
+def _identify(pod: Pod, claim: Claim, owner: Principal) -> None:
+    """Issue the server's TLS identity, unless the claim has it."""
+    if not claim.has_identity(owner):
+        record = patiently(pod.secret.existing)
+        if record.cluster != owner.cluster:
+            raise _other_cluster(pod.secret, record, owner.cluster)
+        claim.issue_identity(owner, record.authority)
+    claim.protect_keys()
+
+
+def _publish_authority(secret: ClusterSecret, claim: Claim, cluster: str) -> None:
+    """Restore a deleted Secret, or give it the result of `tidefs access replace-authority`. A
+    failure is only reported, because the server does not need the Secret."""
+    trusted = trusted_in(claim.identity)
+    own = Authority(trusted.authorities[0], trusted.key)
+    if len(trusted.authorities) > 1 or not is_key_of(*own):
+        return  # a replacement is in progress
+    try:
+        record = secret.read()
+        if record is None:
+            is_shared = secret.create(cluster, own, [])
+            done = f"restored the deleted Secret {secret.name}"
+        elif record.cluster != cluster:
+            raise _other_cluster(secret, record, cluster)
+        elif record.authority.certificate == own.certificate:
+            is_shared, done = True, ""
+        else:
+            # A member that has missed a replacement must not put the old authority back.
+            is_newer = record.authority.certificate == claim.published()
+            is_shared = is_newer and secret.set_authority(record, own)
+            done = f"stored the new certificate authority in the Secret {secret.name}"
+    except Failure as failure:
+        echo(f"warning: {failure.message}")
+        return
+    if is_shared and done:
+        echo(done)
+    if is_shared and claim.published() != own.certificate:
+        claim.set_published(own.certificate)
+
+
+def _other_cluster(secret: ClusterSecret, record: Record, cluster: str) -> Failure:
+    return Failure(
+        Exit.FOREIGN,
+        f"the claim belongs to cluster {cluster}, but the Secret {secret.name} to cluster"
+        f" {record.cluster}: restore the Secret of the claim's cluster, or delete the claim",
+    )
+
+
+def _configure(
+    pod: Pod, claim: Claim, owner: Principal, of_role: dict[str, Any], tables: Sequence[str] = ()
+) -> None:
+    """Validate and write the configuration file."""
+    fixed = {
+        "cluster": owner.cluster,
+        "server": owner.number,
+        "data": str(claim.data),
+        "identity": str(claim.identity),
+        "listen": [pod.address],
+        **of_role,
+    }
+    if taken := sorted(pod.settings.keys() & {*fixed, "members", "access"}):
+        raise Failure(Exit.CONFIG, f"{SETTINGS}: remove {', '.join(taken)}, which the pod sets")
+    text = "\n".join([*toml_lines(fixed | pod.settings), *tables, ""])
+    if owner.role == METASERVER:
+        parse(text, SETTINGS, MetaserverConfig).check(SETTINGS)
+    else:
+        parse(text, SETTINGS, ChunkserverConfig).check(SETTINGS)
+    pod.config.write_text(text)
+
+
+def _name(owner: Principal) -> str:
+    return f"{owner.role} {server_name(ServerId(owner.number))} of cluster {owner.cluster}"

@@ -1,0 +1,123 @@
+"""The chart and the Dockerfile as text. `test_release.py` runs them."""
+
+import configparser
+import json
+import re
+import shutil
+import subprocess
+
+import pytest
+import yaml
+from tidefs import __version__
+from tidefs.tests.deploy.kubernetes import image
+from tidefs.tests.deploy.kubernetes.control_plane import CHART, IMAGE
+from tidefs.tests.tidy.packages import ROOT
+from tidefs.tests.tidy.test_source import product
+
+needs_helm = pytest.mark.skipif(
+    not shutil.which("helm"), reason="needs helm in PATH; Debian lacks it: see docs/contributing.md"
+)
+VALUES = yaml.safe_load((CHART / "values.yaml").read_text())
+
+
+def test_the_chart_has_the_version_of_the_product():
+    chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
+    assert chart["version"] == chart["appVersion"] == __version__
+
+
+def test_the_schema_has_exactly_the_keys_of_the_values():
+    def compare(values, schema):
+        assert values.keys() == schema["properties"].keys() - {"global"}
+        for key, value in values.items():
+            if value and "properties" in schema["properties"][key]:
+                compare(value, schema["properties"][key])
+
+    compare(VALUES, json.loads((CHART / "values.schema.json").read_text()))
+
+
+def test_the_dockerfile_copies_the_product_and_installs_extras_that_exist():
+    steps = image.instructions(1)
+    copied = {name for kind, text in steps if kind == "COPY" for name in text.split()[:-1]}
+    built_from = {"README.md", "pyproject.toml", "setup.cfg", "py.typed"}
+    assert copied == {name.split("/")[0] for name in product()} | built_from
+    setup = configparser.ConfigParser()
+    setup.read(ROOT / "setup.cfg")
+    (extras,) = re.findall(r"'\.\[(.+)\]'", steps[-1][1])
+    assert set(extras.split(",")) <= set(setup["options.extras_require"])
+    assert VALUES["podSecurityContext"]["runAsUser"] == image.UID
+
+
+def helm(*words, values=()):
+    options = [f"--set={one}" for one in (f"image.repository={IMAGE}", *values)]
+    command = ["helm", *words, CHART, *options]
+    return subprocess.run(command, capture_output=True, text=True, check=False)
+
+
+def render(*values):
+    done = helm("template", "tidefs", values=values)
+    assert done.returncode == 0, done.stderr
+    return [one for one in yaml.safe_load_all(done.stdout) if one]
+
+
+@needs_helm
+@pytest.mark.full
+def test_lint():
+    done = helm("lint", "--strict")
+    assert done.returncode == 0, done.stdout
+
+
+@needs_helm
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("values", "message"),
+    [
+        ("image.repository=", "set image.repository"),
+        ("metaserver.count=2", "count"),
+        ("metaserver.cuont=3", "cuont"),
+        ("metaserver.config.server=1", "server"),
+        ("chunkserver.count=2", "below the replica count 3"),
+        ("chunkserver.storage.className=tidefs", "their own StorageClass"),
+        ("existingCluster.identitySecret=x", "needs existingCluster.metaservers"),
+        ("existingCluster.metaservers={alpha}", "metaservers"),
+        ("existingCluster.metaservers={alpha:1},csi.enabled=false", "nothing to install"),
+        ("storageClass.parameters.mode=fast", "mode"),
+    ],
+)
+def test_bad_values_are_refused(values, message):
+    done = helm("template", "tidefs", values=[values])
+    assert done.returncode
+    assert message in done.stderr
+
+
+@needs_helm
+@pytest.mark.full
+def test_rendering_is_repeatable_and_privileges_are_confined():
+    objects = render("snapshots.enabled=true")
+    assert objects == render("snapshots.enabled=true")
+    assert "Secret" not in {one["kind"] for one in objects}
+    containers = [
+        container
+        for one in objects
+        for kind in ("initContainers", "containers")
+        for container in one.get("spec", {}).get("template", {}).get("spec", {}).get(kind, [])
+    ]
+    privileged = [one["name"] for one in containers if one["securityContext"].get("privileged")]
+    assert privileged == ["mounts"]
+    with_token = {
+        one["name"] for one in containers if "api" in [at["name"] for at in one["volumeMounts"]]
+    }
+    assert with_token == {"prepare", "provisioner", "resizer", "snapshotter"}
+    for rule in (rule for one in objects for rule in one.get("rules", [])):
+        assert (
+            "secrets" not in rule["resources"]
+            or "resourceNames" in rule
+            or rule["verbs"] == ["create"]
+        )
+
+
+@needs_helm
+@pytest.mark.full
+def test_the_driver_alone_has_no_servers():
+    objects = render("existingCluster.metaservers={alpha:7000,beta:7000}")
+    assert all("csi" in one["metadata"]["labels"]["app.kubernetes.io/component"] for one in objects)
+    assert "alpha:7000,beta:7000" in json.dumps(objects)
