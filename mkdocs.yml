@@ -42,6 +42,7 @@ nav:
       - guides/supervise.md
       - guides/secure-cluster.md
       - guides/configuration-files.md
+      - guides/kubernetes.md
       - guides/volumes.md
       - guides/quotas.md
   - "Watch and maintain":

@@ -69,12 +69,16 @@ class Release:
                 found |= dict(_pods_of(owner["metadata"]["name"], owner["spec"]))
         return {name.removeprefix("tidefs-"): manifest for name, manifest in found.items()}
 
+    def admit(self, manifest):
+        """Let the API server validate a pod, and return the pod with its defaults."""
+        path = f"/api/v1/namespaces/{self.namespace}/pods?dryRun=All&fieldValidation=Strict"
+        return self.plane.request("POST", path, manifest)
+
     def start(self, *names):
         """Start pods, by default all that do not run. Other pods cannot resolve them yet."""
         manifests = self.manifests()
         for name in names or [one for one in manifests if one not in self.pods]:
-            path = f"/api/v1/namespaces/{self.namespace}/pods?dryRun=All&fieldValidation=Strict"
-            admitted = self.plane.request("POST", path, manifests[name])
+            admitted = self.admit(manifests[name])
             self.pods[name] = Pod(self._site, admitted, self._directory / f"pod{next(_numbers)}")
             self.started.append(self.pods[name])
 
