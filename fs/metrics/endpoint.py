@@ -5,6 +5,8 @@ Connections, request size and time are bounded, the text is built at most once a
 failure is only logged.
 """
 
+from __future__ import annotations
+
 import logging
 import math
 import re
@@ -62,7 +64,7 @@ async def serve_readiness(network: Network, address: str, obstacle: Obstacle) ->
     await _serve(network, address, _Endpoint("/ready", respond), "readiness probes")
 
 
-async def _serve(network: Network, address: str, endpoint: "_Endpoint", what: str) -> None:
+async def _serve(network: Network, address: str, endpoint: _Endpoint, what: str) -> None:
     parsed, once = parse_metrics_address(address), WarningLimiter(log)
     while True:
         try:
