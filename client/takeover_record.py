@@ -12,6 +12,7 @@ needs a new ``FORMAT``.
 from msgspec import Struct
 
 from ..fs.attributes import Attributes
+from ..fs.messages.feed import Event
 from ..fs.messages.locations import ChunkLocation
 from ..fs.messages.locks import SetLock
 
@@ -313,6 +314,10 @@ class InotifyRecord(Struct):
 
     cursors: dict[int, str] = {}
     stand_ins: int = 0
+    queue: list[tuple[Event, tuple[bytes, ...], tuple[bytes, ...]]] = []
+    """The changes before the cursors that are not replayed yet, with their new and old paths."""
+    trouble: str = ""
+    """The last loss of events."""
 
 
 class MountRecord(Struct):

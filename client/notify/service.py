@@ -42,8 +42,8 @@ from .watches import Scan, WatchScanner
 
 log = logging.getLogger(__name__)
 
-_LAST_REPLAYS_S = 5
-"""How long a takeover waits for the queued changes to be replayed."""
+_LAST_REPLAY_S = 5
+"""How long a takeover waits for the change that is being replayed."""
 _SCAN_CREDIT_S = 0.05
 """The CPU time that scans may save up, for a burst of new processes."""
 
@@ -99,7 +99,7 @@ class Inotify:
 
     @asynccontextmanager
     async def suspended(self) -> AsyncIterator[None]:
-        """Replay the queued changes and end the replayer. No event is raised within the context."""
+        """Finish the current replay and end the replayer. No event is raised within the context."""
         self._stop.set()
         try:
             await self._serving.acquire()
@@ -172,13 +172,16 @@ class _Service:
             client, inodes, report, self._receive, self._wait_for_space, self._earlier
         )
         self._is_replaying = False
+        self._inherited = [Change(*one, trio.current_time()) for one in position.queue]
+        """The queue of an earlier service, until the first scan has found the watches."""
+        report.counters.trouble = report.counters.trouble or position.trouble
         self._uncovered: dict[int, float] = {}
         """Watched inodes that may have no feed yet, and the time from which they need one."""
         self._subtree_roots: set[int] = set()
         self._scanned, self._queued = trio.Event(), trio.Event()
 
     async def run(self, scans: _Scans, stop: trio.Event) -> InotifyRecord:
-        """Serve until ``stop`` is set and the queued changes are replayed."""
+        """Serve until ``stop`` is set. The result has the changes that are still queued."""
         async with trio.open_nursery() as replaying:
             replaying.start_soon(self._replay_forever)
             async with trio.open_nursery() as reading:
@@ -186,13 +189,16 @@ class _Service:
                 await stop.wait()
                 reading.cancel_scope.cancel()
             cursors = self._feeds.stop()
-            with trio.move_on_after(_LAST_REPLAYS_S):
-                while self._backlog.queue or self._is_replaying:  # noqa: ASYNC110
+            waiting = [*self._inherited, *self._backlog.queue]
+            self._backlog.queue.clear()
+            with trio.move_on_after(_LAST_REPLAY_S):
+                while self._is_replaying:  # noqa: ASYNC110
                     await trio.sleep(INOTIFY_NEW_DIRECTORY_PAUSE_MS / 1000)
-            if count := len(self._backlog.queue) + self._is_replaying:
-                self._report.missed("a takeover could not wait for them", f"{count} changes")
+            if self._is_replaying:
+                self._report.missed("a takeover could not wait for the replay", "one change")
             replaying.cancel_scope.cancel()
-        return InotifyRecord(cursors, self._gate.stand_ins)
+        queue = [(one.event, one.path, one.old_path) for one in waiting]
+        return InotifyRecord(cursors, self._gate.stand_ins, queue, self._report.counters.trouble)
 
     async def _watch(self, scans: _Scans) -> None:
         backlog = self._backlog
@@ -202,12 +208,16 @@ class _Service:
                 nodes = await scans.next()
                 if not (nodes or backlog.nodes or backlog.subtrees):
                     self._earlier.clear()
+                    self._inherited.clear()
                     continue
                 before = backlog.nodes
                 added, held = backlog.scanned(nodes, scans.began_s)
                 self._uncovered.update(dict.fromkeys(added, scans.previous_s))
                 for change in held:
                     self._offer(change)
+                for change in self._inherited:
+                    self._receive(change)
+                self._inherited.clear()
                 if backlog.nodes is not before or self._uncovered or self._needs_subtrees:
                     self._scanned.set()
                 await self._submounts.are_displaced()  # forgets the removed paths

@@ -61,7 +61,7 @@ log = logging.getLogger(__name__)
 
 CHECKS_TIMEOUT_S = 3 * MOUNT_CONNECT_TIMEOUT_MS / 1000
 """How long a successor may take for its checks."""
-SLOW_CALL_S = 0.5
+SLOW_CALL_S = 2
 """No pause begins while a call has been in progress for this long."""
 RETRY_S = 0.05
 
@@ -198,13 +198,13 @@ class Predecessor:
         if sender is not None:
             sender.is_suspended = True
         try:
+            with trio.move_on_after(TAKEOVER_PREPARE_MS / 1000) as preparing:
+                await self._drain()
+                while self._lasting_obstacle():  # noqa: ASYNC110
+                    await trio.sleep(RETRY_S)
+            if preparing.cancelled_caught:
+                raise self._not_idle(self._lasting_obstacle(), TAKEOVER_PREPARE_MS)
             async with self._served.inotify.suspended():
-                with trio.move_on_after(TAKEOVER_PREPARE_MS / 1000) as preparing:
-                    await self._drain()
-                    while self._lasting_obstacle():  # noqa: ASYNC110
-                        await trio.sleep(RETRY_S)
-                if preparing.cancelled_caught:
-                    raise self._not_idle(self._lasting_obstacle(), TAKEOVER_PREPARE_MS)
                 yield
         finally:
             if sender is not None:
