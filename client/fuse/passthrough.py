@@ -174,7 +174,12 @@ class Passthrough:
         """The backed files, for a successor. The kernel's table of backing files belongs to the
         connection (fs/fuse/fuse_i.h, ``backing_files_map``), so the numbers remain valid."""
         uses = [
-            BackingRecord(node, use.backing and use.backing.path, use.number, list(use.handles))
+            BackingRecord(
+                node,
+                None if use.backing is None else use.backing.path,
+                use.number,
+                list(use.handles),
+            )
             for node, use in self._uses.items()
         ]
         return PassthroughRecord(self.enabled, uses, [*self._unused.values()], [*self._reopening])

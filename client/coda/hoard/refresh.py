@@ -123,4 +123,4 @@ class Refresher:
         """Fetch the data of a file, without updating its atime."""
         # No other task runs while the handle exists, so a takeover cannot pass it on.
         opening = self._vfs.open(inode, os.O_RDONLY | os.O_NOATIME)
-        await settled(await settled(then(opening, lambda opened: self._vfs.release(opened.handle))))
+        await settled(then(opening, lambda opened: self._vfs.release(opened.handle)))

@@ -194,7 +194,8 @@ class Predecessor:
     async def _prepared(self) -> AsyncIterator[None]:
         """Suspend the background work that cannot be passed on, and do most of the write-back."""
         offline = self._clients.disconnectable
-        sender = offline and offline.disconnection and offline.disconnection.reintegration
+        parts = None if offline is None else offline.disconnection
+        sender = None if parts is None else parts.reintegration
         if sender is not None:
             sender.is_suspended = True
         try:

@@ -1,16 +1,20 @@
 """Requests to the process of a ``coda`` mount. Errors are OSError, as for calls on the mount."""
 
 import errno
+from threading import Event
 from typing import TypeVar
 
 from .....client.coda.disconnected.connectivity import Order, State
 from .....client.fuse import mountinfo
 from .....client.mount import status_file
-from .....fs.errors import TideError
+from .....fs.errors import Code, TideError
+from .....fs.limits import TAKEOVER_COMMIT_MS
 from .....fs.messages.base import Message, Request
 from .....fs.messages.mount import ConflictEntry, ConnectionStatus, ListConflicts, OrderConnection
 from ....admin.mount_call import call_mount
+from ....admin.mount_client import REPEATABLE, RETRY_S, may_get_successor
 from ...model import Mount
+from ...time_source import now_s
 
 R = TypeVar("R", bound=Message)
 
@@ -24,10 +28,16 @@ def ask(mount: Mount, request: Request[R]) -> R:
     found = mountinfo.mount_at(mount.point)
     if found is None:
         raise OSError(errno.ENOTCONN, "it is not mounted", mount.point)
-    try:
-        return call_mount(status_file.socket_of(found), request, TIMEOUT_MS)
-    except TideError as error:
-        raise OSError(errno.ENOTCONN, str(error), mount.point) from None
+    until_s = None
+    while True:
+        try:
+            return call_mount(status_file.socket_of(found), request, TIMEOUT_MS)
+        except TideError as error:
+            until_s = until_s or now_s() + TAKEOVER_COMMIT_MS / 1000
+            may_repeat = error.code is Code.DISCONNECTED and isinstance(request, REPEATABLE)
+            if not (may_repeat and now_s() < until_s and may_get_successor(found)):
+                raise OSError(errno.ENOTCONN, str(error), mount.point) from None
+        Event().wait(RETRY_S)
 
 
 def order(mount: Mount, wanted: Order) -> None:
