@@ -50,6 +50,7 @@ initContainers:
     volumeMounts:
       - {name: identity, mountPath: /identity, readOnly: true}
       - {name: keyring, mountPath: /keyring}
+      - {name: tmp, mountPath: /tmp}
 {{- end }}
 {{- end }}
 

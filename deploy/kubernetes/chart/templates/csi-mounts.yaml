@@ -55,5 +55,7 @@ spec:
         - {name: cache, hostPath: {path: {{ quote $cache }}, type: DirectoryOrCreate}}
         - {name: fuse, hostPath: {path: /dev/fuse, type: CharDevice}}
         - {{ include "tidefs.runVolume" . }}
+        # Only for the init container: the ready file must not outlive its container.
+        - {name: tmp, emptyDir: {medium: Memory}}
         {{- include "tidefs.keyringVolumes" . | nindent 8 }}
 {{- end }}

@@ -31,6 +31,7 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: run, mountPath: /run/tidefs}
+            - {name: tmp, mountPath: /tmp}
         - {{ include "tidefs.sidecar" (dict "root" . "name" "registrar" "image" $csi.sidecars.registrar) | indent 10 | trim }}
             - {{ printf "--kubelet-registration-path=%s/csi.sock" $plugin | quote }}
             - --timeout=10s
@@ -44,4 +45,5 @@ spec:
         - name: registration
           hostPath: {path: {{ printf "%s/plugins_registry" $csi.kubeletDir | quote }}, type: Directory}
         - {{ include "tidefs.runVolume" . }}
+        - {name: tmp, emptyDir: {medium: Memory}}
 {{- end }}
