@@ -3,7 +3,7 @@
     .venv/bin/python tests/bench/dashboard_listing.py [ENTRIES]
 
 The time runs from the navigation until the rows are visible. The last page shows that the cost does
-not depend on the position.
+not depend on the position. "New tab" includes loading the dashboard itself.
 """
 
 import statistics
@@ -47,11 +47,12 @@ def fill(cluster, path, entries):
         return [one.position for one in fs.scandir(path)][-100]
 
 
-def seconds_to_show(page, url):
-    """The times for loading the whole dashboard at a URL."""
+def seconds_to_show(page, before, url):
+    """The times for going from one URL to the directory at another."""
     found = []
     for _ in range(RUNS):
-        page.goto("about:blank")
+        page.goto(before)
+        page.locator(".entries").wait_for(state="detached")
         start = time.perf_counter()
         page.goto(url)
         page.locator(".entries tbody tr").first.wait_for()
@@ -78,7 +79,12 @@ def main(entries):
                     (f"{entries:,} entries, last page", f"path=/large&after={last}"),
                 ):
                     url = f"{dashboard.origin}/#/files?{query}"
-                    click.echo(f"{title}: {seconds_to_show(page, url)}")
+                    before = f"{dashboard.origin}/#/trash"
+                    click.echo(f"{title}: {seconds_to_show(page, before, url)}")
+                url = f"{dashboard.origin}/#/files?path=/large"
+                click.echo(
+                    f"{entries:,} entries, new tab: {seconds_to_show(page, 'about:blank', url)}"
+                )
         finally:
             stage.close()
 

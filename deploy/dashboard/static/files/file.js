@@ -56,7 +56,8 @@ const CLIENT_COLUMNS = [
     ],
   },
   { title: "Lease", cell: leaseBadges },
-  { title: "Open", cell: (one) => (one.open ? "Yes" : "No") },
+  // The holder of a lease can open the file without a request.
+  { title: "Open", cell: (one) => (one.open ? "Yes" : h("span", { class: "faint" }, "Not reported")) },
 ];
 
 export function clientsCard(file) {

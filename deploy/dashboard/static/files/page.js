@@ -70,7 +70,8 @@ function contentOf(place, entry, after, signal) {
     treeNotice(place, entry),
     exists && summaryCard(entry),
     entry.entries && directoryCard(place, entry, after),
-    entry.kind === "file" && h("div", { class: "grid" }, replicasCard(place, entry, after), isLive && clientsCard(entry)),
+    entry.kind === "file" &&
+      h("div", { class: "grid" }, replicasCard(place, entry, after), isLive && clientsCard(entry)),
     (isLive || !exists) && versionsCard(place, exists, signal),
   ];
   return parts.filter(Boolean);

@@ -12,13 +12,14 @@ const CHANGED = "tidefs-restore";
 const NAME_BYTES_MAX = 255;
 
 function outcome(job) {
-  const target = h("a", { href: fileLink(job, job.target) }, name(job.target));
+  const linkTo = (path) => h("a", { href: fileLink(job, path) }, name(path));
+  const target = linkTo(job.target);
   if (!job.names) return [target, " already equals that version."];
   return [
     `Restored ${count(job.names, "name")} at `,
     target,
     ".",
-    job.previous && [" The previous state is in ", h("a", { href: fileLink(job, job.previous) }, name(job.previous)), "."],
+    job.previous && [" The previous state is in ", linkTo(job.previous), "."],
     job.earlier > 0 && ` ${count(job.earlier, "other deletion stays", "other deletions stay")} in the trash.`,
   ];
 }
@@ -71,7 +72,8 @@ function askSnapshot(volume, version, isTaken) {
     action({ how, to }) {
       const replace = how === "replace";
       const target = replace ? original : typedPath(to, proposed);
-      return start("snapshot", { volume, directory, snapshot, entry, replace, to: target === original ? null : target });
+      const other = target === original ? null : target;
+      return start("snapshot", { volume, directory, snapshot, entry, replace, to: other });
     },
   });
 }
@@ -104,7 +106,8 @@ export const readOnlyHint = () =>
   !session.allow_changes && h("small", {}, sentence("to restore, start the dashboard with `--allow-changes`."));
 
 function jobNotice(job, refresh) {
-  const end = () => post("/api/files/restores/end", { id: job.id }).then(refresh, (error) => toast(error.message, "bad"));
+  const end = () =>
+    post("/api/files/restores/end", { id: job.id }).then(refresh, (error) => toast(error.message, "bad"));
   const progress = `: ${count(job.names, "name")}${job.copied_bytes ? `, ${size(job.copied_bytes)}` : ""} so far.`;
   const [tone, text] = {
     running: ["info", ["Restoring ", name(job.target), progress]],

@@ -14,7 +14,9 @@ const SCOPE = "each volume has its own trash. `tidefs volume set SOURCE VOLUME -
 function columnsOf(place) {
   // A deleted directory leads to its deleted entries, which can be restored one by one.
   const href = (row) =>
-    row.directory && row.path !== place.path ? link("trash", { ...place, path: row.path }) : fileLink(place, row.in_trash);
+    row.directory && row.path !== place.path
+      ? link("trash", { ...place, path: row.path })
+      : fileLink(place, row.in_trash);
   const title = (row) => [
     entryLink(href(row), row.directory ? "directory" : "file", row.path),
     row.replaced && [" ", badge("plain", "replaced")],
@@ -40,7 +42,10 @@ function contentOf(place, { entries, older, denied, unindexed }, skip) {
   return [
     denied.length > 0 && notice("warn", hidden),
     unindexed.length > 0 &&
-      notice("info", [h("p", {}, "Release 0.2 has deleted further files; restore them on a mount:"), unindexed.map(released)]),
+      notice("info", [
+        h("p", {}, "Release 0.2 has deleted further files; restore them on a mount:"),
+        unindexed.map(released),
+      ]),
     card(
       null,
       h("div", { class: "stack" }, [

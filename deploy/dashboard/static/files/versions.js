@@ -11,10 +11,11 @@ import { readOnlyHint, snapshotButton } from "./restores.js";
 const ROWS_AT_FIRST = 10;
 
 function columnsOf(place, exists) {
+  const older = (row) => row.older > 0 && `; also in ${count(row.older, "older snapshot")}`;
   const title = (row) => [
     h("a", { href: fileLink(place, row.path) }, name(row.snapshot)),
     row.is_current && [" ", badge("good", "Current")],
-    h("div", {}, h("small", {}, "of ", name(row.directory), row.older > 0 && `; also in ${count(row.older, "older snapshot")}`)),
+    h("div", {}, h("small", {}, "of ", name(row.directory), older(row))),
   ];
   const actions = (row) => [
     row.kind === "file" && downloadButton(place, row.path),
