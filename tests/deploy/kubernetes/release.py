@@ -15,7 +15,7 @@ from tidefs.tests.waiting import wait_until
 
 SOURCE = "tidefs-meta:7000"
 KUBELET = "var/lib/kubelet"
-CAPABILITY = {"mount": {}, "access_mode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
+CAPABILITY = {"mount": {"fs_type": ""}, "access_mode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
 _numbers = itertools.count()
 
 
@@ -149,7 +149,7 @@ class Release:
     def wait_healthy(self):
         return self.wait(lambda: (status := self.status())["healthy"] and status)
 
-    def call(self, name, service, method, **fields):
+    def call(self, name, service, method, /, **fields):
         """Send a request to the CSI socket of a pod, as a sidecar or the kubelet would."""
         request, response = (getattr(csi, f"{method}{one}") for one in ("Request", "Response"))
         directory = os.open(self.pods[name].volume("socket"), os.O_PATH)  # its path is too long
