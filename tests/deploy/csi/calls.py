@@ -12,6 +12,7 @@ from tidefs.deploy.csi.errors import CallError
 from tidefs.deploy.csi.init_process import children
 from tidefs.deploy.csi.settings import DRIVER_NAME, Role, Settings
 from tidefs.tests.conftest import TIDEFS
+from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.waiting import wait_until
 
 MIB = 1 << 20
@@ -109,7 +110,9 @@ class Container:
     def __init__(self, *arguments, has_own_pids=True):
         unshare = ["unshare", "--pid", "--fork", "--kill-child", "--mount-proc"]
         unshare += ["--propagation", "unchanged"]
-        words = [*(unshare if has_own_pids else []), *TIDEFS, "csi", *map(str, arguments)]
+        words = [*TIDEFS, "csi", *map(str, arguments)]
+        if has_own_pids:
+            words = [*unshare, *without_foreign_mounts(*words)]
         self.process = subprocess.Popen(words)
         self.pid = self.process.pid
         if has_own_pids:
