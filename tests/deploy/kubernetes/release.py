@@ -155,7 +155,9 @@ class Release:
         directory = os.open(self.pods[name].volume("socket"), os.O_PATH)  # its path is too long
         try:
             self.wait(lambda: os.path.exists(f"/proc/self/fd/{directory}/csi.sock"))
-            with grpc.insecure_channel(f"unix:/proc/self/fd/{directory}/csi.sock") as channel:
+            address = f"unix:/proc/self/fd/{directory}/csi.sock"
+            # A shared subchannel could lead to the pod that had this descriptor number before.
+            with grpc.insecure_channel(address, [("grpc.use_local_subchannel_pool", 1)]) as channel:
                 send = channel.unary_unary(
                     f"/csi.v1.{service}/{method}", request.SerializeToString, response.FromString
                 )
