@@ -65,6 +65,7 @@ def variants(plane, directory, crds):
 def operations(made):
     """Restore a backup, grow the group, replace the authority, and recover from a survivor."""
     small = ["csi.enabled=false", "chunkserver.count=1", "metaserver.config.replicas=1"]
+    small.append(f"metaserver.config.root_uid={image.UID}")
     content = os.urandom(100_000)
     made.apply(*small, "metaserver.count=1")
     made.start()
