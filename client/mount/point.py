@@ -79,6 +79,7 @@ async def free_point(path: str) -> str:
     if mount is not None:
         name = mount.source.removeprefix(mountinfo.SOURCE_PREFIX)
         remedy = f"tidefs umount {point}" if mount.is_tidefs else f"umount {point}"
+        remedy += " (to replace only its client process, add --takeover)" * mount.is_tidefs
         raise TideError(
             Code.BUSY, f"{name} ({mount.type}) is mounted on {point}; first run: {remedy}"
         )

@@ -7,11 +7,13 @@ import trio
 
 from ...client.mount.process import run_mount
 from ...client.mount.request import TakenOver, Takeover
+from ...client.mount.takeover.successor import own_mount_on
 from ...client.options import MountOptions, given_fields
 from ...fs.errors import TideError
 from ...fs.log import set_up
 from ..admin.sources import Source
 from ..exits import Exit, Failure, failure_of
+from ..local_cluster.cluster_directory import os_failures
 from .mount_process import log_of, note, request_for, say, serve_in_background, servers_of, shown
 
 
@@ -44,13 +46,17 @@ def take_over(
     except (Failure, TideError) as error:
         if results:
             raise
-        cause = error if isinstance(error, Failure) else failure_of(error)
-        failure = Failure(Exit(cause.exit_code), f"{point} was not taken over: {cause.message}")
+        failure = _refusal(point, error)
         if ready_descriptor is not None:  # the log is shared with the running client
             _send_outcome(ready_descriptor, Exit(failure.exit_code), failure.message)
         raise failure from None
     if not results:
         raise Failure(Exit.INTERRUPTED, f"a signal or an unmount has ended the takeover of {point}")
+
+
+def _refusal(point: str, error: Failure | TideError) -> Failure:
+    cause = error if isinstance(error, Failure) else failure_of(error)
+    return Failure(Exit(cause.exit_code), f"{point} was not taken over: {cause.message}")
 
 
 def _describe(point: str, result: TakenOver) -> str:
@@ -73,6 +79,13 @@ def take_over_in_background(
     source: Source, point: str, options: MountOptions, given: list[str]
 ) -> None:
     """Start the successor, and report its outcome. ``given``: the options of this command."""
+    try:
+        own_mount_on(point)  # first, so that no log of another user blocks the owner's next mount
+    except TideError as error:
+        raise _refusal(point, error) from None
+    log = log_of(source, point)
+    with os_failures(log.parent):  # a cluster directory lacks it until it is a mount's SOURCE
+        log.parent.mkdir(mode=0o700, exist_ok=True)
     name = ",".join(source.addresses) if source.directory is None else str(source.directory)
     arguments = [name, point, "--takeover", *given]
     arguments += [f"--mode={options.mode.name}"] if options.is_mode_asked else []
@@ -82,7 +95,7 @@ def take_over_in_background(
         note(f"the takeover continues in process {pid}")
 
     awaited = "the running client or the servers"
-    outcome = serve_in_background(arguments, log_of(source, point), awaited, leave_running)
+    outcome = serve_in_background(arguments, log, awaited, leave_running)
     code, text = Exit(outcome[0]), os.fsdecode(outcome[1:])
     if code is not Exit.OK:
         raise Failure(code, text)

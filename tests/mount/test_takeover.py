@@ -500,6 +500,23 @@ def test_a_directory_without_a_mount_or_a_cluster_is_refused(standing, tmp_path)
     assert (told.returncode, missing.directory.exists()) == (Exit.FOREIGN, False)
 
 
+def test_a_cluster_directory_that_was_never_mounted_gets_the_usual_refusals(mounted, make_cluster):
+    fresh = make_cluster()
+    words = ["mount", "--takeover", fresh.directory, mounted.point]
+    told = fresh.call(*words, check=False)
+    assert (told.returncode, "mount without --takeover" in told.stderr) == (Exit.CONFIG, True)
+    assert not (fresh.directory / "mounts").exists()
+    mounted.mount()
+    told = fresh.call(*words, check=False)
+    assert (told.returncode, "name the source of the mount" in told.stderr) == (Exit.FOREIGN, True)
+
+
+def test_a_second_mount_on_the_same_point_names_the_takeover(mounted):
+    cluster = mounted.mount().cluster
+    told = cluster.call("mount", cluster.directory, mounted.point, check=False)
+    assert (told.returncode, "add --takeover" in told.stderr) == (Exit.BUSY, True)
+
+
 def test_the_pyfuse3_driver_is_refused(mounted):
     pytest.importorskip("pyfuse3")
     code, text = mounted.mount("-odriver=pyfuse3").refusal()

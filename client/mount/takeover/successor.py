@@ -204,7 +204,7 @@ class Successor:
 async def contact(request: MountRequest, takeover: Takeover, closing: ExitStack) -> Successor:
     """Connect to the process that serves the mount point, and check its offer. ``closing`` gets the
     descriptors."""
-    mount = _mount_on(request.point)
+    mount = own_mount_on(request.point)
     sockets = _sockets_of(mount)
     connected = closing.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
     channel = Channel(connected)
@@ -230,7 +230,8 @@ def _close_all(descriptors: dict[str, int]) -> None:
         os.close(descriptor)
 
 
-def _mount_on(path: str) -> mountinfo.Mount:
+def own_mount_on(path: str) -> mountinfo.Mount:
+    """The mount on ``path``. TideError unless it is a TideFS mount of this user."""
     point, mount = mountinfo.find(path)
     if mount is None:
         raise TideError(Code.INVALID, "nothing is mounted there: mount without --takeover")
