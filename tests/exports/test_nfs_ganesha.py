@@ -137,6 +137,24 @@ def test_handles_survive_a_restart_of_ganesha_with_empty_kernel_caches(gateway, 
     assert caught.value.errno == errno.ESTALE
 
 
+def test_handles_and_locks_survive_a_takeover(gateway, connect, other):
+    (other / "second").write_bytes(b"found")
+    with (other / "taken-over").open("w+b") as there:
+        os.fchmod(there.fileno(), 0o666)
+        client = connect()
+        file, second = client.open("/taken-over"), connect().open("/second", os.O_RDONLY)
+        client.write(file, b"old")
+        client.lock(file, fcntl.F_WRLCK, 0, 10)
+        gateway.run(f"tidefs mount --takeover {CLUSTER} /srv/office; {FORGET}")
+        client.write(file, b"new", 3)
+        assert client.read(file) == there.read() == b"oldnew"
+        assert connect().size(second) == 5
+        with pytest.raises(BlockingIOError):
+            fcntl.lockf(there, fcntl.LOCK_EX | fcntl.LOCK_NB, 10, 0)
+        client.lock(file, fcntl.F_UNLCK, 0, 10)
+        fcntl.lockf(there, fcntl.LOCK_EX, 10, 0)
+
+
 def test_nothing_is_exported_while_nothing_is_mounted(gateway, connect):
     assert "is in use" in gateway.run("tidefs umount /srv/office", check=False).stdout
     gateway.stop(PID_FILE)

@@ -129,6 +129,25 @@ def test_a_deleted_file_is_in_the_trash(gateway, other):
     assert "ann:x" in smbclient(gateway, f"get {path.relative_to(other)} -")
 
 
+def test_open_files_locks_and_watches_survive_a_takeover(gateway, client, other):
+    smbclient(gateway, "mkdir still-watched")
+    watcher = client.watch("still-watched")
+    file = client.open("taken-over")
+    file.write(b"old", 0)
+    assert client.try_lock(file, 0, 10)
+    gateway.run(f"tidefs mount --takeover {CLUSTER} /srv/files")
+    file.write(b"new", 3)
+    assert file.read(0, 100) == (other / "taken-over").read_bytes() == b"oldnew"
+    with (other / "taken-over").open("r+b") as there:
+        with pytest.raises(BlockingIOError):
+            fcntl.lockf(there, fcntl.LOCK_EX | fcntl.LOCK_NB, 10, 0)
+        file.close()
+        fcntl.lockf(there, fcntl.LOCK_EX, 10, 0)
+    (other / "still-watched/new").touch()
+    wait_until(watcher.response_event.is_set)
+    assert watcher.result[0]["file_name"].get_value() == "new"
+
+
 def test_the_share_is_refused_while_nothing_is_mounted(gateway):
     wait_until(lambda: gateway.succeeds(UNMOUNT))
     assert "NT_STATUS_BAD_NETWORK_NAME" in smbclient(gateway, "ls")
