@@ -63,10 +63,6 @@ class AsyncFileSystem:
     def __repr__(self) -> str:
         return f"<tidefs.AsyncFileSystem {self.source!r}>"
 
-    async def wait_unreachable(self) -> str:
-        """For closing: return the cause once the servers have been unavailable for too long."""
-        return await self._tree.clients.wait_unreachable()
-
     stat = _method(attributes.stat)
     lstat = _method(attributes.lstat)
     exists = _method(attributes.exists)
@@ -105,3 +101,9 @@ class AsyncFileSystem:
     create_snapshot = _method(_snapshots.create_snapshot)
     snapshots = _method(_snapshots.snapshots)
     remove_snapshot = _method(_snapshots.remove_snapshot)
+
+
+async def wait_unreachable(fs: AsyncFileSystem) -> str:
+    """For closing: return the cause once the servers have been unavailable for too long. This is
+    no method, because the methods are the public interface."""
+    return await fs._tree.clients.wait_unreachable()

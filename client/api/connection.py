@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 from ...fs.errors import Code, TideError
-from .async_file_system import AsyncFileSystem
+from .async_file_system import AsyncFileSystem, wait_unreachable
 from .errors import os_error
 from .loop import Loop
 
@@ -106,7 +106,7 @@ class Connection:
 
 
 async def _stop_when_unreachable(loop: Loop[AsyncFileSystem]) -> None:
-    cause = await loop.resource.wait_unreachable()
+    cause = await wait_unreachable(loop.resource)
     detail = f"the data of files that were still open is lost: {cause}"
     loop.stop(lambda: os_error(TideError(Code.DISCONNECTED, detail)))
 
