@@ -12,6 +12,7 @@ import click
 from click.core import ParameterSource
 
 from ...client.mount.point import check_machine
+from ...client.mount.status_file import runtime_directory
 from ...client.wholefile.cache_dir import default_directory
 from ...fs.errors import TideError
 from ...fs.log import LEVELS, set_up
@@ -139,6 +140,7 @@ def csi(
 def _run_mount_service(settings: Settings) -> int:
     assert settings.mount_service is not None
     check_machine()
+    runtime_directory()  # fail now rather than at each mount
     if (ready_file := settings.ready_file) is not None:
         with os_failures(ready_file):
             ready_file.touch()  # fail now rather than after the takeovers

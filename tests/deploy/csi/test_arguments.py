@@ -166,6 +166,18 @@ def test_a_bad_command_line(words, message, monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
     done = CliRunner().invoke(tidefs, ["csi", *words.split()], env={"CSI_ENDPOINT": None})
     assert (done.exit_code, message in done.output) == (Exit.USAGE, True), done.output
+
+
+def test_a_mount_service_does_not_start_with_an_unusable_runtime_directory(monkeypatch, tmp_path):
+    tmp_path.chmod(0o1777)
+    monkeypatch.setattr("tidefs.client.mount.status_file._runtime_path", lambda: tmp_path)
+    monkeypatch.setattr("tidefs.deploy.commands.csi.check_machine", lambda: None)
+    monkeypatch.setattr("tidefs.deploy.commands.csi.set_up", lambda level: None)
+    monkeypatch.setattr("tidefs.deploy.commands.csi.supervise", lambda *_: 0)
+    words = ["csi", "./a", "--role=mounts", f"--mount-service={tmp_path}/csi"]
+    done = CliRunner().invoke(tidefs, words)
+    assert done.exit_code
+    assert "may write to: remove it" in done.output
     assert list(tmp_path.iterdir()) == []
 
 

@@ -76,6 +76,7 @@ def test_lint():
         ("metaserver.cuont=3", "cuont"),
         ("metaserver.config.server=1", "server"),
         ("chunkserver.count=2", "below the replica count 3"),
+        ("storageClass.parameters.replicas=4", "lower storageClass.parameters.replicas"),
         ("chunkserver.storage.className=tidefs", "their own StorageClass"),
         ("existingCluster.identitySecret=x", "needs existingCluster.metaservers"),
         ("existingCluster.metaservers={alpha}", "metaservers"),
@@ -87,6 +88,15 @@ def test_bad_values_are_refused(values, message):
     done = helm("template", "tidefs", values=[values])
     assert done.returncode
     assert message in done.stderr
+
+
+@needs_helm
+@pytest.mark.full
+@pytest.mark.parametrize("release", ["1st", "my.files"])
+def test_a_release_with_servers_needs_a_name_that_suits_a_service(release):
+    assert "start it with a letter, and use no dot" in helm("template", release).stderr
+    only_driver = ["existingCluster.metaservers={alpha:1}", "storageClass.parameters.replicas=4"]
+    assert helm("template", release, values=only_driver).returncode == 0
 
 
 @needs_helm

@@ -4,6 +4,13 @@
 {{- if lt (int .Values.chunkserver.count) $replicas }}
 {{- fail (printf "chunkserver.count is below the replica count %d: raise it, or lower metaserver.config.replicas" $replicas) }}
 {{- end }}
+{{- $classReplicas := int .Values.storageClass.parameters.replicas }}
+{{- if and .Values.csi.enabled .Values.storageClass.create (lt (int .Values.chunkserver.count) $classReplicas) }}
+{{- fail (printf "chunkserver.count is below the replica count %d: raise it, or lower storageClass.parameters.replicas" $classReplicas) }}
+{{- end }}
+{{- if not (regexMatch "^[a-z][^.]*$" .Release.Name) }}
+{{- fail "the release name is part of the names of Services: start it with a letter, and use no dot" }}
+{{- end }}
 {{- if .Values.existingCluster.identitySecret }}
 {{- fail "existingCluster.identitySecret needs existingCluster.metaservers" }}
 {{- end }}
