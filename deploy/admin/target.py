@@ -1,5 +1,6 @@
 """Resolves the SOURCE of a command to a cluster, and names the servers of that cluster."""
 
+import itertools
 import logging
 import os
 import re
@@ -29,6 +30,7 @@ from .sources import parse_source
 log = logging.getLogger(__name__)
 
 HOST = re.escape(os.uname().nodename)
+_writers = itertools.count()
 
 
 class Target:
@@ -175,8 +177,10 @@ def with_names(cluster: Cluster, text: str) -> str:
 
 
 def memory_in(directory: Path | None) -> MembersFile | None:
-    """The file of remembered members in a directory, for this process."""
-    return None if directory is None else MembersFile(RealDisk(str(directory)), os.getpid())
+    """The file of remembered members in a directory. Each result is a separate writer, because
+    the connections of one process write concurrently."""
+    writer = next(_writers) << 32 | os.getpid()
+    return None if directory is None else MembersFile(RealDisk(str(directory)), writer)
 
 
 def remembered_with(identity: Path | None) -> list[str]:

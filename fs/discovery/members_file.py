@@ -37,7 +37,7 @@ def read_known_members(directories: Iterable[Path]) -> KnownMembers:
 class MembersFile:
     """The file ``members`` in the root of ``disk``.
 
-    ``writer`` must be unique among the processes that write the file. The file is not created while
+    ``writer`` must be unique among the file's concurrent writers. The file is not created while
     all network addresses of the group are in ``configured``.
     """
 
