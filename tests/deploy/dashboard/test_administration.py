@@ -179,6 +179,9 @@ def test_the_eviction_of_a_holder_grants_its_lock_to_the_waiter(live, dashboard,
         waiting = thread.submit(waiter.lock, name, byte_range=(0, 0))
         expect(row(page, "waiting, position 1")).to_contain_text(f"{MARKUP}\\x0a\\u202e")
         expect(row(page, "held")).to_contain_text("10\N{EN DASH}14")
+        with tab(page.context.browser, f"{dashboard.url}#/locks", **PHONE) as phone:
+            state = row(phone, "waiting, position 1").locator("[data-title=State]")
+            assert state.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
         session = row(page, "held").locator("[data-title=Session] a")
         number = session.inner_text()
         session.click()
@@ -242,3 +245,18 @@ def test_a_limited_machine_is_told_what_it_may_not_see(make_cluster, browser, tm
         expect(submit(page, "Save", size="1G")).to_contain_text("unlimited access")
         secured.call("access", "remove", secured.directory, "laptop")
         expect(page.locator("#health")).to_have_text("No access")
+
+
+def test_a_machine_that_is_limited_to_a_directory_is_not_misled(make_cluster, browser, tmp_path):
+    secured = make_cluster()
+    secured.call("access", "enable", secured.directory, "--address", "127.0.0.1")
+    with tidefs.connect(secured.directory) as whole:
+        whole.mkdir("own")
+    said = secured.call("access", "add", secured.directory, "laptop", "--path", "/own").stdout
+    keyring = {**os.environ, "XDG_CONFIG_HOME": str(tmp_path / "keyring")}
+    with (
+        Dashboard(re.search(r"tidefs mount (\S+)", said)[1], env=keyring) as limited,
+        tab(browser, f"{limited.url}#/trash") as page,
+    ):
+        expect(page.locator("main")).to_contain_text("--path cannot read the trash")
+        expect(page.locator("[name=volume] option")).to_have_text(["Whole tree", "root"])

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import tidefs
 from tidefs import admin
 from tidefs.tests.deploy.dashboard.browsing import PHONE, expect
+from tidefs.tests.deploy.dashboard.running import Dashboard
 
 SCRIPT = "<script>alert(1)<\\script><img src=x onerror=alert(2)>"
 ODD = os.fsdecode(b"a\xff\n%41#?&'\";") + "\u202eé😀.txt"
@@ -32,6 +33,10 @@ def downloaded(page, name):
 def confirm(page):
     button(page.get_by_role("dialog"), "Restore").click()
     expect(page.get_by_role("dialog")).to_have_count(0)
+
+
+def test_the_styles_of_files_leave_the_form_of_semantics_alone(dashboard, visit):
+    expect(visit(dashboard, "semantics").locator("form.choice")).to_have_css("display", "grid")
 
 
 def test_names_stay_text_and_downloads_are_exact(visit, dashboard, fs, root):
@@ -181,3 +186,16 @@ def test_a_long_restore_continues_behind_other_pages(visit, dashboard, live, fs,
     button(page, "Dismiss").click()
     expect(page.locator(".jobs")).to_be_hidden()
     assert fs.read_bytes("file") == data
+
+
+def test_files_and_trash_recover_from_an_outage(make_cluster, visit):
+    cluster = make_cluster()
+    with Dashboard(cluster.directory) as running:
+        cluster.call("down", cluster.directory)
+        files, trash = visit(running, "files"), visit(running, "trash")
+        for page in (files, trash):
+            expect(page.locator("main [role=alert]")).to_be_visible()
+        cluster.call("up", cluster.directory)
+        expect(files.locator("main")).to_contain_text("Permissions")
+        expect(trash.locator("main")).to_contain_text("The trash has nothing")
+        expect(files.locator("[name=volume] option")).to_have_text(["Whole tree", "root"])

@@ -7,7 +7,16 @@ import { link } from "../lib/urls.js";
 import { card, empty, errorBox, facts, heading, name, notice } from "../lib/widgets.js";
 import { directoryCard } from "./directory.js";
 import { clientsCard, replicasCard } from "./file.js";
-import { breadcrumbs, downloadButton, fileLink, linkButton, locationBar, nameOf, placeOf } from "./parts.js";
+import {
+  breadcrumbs,
+  downloadButton,
+  fileLink,
+  linkButton,
+  locationBar,
+  nameOf,
+  placeOf,
+  retryAfterOutage,
+} from "./parts.js";
 import { restoreList, snapshotButton } from "./restores.js";
 import { versionsCard } from "./versions.js";
 
@@ -89,6 +98,7 @@ export async function show(root, parameters, signal) {
       content.replaceChildren(...contentOf(place, entry, after, signal));
     } catch (error) {
       content.replaceChildren(errorBox(error));
+      retryAfterOutage(error, load, signal);
     }
   }
 

@@ -10,12 +10,19 @@ import { link } from "../lib/urls.js";
 import { button, name } from "../lib/widgets.js";
 
 const ICONS = { directory: "directory", "symbolic link": "link" };
+const OUTAGE_STATUSES = [503, 504];
+const RETRY_MS = 2000;
 
 export const namesOf = (path) => path.split("/").filter((part) => part && part !== ".");
 export const pathOf = (...parts) => `/${parts.flatMap(namesOf).join("/")}`;
 export const parentOf = (path) => pathOf(...namesOf(path).slice(0, -1));
 export const nameOf = (path) => namesOf(path).at(-1) ?? "/";
 export const placeOf = ({ volume, path }) => ({ volume: volume || null, path: pathOf(path ?? "") });
+
+/** Calls `load` again if `error` reports an outage of the cluster, unless the user leaves the page. */
+export function retryAfterOutage(error, load, signal) {
+  if (OUTAGE_STATUSES.includes(error.status)) setTimeout(() => signal.aborted || load(), RETRY_MS);
+}
 
 /** The href of another path in the same volume. */
 export const fileLink = ({ volume }, path, more) => link("files", { volume, path, ...more });
@@ -67,13 +74,16 @@ export function locationBar(page, place, signal) {
     spellcheck: "false",
   });
   const option = (value, text) => h("option", { value, selected: value === (volume ?? "") }, text);
+  const titleOf = (one) => (one.path || !one.path_known ? one.name : `${one.name} (detached)`);
   const offer = (volumes) =>
     render(select, option("", "Whole tree"), volumes.map((one) => option(one.name, one.text)));
   offer(volume ? [{ name: volume, text: printable(volume) }] : []);
-  get("/api/files/volumes", {}, signal).then(
-    (all) => offer(all.map((one) => ({ name: one.name, text: one.path ? one.name : `${one.name} (detached)` }))),
-    () => {}, // the page shows the same error for its own request
-  );
+  const load = () =>
+    get("/api/files/volumes", {}, signal).then(
+      (all) => offer(all.map((one) => ({ name: one.name, text: titleOf(one) }))),
+      (error) => retryAfterOutage(error, load, signal), // the page shows the same error for its own request
+    );
+  load();
 
   // The arrow keys also change a selection, so only Go leaves the page.
   select.addEventListener("change", () => (input.value = "/"));

@@ -41,7 +41,7 @@ function besides(path, label) {
 
 function choice(value, title, hint, checked) {
   const input = h("input", { type: "radio", name: "how", value, checked });
-  return h("label", { class: "choice" }, input, h("span", {}, h("strong", {}, title), h("small", {}, hint)));
+  return h("label", { class: "radio" }, input, h("span", {}, h("strong", {}, title), h("small", {}, hint)));
 }
 
 /** `version` has directory, snapshot, entry and kind. `isTaken`: the original path exists. */

@@ -6,10 +6,20 @@ import { count, number, size, time } from "../lib/format.js";
 import { table } from "../lib/table.js";
 import { link } from "../lib/urls.js";
 import { badge, card, empty, errorBox, heading, notice, sentence } from "../lib/widgets.js";
-import { breadcrumbs, downloadButton, entryLink, fileLink, locationBar, pageLinks, placeOf } from "./parts.js";
+import {
+  breadcrumbs,
+  downloadButton,
+  entryLink,
+  fileLink,
+  locationBar,
+  pageLinks,
+  placeOf,
+  retryAfterOutage,
+} from "./parts.js";
 import { readOnlyHint, restoreList, trashButton } from "./restores.js";
 
 const SCOPE = "each volume has its own trash. `tidefs volume set SOURCE VOLUME --trash 7d` sets the retention.";
+const LIMITED = "a machine that was enrolled with `--path` cannot read the trash: ask an administrator.";
 
 function columnsOf(place) {
   // A deleted directory leads to its deleted entries, which can be restored one by one.
@@ -54,6 +64,7 @@ function contentOf(place, { entries, older, denied, unindexed }, skip) {
           ? table({ label: "deleted files", columns: columnsOf(place), rows, key: (row) => row.in_trash })
           : empty("The trash has nothing at or below this path."),
         h("small", {}, sentence(SCOPE)),
+        !rows.length && h("small", {}, sentence(LIMITED)),
         rows.length > 0 && readOnlyHint(),
       ]),
     ),
@@ -69,6 +80,7 @@ export async function show(root, parameters, signal) {
       render(content, contentOf(place, await get("/api/files/trash", { ...place, skip }, signal), Number(skip)));
     } catch (error) {
       render(content, errorBox(error));
+      retryAfterOutage(error, load, signal);
     }
   }
 
