@@ -25,7 +25,9 @@ class Mount:
         overview = Overview(laptop.local, laptop.servers, TrioClock())
         overview.obstacle = lambda: laptop.reintegration.failure
         parts = laptop.local, laptop.servers, laptop.containers, laptop.reintegration
-        self.parts = Disconnection(*parts, hoard=None, overview=overview, guarded=None)
+        self.parts = Disconnection(
+            *parts, hoard=None, overview=overview, guarded=None, sessions=None
+        )
         client = SimpleNamespace(disconnection=self.parts, meta=SimpleNamespace(relay=None))
         self._control = Control(SimpleNamespace(own=client, disconnectable=client))
 
