@@ -38,6 +38,8 @@ metaserver:
   config:
     # The replica count with which the cluster is created.
     replicas: 3
+    # Pods compete for processors. With the default of 250ms, a busy node causes elections.
+    election_timeout: 1s
   # Serve Prometheus metrics on port 9600, without authentication.
   metrics: false
   # Run the pods without their servers, for `tidefs cluster recover` and `tidefs backup restore`.

@@ -96,5 +96,7 @@ def test_a_release_from_installation_to_reinstallation(installed):
     assert (release.secret("cluster"), release.secret("csi-identity")) == secrets
     with release.published(volume) as point:
         assert (point / "file").read_bytes() == CONTENT
+    assert "REPLICA_COUNT_LOW" in str(release.status()["alerts"])
+    release.tidefs("cluster", "set", "tidefs-meta:7000", "--replicas=3")
     status = release.wait_healthy()
     assert (status["cluster"], len(status["servers"])) == (cluster, 6)
