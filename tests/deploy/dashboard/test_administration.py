@@ -49,7 +49,10 @@ def test_the_secret_leaves_the_address_bar_and_reaches_no_other_port(dashboard, 
     page.on("request", lambda request: sent.append(request))  # noqa: PLW0108 - needs a function
     page.goto(read_only.origin)
     expect(page.get_by_role("alert").last).to_contain_text("The secret is missing or wrong")
-    assert dashboard.secret not in str([(one.url, one.all_headers()) for one in sent])
+    # Until the first page is left, it still sends requests to its own server.
+    elsewhere = [one for one in sent if not one.url.startswith(f"{dashboard.origin}/")]
+    assert elsewhere
+    assert dashboard.secret not in str([(one.url, one.all_headers()) for one in elsewhere])
 
     # The page of one dashboard is another origin for the other dashboard.
     page.goto(f"{read_only.origin}/static/logo.svg")
