@@ -1,10 +1,12 @@
 """The directories port on the real file system."""
 
 import errno
+import fcntl
 import os
 import stat
+import threading
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager, ExitStack, suppress
 
 import trio
 
@@ -25,7 +27,8 @@ class RealDirectoryLock:
     def __init__(self, path: str, lock: Lock) -> None:
         self._path = path
         self._held = ExitStack()
-        self._descriptor = self._held.enter_context(lock(path))
+        self._descriptor: int | None = self._held.enter_context(lock(path))
+        self._guard = threading.Lock()
         self._directory = os.stat(path)
         self.device = self._directory.st_dev
         # A private limiter: the threads of a hung disk may have exhausted the shared one.
@@ -33,16 +36,19 @@ class RealDirectoryLock:
 
     async def probe(self) -> None:
         try:
-            # The thread may outlive the lock, whose descriptor number is then reused.
-            descriptor = os.dup(self._descriptor)
             await trio.to_thread.run_sync(
-                self._probe, descriptor, abandon_on_cancel=True, limiter=self._limiter
+                self._probe, abandon_on_cancel=True, limiter=self._limiter
             )
         except OSError as error:
             if error.errno not in _NOT_OF_THE_DEVICE:
                 raise translate(error, "probing", self._path) from None
 
-    def _probe(self, descriptor: int) -> None:
+    def _probe(self) -> None:
+        with self._guard:
+            if self._descriptor is None:
+                return
+            # The thread may outlive the lock, whose descriptor number is then reused.
+            descriptor = os.dup(self._descriptor)
         try:
             if not os.path.samestat(os.stat(self._path), self._directory):
                 raise TideError(Code.DEVICE_ERROR, "the directory was unmounted or replaced")
@@ -52,6 +58,12 @@ class RealDirectoryLock:
             os.close(descriptor)
 
     def release(self) -> None:
+        with self._guard:
+            descriptor, self._descriptor = self._descriptor, None
+        if descriptor is not None:
+            # The duplicate of an abandoned probe would keep the lock after the close (flock(2)).
+            with suppress(OSError):
+                fcntl.flock(descriptor, fcntl.LOCK_UN)
         self._held.close()
 
 
