@@ -39,15 +39,17 @@ class Submounts:
 
     async def are_displaced(self, path: Names | None = None) -> bool:
         """Whether an outdated name leads to a mount point: a name in ``path``, or any name."""
-        prefixes = None if path is None else [path[: n + 1] for n in range(len(path))]
 
-        def is_suspect() -> bool:
-            return bool(self._removed) and not (prefixes and self._removed.isdisjoint(prefixes))
+        def suspects() -> set[Names]:
+            if path is None:
+                return self._removed
+            return self._removed.intersection(path[: n + 1] for n in range(len(path)))
 
-        if path == () or not is_suspect():
+        if not suspects():
             return False
-        await self._occupied()
-        return is_suspect()
+        occupied = await self._occupied()
+        # More paths may have been removed while the tables were read.
+        return bool(suspects() if occupied is None else suspects() & occupied)
 
     async def _occupied(self) -> set[Names] | None:
         """The paths of all mount points, and of the directories above them; None if unknown. An

@@ -29,6 +29,20 @@ async def test_an_unreadable_mount_table_may_have_mount_points(monkeypatch):
     assert await submounts.are_displaced(path)
 
 
+async def test_a_removal_during_the_search_for_mount_points_displaces_nothing(monkeypatch):
+    submounts = Submounts(DEVICE)
+
+    def points_in(device):
+        trio.from_thread.run_sync(submounts.note_removed, (b"second",))
+        return ["/occupied"]
+
+    monkeypatch.setattr(mountinfo, "points_in", points_in)
+    submounts.note_removed((b"first",))
+    assert not await submounts.are_displaced()
+    submounts.note_removed((b"occupied",))
+    assert await submounts.are_displaced()
+
+
 async def test_the_search_for_watches_outlasts_a_lack_of_descriptors(monkeypatch, autojump_clock):
     def fail_once():
         monkeypatch.setattr(watches, "process_ids", list)
