@@ -38,7 +38,8 @@ from .takeover_record import OfflineRecord
 from .vfs.core import Core, Environment
 from .vfs.paged_files import PagedFiles
 from .vfs.vfs import Vfs
-from .wholefile.store import Containers, cluster_of, open_containers
+from .wholefile.opening import cluster_of, open_containers
+from .wholefile.store import Containers
 from .wholefile.whole_files import WholeFiles
 
 log = logging.getLogger(__name__)

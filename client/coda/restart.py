@@ -25,15 +25,9 @@ from ...fs.ports.disk import Disk
 from ..takeover_record import StoreRecord
 from ..wholefile.container import Container, checksum_read
 from ..wholefile.idle import AllOrNone
-from ..wholefile.store import (
-    DIRECTORY,
-    Containers,
-    cluster_of,
-    is_local_only,
-    open_containers,
-    versions_in,
-    was_synced,
-)
+from ..wholefile.opening import cluster_of, open_containers, versions_in
+from ..wholefile.paths import DIRECTORY, is_local_only, was_synced
+from ..wholefile.store import Containers
 from .contents.ancestors import Ancestor, Ancestors
 from .disconnected.conflicts import Conflict, Kind
 from .disconnected.emulator import Emulator
@@ -190,7 +184,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         containers.checked = partial(
             local.conflicts.correct, local.conflicts.reported(), ports.disk.exists
         )
-    for ours in local.conflicts.unreported_files(containers.quarantined_paths()):
+    for ours in local.conflicts.unreported_files(containers.files.quarantined_paths()):
         _report(ports, local, "/", ours, f"locally written data could not be used. It is in {ours}")
     if not journal.is_same_boot:
         journal.is_settled = True

@@ -18,7 +18,7 @@ from ..coda.disconnected.logged import request_of
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..coda.disconnected.salvage import QUARANTINE, Backlog, JournalImage
 from ..wholefile.cache_dir import OFFLINE_SUFFIX
-from ..wholefile.store import DIRECTORY
+from ..wholefile.paths import DIRECTORY
 
 _CONTAINER = re.compile(r"(kept\.|open\.)?([0-9a-f]+)\.([0-9a-f]+)\.(?:[0-9a-f]+\.)*([0-9a-f]+)")
 _SET_ASIDE = re.compile(r"inode-(\d+)\.\d+")

@@ -51,7 +51,7 @@ from ..client import Client, Disconnection
 from ..coda.disconnected.connectivity import Order
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
-from ..wholefile.store import was_synced
+from ..wholefile.paths import was_synced
 from .clients import Clients
 from .control_conflicts import ConflictControl
 from .control_lists import MountPaths, first_part

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
-from ..coda.disconnected.records import Origin
+from ..coda.disconnected.records import Extent, Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..modlog.log import Record, SentBatch
 from ..servers.interface import HeldLocks
@@ -65,13 +65,15 @@ class LocalServers(Protocol):
         *,
         always: bool = False,
         was_sent: bool = False,
+        tail: Extent | None = None,
     ) -> Node | None:
         """Log that a file's contents are those of its newest container, until the servers have
         them.
 
         ``base`` is the version on which they were made. Returns None if the servers are reachable
         and must get the contents. ``always``: the servers were tried and cannot accept them now.
-        ``was_sent``: the servers may have them already.
+        ``was_sent``: the servers may have them already. ``tail``: where the servers may have
+        appended the new data.
         """
         ...
 

@@ -170,7 +170,7 @@ class Publisher:
             copy = self._containers.make(container.inode, 0)
             await copy_into(container, copy)
             await copy.sync()
-            self._containers.outdated(container, self._containers.detach_and_quarantine(copy))
+            self._containers.outdated(container, self._containers.quarantine(copy))
         self._containers.settle(container, 0, None)
 
     def _needs_servers(self, file: File) -> AbstractContextManager[None]:
@@ -218,7 +218,8 @@ class Publisher:
         was_sent: bool = False,
     ) -> bool:
         assert self._local is not None
-        self._containers.protect(container)
+        self._containers.files.protect(container)
+        tail = self.tails.of(container)
         reply = self._local.store(
             file.inode,
             container.size,
@@ -227,6 +228,7 @@ class Publisher:
             Origin(container.version, container.version_size),
             always=always,
             was_sent=was_sent,
+            tail=None if tail is None else tail.sent,
         )
         if reply is None:
             return False
@@ -244,6 +246,7 @@ class Publisher:
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
             at = end = file.size
+            self.tails.sending(container, at)
             try:
                 for start, stop in pieces([(tail.start, container.size)]):
                     piece = await exactly(container, start, stop)

@@ -1,10 +1,5 @@
 """The file cache of one mount: stores, evicts and recovers its containers.
 
-    identity   text: the cluster of the containers; written last when a directory is initialised
-    c/         the containers, see `client/wholefile/container.py`
-    aside/     the quarantine: synced changes that could not be published, for the user
-    base/      the contents of files before offline changes, see `ancestors.py`
-
 Open, changed and hoarded containers are retained. The others are evicted in LRU order when their
 number or total size exceeds the limit. A file may have several containers, because each open file
 keeps the version that it has opened. The *newest* container serves the next open(2).
@@ -14,8 +9,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable
-from itertools import count
-from typing import NamedTuple
 
 import trio
 
@@ -24,24 +17,19 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
-from ...fs.ports.replace_file import replace_file
 from ..coda.contents.ancestors import Ancestor, Ancestors
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from .container import Container, checksum_of, checksum_read, inherited_container
+from .container_files import ContainerFiles
 from .delta.by_size import BySize
 from .idle import NO_HOARD, Hoarded, Idle
+from .paths import DIRECTORY, NEW, Whole, is_local_only, is_named_whole, parts_of, was_synced
 
 log = logging.getLogger(__name__)
 
 COUNT_MAX = 131_072
 """The limit for containers that are neither open nor hoarded. Each takes about 1 KB of memory."""
-
-FORMAT = "TideFS cache 1"
-DIRECTORY, QUARANTINE, IDENTITY = "c", "aside", "identity"
-_NEW, _KEPT, _OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
-
-_QUARANTINE_PREFIX = "inode-"
 
 FREE_BYTES = 16 * MIB
 """The free disk space that applications must leave while offline, because directory entries and the
@@ -49,17 +37,6 @@ offline log need space too. On a small disk it is 1/32 of the disk."""
 SPACE_BYTES = 4 * MIB
 SYNCED_AT_ONCE = 8
 SMALL_BYTES = 256 * KIB
-
-
-class Whole(NamedTuple):
-    """The parts of the name of a complete container."""
-
-    inode: int
-    version: int
-    size: int
-    checksum: int
-    number: int
-    """Unique, so that no two containers have the same path."""
 
 
 class Containers:
@@ -87,7 +64,7 @@ class Containers:
         self._idle = Idle(hoard)
         self.by_size = BySize()
         self._changed: dict[Container, None] = {}
-        self._number = 0
+        self.files = ContainerFiles(disk)
         self._unsent: dict[Container, None] = {}
         self.is_offline: Callable[[], bool] = _no
         """Whether the mount is offline, so that writes stay local."""
@@ -112,15 +89,6 @@ class Containers:
         self.rebased: Callable[[Container, int], None] = lambda container, size: None
         """Called with the size that the servers have received of a container that is being
         changed."""
-        self._unsynced_quarantined: list[str] = []
-        """The quarantined files that may not be on stable storage."""
-        self._is_renamed = False
-        """Whether names in the directory may not be on stable storage."""
-        self._replaced: list[str] = []
-        """Paths to remove once the log that made them obsolete is on stable storage."""
-        self._named_later: dict[Container, None] = {}
-        """Containers that were sent. The offline log refers to their old names until the record of
-        the sending is on stable storage."""
         self._unwatched_bytes = 0
         """How much may be written before the free disk space is checked again."""
         self.left: list[Container] = []
@@ -130,7 +98,7 @@ class Containers:
     # --- the Space protocol of the containers
 
     def open(self, path: str) -> File:
-        return self._disk.open(path, create=path.startswith(_NEW))
+        return self._disk.open(path, create=path.startswith(NEW))
 
     def account(self, new_bytes: int) -> None:
         self.bytes += new_bytes
@@ -165,12 +133,12 @@ class Containers:
     @property
     def may_make_space_later(self) -> bool:
         """Whether files wait to be deleted until the log is on stable storage."""
-        return bool(self._replaced)
+        return bool(self.files.replaced)
 
     async def make_space_later(self) -> bool:
         """Sync the log so that those files are deleted, as ext4 commits its journal when it is
         full. Return whether there were any."""
-        if not self._replaced:
+        if not self.files.replaced:
             return False
         await self.sync_log()
         return True
@@ -185,7 +153,7 @@ class Containers:
             self.reserve()
             self.keeps_ancestor(container)
         if not container.kept:
-            self.protect(container)  # the written data exists nowhere else
+            self.files.protect(container)  # the written data exists nowhere else
         self._unwatched_bytes -= new_bytes
         if self._unwatched_bytes < 0:
             self._watch(new_bytes)
@@ -209,7 +177,7 @@ class Containers:
         """Store the ancestor of a container whose data is not in the page cache."""
         if self.ancestors is not None and not self.keeps_ancestor(container):
             self._unwatched_bytes -= container.size
-            parts = _parts(container.path)[: len(Ancestor._fields)]
+            parts = parts_of(container.path)[: len(Ancestor._fields)]
             await self.ancestors.copy_file(container.path, Ancestor(*parts))
 
     def _watch(self, new_bytes: int) -> None:
@@ -278,8 +246,7 @@ class Containers:
 
     def make(self, inode: int, version: int) -> Container:
         """Create an empty container. It counts as open, and is the newest only after ``prefer``."""
-        self._number += 1
-        container = Container(self, inode, version, 0, f"{_NEW}.{self._number:x}")
+        container = Container(self, inode, version, 0, self.files.new_path())
         container.openings = 1
         return container
 
@@ -397,17 +364,11 @@ class Containers:
         if checksum is not None and container.is_named_by(checksum):
             container.checksum = checksum
             if keeps_name:
-                self._named_later[container] = None
+                self.files.named_later[container] = None
             else:
-                self._name_whole(container, checksum)
-        elif not container.path.startswith(_NEW) and container not in self._abandoned:
-            self._number += 1
-            self._rename(container, f"{_NEW}.{self._number:x}")
-
-    def _name_whole(self, container: Container, checksum: int) -> None:
-        self._number += 1
-        parts = container.inode, container.version, container.size, checksum, self._number
-        self._rename(container, _path(f"{DIRECTORY}/", parts))
+                self.files.name_whole(container, checksum)
+        elif not container.path.startswith(NEW) and container not in self._abandoned:
+            self.files.rename(container, self.files.new_path())
 
     def settle_unsent(self, container: Container, version: int, checksum: int) -> None:
         """Mark a container as clean at the ``version`` that the servers will have when the
@@ -432,7 +393,8 @@ class Containers:
         container.version, container.version_size = attributes.data_version, attributes.size
         if container.kept:
             container.kept = False
-            self.protect(container, synced=was_synced(container))  # its name contains the version
+            # Its name contains the version.
+            self.files.protect(container, synced=was_synced(container))
         self.rebased(container, attributes.size)
 
     async def keep(self, container: Container) -> None:
@@ -440,7 +402,7 @@ class Containers:
         await container.sync()
         if not was_synced(container):
             container.kept = False
-            self.protect(container, synced=True)
+            self.files.protect(container, synced=True)
             await self._disk.sync_directory(DIRECTORY)
 
     async def keep_open(self) -> None:
@@ -458,35 +420,19 @@ class Containers:
                 self.leave(container)
             if container in self._changed and container.path == path:
                 container.kept = False
-                self.protect(container, synced=True)
+                self.files.protect(container, synced=True)
         if unsynced:
             await self._disk.sync_directory(DIRECTORY)
-
-    def protect(self, container: Container, *, synced: bool = False) -> None:
-        """Name a container so that it survives a process crash. ``synced``: the name marks it as
-        usable after a machine crash too."""
-        if not container.kept:
-            self._number += 1
-            parts = container.inode, container.version, self._number
-            self._rename(container, _path(f"{_KEPT if synced else _OPEN}.", parts))
-            container.kept = True
-
-    def unprotect(self, container: Container) -> None:
-        """Undo ``protect`` for an unlinked file, which cannot be opened after this process ends."""
-        if container.kept:
-            self._number += 1
-            self._rename(container, f"{_NEW}.{self._number:x}")
-            container.kept = False
 
     def drop(self, container: Container, *, later: bool = False) -> None:
         """Delete a container, with its changes. ``later``: only when the log that records this is
         on stable storage. Local-only data is always deleted in that way."""
-        is_named_later = container in self._named_later
+        is_named_later = container in self.files.named_later
         self._detach(container)
         if later or is_local_only(container) or is_named_later:
-            self._replaced.append(container.path)
+            self.files.replaced.append(container.path)
         else:
-            self._remove(container.path)
+            self.files.remove(container.path)
 
     def _detach(self, container: Container) -> None:
         """Remove a container from all indexes, so that it cannot be opened."""
@@ -497,7 +443,7 @@ class Containers:
         self._idle.discard(container)
         self._unsent.pop(container, None)
         self._changed.pop(container, None)
-        self._named_later.pop(container, None)
+        self.files.named_later.pop(container, None)
         found = self._of.get(container.inode, [])
         if container in found:
             found.remove(container)
@@ -512,28 +458,7 @@ class Containers:
     def quarantine(self, container: Container) -> str:
         """Quarantine a container for the user. Return its new path in the cache directory."""
         self._detach(container)
-        path = _free_quarantine_path(self._disk, container.inode)
-        self._rename(container, path)
-        self._unsynced_quarantined.append(path)
-        return path
-
-    def quarantined_paths(self) -> list[str]:
-        """The paths of all quarantined containers, excluding other files in the quarantine."""
-        names = self._disk.names(QUARANTINE) if self._disk.exists(QUARANTINE) else []
-        return [f"{QUARANTINE}/{name}" for name in names if name.startswith(_QUARANTINE_PREFIX)]
-
-    def detach_and_quarantine(self, container: Container) -> str:
-        """Quarantine a container that could still be opened. Return its new path."""
-        self._idle.discard(container)
-        self._unsent.pop(container, None)
-        self._changed.pop(container, None)
-        found = self._of.get(container.inode, [])
-        if container in found:
-            found.remove(container)
-        if not found:
-            self._of.pop(container.inode, None)
-        container.close()
-        return self.quarantine(container)
+        return self.files.quarantine(container)
 
     def forget(self, inode: int, *, keeps_basis: bool = False) -> None:
         """Delete the closed containers of a removed file. ``keeps_basis``: another client may have
@@ -584,10 +509,10 @@ class Containers:
 
     async def sync(self) -> Callable[[], None]:
         """Implements ``Contents`` for the offline log."""
-        await self._sync_quarantine()
-        replaced, named_later = list(self._replaced), list(self._named_later)
+        await self.files.sync_quarantine()
+        replaced, named_later = list(self.files.replaced), list(self.files.named_later)
         unsynced, self._unsynced = self._unsynced, {}
-        is_renamed, self._is_renamed = self._is_renamed or bool(unsynced), False
+        is_renamed, self.files.is_renamed = self.files.is_renamed or bool(unsynced), False
         left = iter(list(unsynced))
         failures: list[TideError] = []
 
@@ -603,44 +528,21 @@ class Containers:
             for _ in range(min(len(unsynced), SYNCED_AT_ONCE)):
                 nursery.start_soon(work)
         if failures:
-            self._is_renamed = True
+            self.files.is_renamed = True
             raise failures[0]
         if is_renamed:  # otherwise a name could have an older version than the log
-            await self._sync_names()
+            await self.files.sync_names()
 
         def synced() -> None:
             for path in replaced:
-                self._replaced.remove(path)
+                self.files.replaced.remove(path)
                 if not self._is_ancestor(path):
-                    self._remove(path)
+                    self.files.remove(path)
             for container in named_later:
-                if container in self._named_later and container.checksum is not None:
-                    self._name_whole(container, container.checksum)
+                if container in self.files.named_later and container.checksum is not None:
+                    self.files.name_whole(container, container.checksum)
 
         return synced
-
-    async def _sync_quarantine(self) -> None:
-        """Sync the quarantined files, to which the conflict list refers."""
-        if not self._unsynced_quarantined:
-            return
-        paths = list(self._unsynced_quarantined)
-        for path in paths:
-            if self._disk.exists(path):
-                file = self._disk.open(path)
-                try:
-                    await file.sync()
-                finally:
-                    file.close()
-        for directory in (QUARANTINE, ""):  # it may be new
-            await self._disk.sync_directory(directory)
-        del self._unsynced_quarantined[: len(paths)]
-
-    async def _sync_names(self) -> None:
-        try:
-            await self._disk.sync_directory(DIRECTORY)
-        except TideError:
-            self._is_renamed = True
-            raise
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
         """The path in the cache directory of a file's contents at ``before``; empty: not stored."""
@@ -651,8 +553,8 @@ class Containers:
             self.ancestors.copy(inode, version, b"")
         # It stays a container until this mount has synced the log that replaced it.
         live = [one.path for one in self._of.get(inode, ()) if not one.changed]
-        for path in live + self._replaced:
-            parts = _parts(path)
+        for path in live + self.files.replaced:
+            parts = parts_of(path)
             if len(parts) == len(Whole._fields) and parts[:2] == [inode, version]:
                 await self.ancestors.copy_file(path, Ancestor(*parts[: len(Ancestor._fields)]))
                 break
@@ -661,7 +563,7 @@ class Containers:
     def _is_ancestor(self, path: str) -> bool:
         """Move a replaced container to the ancestors if a change is based on it. Return whether it
         was moved."""
-        parts = _parts(path)
+        parts = parts_of(path)
         if self.ancestors is None or len(parts) != len(Whole._fields):
             return False
         one = Ancestor(*parts[: len(Ancestor._fields)])
@@ -696,11 +598,11 @@ class Containers:
 
         return StoreRecord(
             [one.export() for one in listed.values()],
-            self._number,
+            self.files.number,
             *(paths(self._idle), paths(self._unsent), paths(self._unsynced)),
-            *(paths(self._named_later), paths(self._broken)),
+            *(paths(self.files.named_later), paths(self._broken)),
             {one.path: reason for one, reason in self._abandoned.items() if one.path in listed},
-            *(self._replaced, self._unsynced_quarantined),
+            *(self.files.replaced, self.files.unsynced_quarantined),
         )
 
     def inherit(self, record: StoreRecord) -> None:
@@ -717,46 +619,31 @@ class Containers:
             self._idle.add(listed[path])
         self._unsent = {listed[path]: None for path in record.unsent}
         self._unsynced = {listed[path]: None for path in record.unsynced}
-        self._named_later = {listed[path]: None for path in record.named_later}
+        self.files.named_later = {listed[path]: None for path in record.named_later}
         self._broken = {listed[path] for path in record.broken}
         self._abandoned = {listed[path]: reason for path, reason in record.abandoned.items()}
-        self._replaced, self._unsynced_quarantined = record.replaced, record.unsynced_quarantined
-        self._number, self._is_renamed = record.number, True
+        self.files.replaced = record.replaced
+        self.files.unsynced_quarantined = record.unsynced_quarantined
+        self.files.number, self.files.is_renamed = record.number, True
 
     def take_directory(self) -> None:
         """After the commit of a takeover, clean up after the predecessor's background tasks."""
         listed = self.by_path()
         for name in self._disk.names(DIRECTORY):
             path = f"{DIRECTORY}/{name}"
-            if path.startswith(_NEW) and path not in listed and path not in self._replaced:
-                self._remove(path)
+            if path.startswith(NEW) and path not in listed and path not in self.files.replaced:
+                self.files.remove(path)
         for container in listed.values():
             if container in self._of.get(container.inode, ()):  # else it was just evicted
                 self.review(container)
         self.account(0)
 
-    # --- the directory
-
-    def _rename(self, container: Container, path: str) -> None:
-        if container.file is None and container.path.startswith(_NEW):
-            self.open(container.path).close()  # the file of an empty container does not exist yet
-        self._disk.rename(container.path, path)
-        container.path = path
-        self._named_later.pop(container, None)
-        self._is_renamed = True
-
-    def _remove(self, path: str) -> None:
-        self._is_renamed = True
-        try:
-            self._disk.remove(path)
-        except TideError as error:
-            if error.code is not Code.NO_ENTRY:
-                log.warning("cannot delete a cached file: %s", error)
+    # --- restart
 
     def find_all(self) -> None:
         """Find the containers of an earlier mount."""
         for name in self._disk.names(DIRECTORY):
-            container = self._found(f"{DIRECTORY}/{name}")
+            container = self.files.load(self, f"{DIRECTORY}/{name}")
             if container is None:
                 continue
             self.bytes += container.data.bytes
@@ -775,57 +662,6 @@ class Containers:
                 self._idle.discard(container)
         self.account(0)
 
-    def _found(self, path: str) -> Container | None:
-        """Load the container at a path. A useless file is deleted, and None is returned."""
-        parts = _parts(path)
-        if len(parts) == len(Whole._fields):
-            whole = Whole(*parts)
-            container = Container(self, whole.inode, whole.version, whole.size, path)
-            container.checksum = whole.checksum
-            # An empty file is opened without waiting, so also without ``verify``.
-            container.verified = not whole.size and not _size(self._disk, path)
-        elif len(parts) == 3 and path.startswith((_KEPT, _OPEN)):
-            inode, version, _ = parts
-            container = Container(self, inode, version, _size(self._disk, path), path)
-            container.changed = container.kept = True
-        else:
-            self._remove(path)
-            return None
-        self._number = max(self._number, parts[-1])
-        container.find_data(is_changed=container.changed)
-        return container
-
-
-def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
-    """All complete containers in the directory, by inode and data version, for inspection."""
-    found = {}
-    space = Containers(disk, 0)
-    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
-        path = f"{DIRECTORY}/{name}"
-        parts = _parts(path)
-        if len(parts) == len(Whole._fields):
-            inode, version, size, checksum, _ = parts
-            container = Container(space, inode, version, size, path)
-            container.checksum = checksum
-            container.find_data()
-            found[inode, version] = container
-    return found
-
-
-def is_local_only(container: Container) -> bool:
-    """Whether the container's version is local-only."""
-    return container.version > LOCAL_VERSIONS
-
-
-def was_synced(container: Container) -> bool:
-    """Whether a changed container's name marks it as synced. Later writes may not be synced."""
-    return container.path.startswith(_KEPT)
-
-
-def is_named_whole(container: Container) -> bool:
-    """Whether the container's name has the checksum of its data."""
-    return not container.changed and len(_parts(container.path)) == len(Whole._fields)
-
 
 def _no() -> bool:
     return False
@@ -842,83 +678,3 @@ def _ignore(container: Container, path: str) -> None:
 def _log_refused(container: Container, path: str, reason: str) -> None:
     text = "inode %d: synced writes could not be published (%s); they are in the cache, as %s"
     log.warning(text, container.inode, reason, path)
-
-
-def _path(start: str, parts: Iterable[int]) -> str:
-    return start + ".".join(f"{part:x}" for part in parts)
-
-
-def _parts(path: str) -> list[int]:
-    """The numbers in a path; none if ``_path`` has not made it."""
-    text = path.removeprefix(f"{_KEPT}.").removeprefix(f"{_OPEN}.").removeprefix(f"{DIRECTORY}/")
-    try:
-        return [int(part, 16) for part in text.split(".")]
-    except ValueError:
-        return []
-
-
-def _size(disk: Disk, path: str) -> int:
-    file = disk.open(path)
-    try:
-        return file.size()
-    finally:
-        file.close()
-
-
-def _free_quarantine_path(disk: Disk, inode: int) -> str:
-    disk.make_directory(QUARANTINE)
-    paths = (f"{QUARANTINE}/{_QUARANTINE_PREFIX}{inode}.{number}" for number in count(1))
-    return next(path for path in paths if not disk.exists(path))
-
-
-async def open_containers(
-    disk: Disk,
-    cluster: str,
-    capacity_bytes: int,
-    is_pinned: Callable[[int], bool] = lambda inode: False,
-    ancestors: Ancestors | None = None,
-    hoard: Hoarded = NO_HOARD,
-) -> Containers:
-    """Open the containers in the directory if they belong to this cluster; otherwise initialise the
-    directory."""
-    identity = f"{FORMAT}\n{cluster}\n".encode()
-    if await _read(disk, IDENTITY) != identity:
-        await _begin(disk, identity)
-    containers = Containers(disk, capacity_bytes, COUNT_MAX, is_pinned, ancestors, hoard)
-    containers.find_all()
-    return containers
-
-
-async def cluster_of(disk: Disk) -> str:
-    """The ID of the cluster whose files are in the directory; empty: none."""
-    lines = (await _read(disk, IDENTITY)).decode(errors="replace").splitlines()
-    return lines[1] if len(lines) == 2 and lines[0] == FORMAT else ""
-
-
-async def _begin(disk: Disk, identity: Buffer) -> None:
-    """Initialise a directory that is new, damaged, or belongs to another cluster. Local-only data
-    in it is quarantined."""
-    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
-        path = f"{DIRECTORY}/{name}"
-        parts = _parts(path)
-        is_changed = path.startswith((_KEPT, _OPEN))
-        if parts and (is_changed or (len(parts) > 1 and parts[1] > LOCAL_VERSIONS)):
-            aside = _free_quarantine_path(disk, parts[0])
-            disk.rename(path, aside)
-            log.warning("unsent data of another cluster is kept as %s", aside)
-    for path in (IDENTITY, DIRECTORY):
-        if disk.exists(path):
-            disk.remove(path)
-    disk.make_directory(DIRECTORY)
-    await replace_file(disk, IDENTITY, [identity])
-
-
-async def _read(disk: Disk, path: str) -> bytes:
-    try:
-        file = disk.open(path)
-    except TideError:
-        return b""
-    try:
-        return await file.read(0, file.size())
-    finally:
-        file.close()

@@ -446,7 +446,7 @@ class WholeFiles:
         if self._reintegrator.is_any:  # such as the creation of the file, or its removal
             await self._reintegrator.flush()
         if is_unlinked:
-            self._containers.unprotect(container)
+            self._containers.files.unprotect(container)
 
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
         if not isinstance(opened, Session):

@@ -17,7 +17,7 @@ from tidefs.client.file_io import read
 from tidefs.client.modes import MODES
 from tidefs.client.servers.counters import Counters
 from tidefs.client.vfs.core import Environment
-from tidefs.client.wholefile.store import open_containers
+from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import FILE_CACHE_BYTES, KIB

@@ -76,7 +76,7 @@ class HandOver:
             try:
                 container = self._newest(record, is_wanted=links[inode] > 0)
                 if container is not None:
-                    self._containers.protect(container)
+                    self._containers.files.protect(container)
                     kept.append(container)
             except TideError as error:  # a local disk error
                 log.error("the writes to inode %d are lost: %s", inode, error)

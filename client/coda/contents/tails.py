@@ -11,15 +11,18 @@ from typing import NamedTuple
 
 from ....fs.limits import CONTAINER_PIECE_BYTES
 from ...wholefile.container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
-from ...wholefile.store import is_named_whole
+from ...wholefile.paths import is_named_whole
+from ..disconnected.records import Extent
 
 
 class Tail(NamedTuple):
     """``start``: the offset before which the container is unchanged since its version.
-    ``checksum``: the checksum of that unchanged part, if known."""
+    ``checksum``: the checksum of that unchanged part, if known. ``sent``: the position in the
+    remote file of an attempt to send the tail, which may have succeeded."""
 
     start: int
     checksum: int | None
+    sent: Extent | None = None
 
 
 class Tails:
@@ -46,6 +49,11 @@ class Tails:
             checksum = container.checksum if container.size else 0
             self._of[container] = Tail(container.size, checksum if is_known else None)
 
+    def sending(self, container: Container, at: int) -> None:
+        """Record that the tail is about to be written at offset ``at`` of the remote file."""
+        if (tail := self.of(container)) is not None:
+            self._of[container] = tail._replace(sent=Extent(at, container.size - tail.start))
+
     def rebased(self, container: Container, size: int) -> None:
         """Record that the servers have the first ``size`` bytes of a container."""
         if container in self._of:
@@ -59,7 +67,7 @@ class Tails:
         """The tails by path, for a successor."""
         return {
             container.path: (start, "" if checksum is None else f"{checksum:x}")
-            for container, (start, checksum) in self._of.items()
+            for container, (start, checksum, _) in self._of.items()
             if container.changed
         }
 

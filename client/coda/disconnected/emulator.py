@@ -75,7 +75,7 @@ from ...modlog.log import Record, SentBatch
 from . import records
 from .local_locks import REQUESTS, LocalLocks
 from .offline_log import OfflineLog
-from .records import Origin
+from .records import Extent, Origin
 from .tree import Named, Tree
 from .volumes import VolumeBoundaries
 
@@ -378,11 +378,13 @@ class Emulator:
         *,
         is_in_doubt: bool = False,
         may_be_sent: bool = False,
+        tail: Extent | None = None,
     ) -> Node:
         """Make the newest container the contents of a file, as Publish does on the servers.
         ``base``: the version from which the container derives, if it differs from the cached
         version; reintegration must then detect the earlier remote change. ``may_be_sent``: an
-        earlier mount was killed and may have published the data."""
+        earlier mount was killed and may have published the data. ``tail``: where the servers may
+        have appended the new data."""
         self.log.check_space()
         self._storage.reserve(accepted=True)
         now_ns = self._clock.wall_ns()
@@ -390,8 +392,9 @@ class Emulator:
             number, size, stored_bytes, mtime_ns, base, now_ns, is_in_doubt=is_in_doubt
         )
         if may_be_sent and (before := self.log.base(number)):
-            before_bytes = before.attributes.size
-            self.log.may_be_sent(number, before_bytes, size - before_bytes)
+            tail = Extent(before.attributes.size, size - before.attributes.size)
+        if tail is not None:
+            self.log.may_be_sent(number, tail)
         self._storage.commit()
         return reply
 

@@ -32,7 +32,7 @@ from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
 from .logged import entry_freed_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, LoggedChange, NewFile, Sending, Settings
+from .records import Base, Extent, LoggedChange, NewFile, Sending, Settings
 from .tree import Tree, decoded
 
 
@@ -346,7 +346,7 @@ class OfflineLog:
         known = base.xattrs if xattrs is None else xattrs
         new = Base(attributes, parent, name, known, sent_version=base.sent_version)
         if attributes.data_version == base.attributes.data_version:
-            new = replace(new, sent_at=base.sent_at, sent_bytes=base.sent_bytes)
+            new = new.with_sent(*base.sent) if base.sent else new
             new = replace(new, is_placeholder=base.is_placeholder)
         self._kv.put(keys.numbered(records.BASE, inode), pack(new))
 
@@ -359,13 +359,11 @@ class OfflineLog:
         self.rebase(replace(now, inode=directory))
         return True
 
-    def may_be_sent(self, inode: int, at: int, count: int) -> None:
-        """Record that an append of ``count`` bytes at offset ``at`` is in doubt. Other clients may
-        append before the outcome is known."""
+    def may_be_sent(self, inode: int, *sent: Extent) -> None:
+        """Record ``Base.sent``. Other clients may append before the outcome is known."""
         base = self.base(inode)
-        if base is not None and count > 0:
-            new = replace(base, sent_at=at, sent_bytes=count)
-            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+        if base is not None and sent[-1].length > 0:
+            self._kv.put(keys.numbered(records.BASE, inode), pack(base.with_sent(*sent)))
 
     def was_sent(self, inode: int, version: int) -> None:
         """Record that the servers have the contents of this local data version."""

@@ -35,6 +35,7 @@ A later release may add fields at the end of a record, each with a default.
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
 
@@ -82,6 +83,13 @@ class Origin(NamedTuple):
     size: int
 
 
+class Extent(NamedTuple):
+    """The offset and length of locally appended data in the remote file."""
+
+    at: int
+    length: int
+
+
 class Settings(msgspec.Struct, array_like=True):
     """One record for the whole store."""
 
@@ -97,10 +105,10 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     """The remote state of an inode before its local changes.
 
     ``parent`` and ``name``: its entry at that time, or after a change that the servers have
-    applied. ``xattrs``: its extended attributes, as far as they were cached. ``sent_at`` and
-    ``sent_bytes``: the offset and length of an append that is in doubt. ``sent_version``: the local
-    data version that was last sent. ``is_placeholder``: a batch has created the file, and its data
-    is still in the log.
+    applied. ``xattrs``: its extended attributes, as far as they were cached. ``sent_at``,
+    ``sent_bytes`` and ``sent_later``: see ``sent``. ``sent_version``: the local data version that
+    was last sent. ``is_placeholder``: a batch has created the file, and its data is still in the
+    log.
     """
 
     attributes: Attributes
@@ -111,6 +119,16 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     sent_bytes: int = 0
     sent_version: int = 0
     is_placeholder: bool = False
+    sent_later: tuple[Extent, ...] = ()
+
+    @property
+    def sent(self) -> tuple[Extent, ...]:
+        """Where consecutive parts of the locally appended data were sent. The last is in doubt."""
+        return (Extent(self.sent_at, self.sent_bytes), *self.sent_later) if self.sent_bytes else ()
+
+    def with_sent(self, first: Extent, *later: Extent) -> "Base":
+        """A copy with another ``sent``."""
+        return replace(self, sent_at=first.at, sent_bytes=first.length, sent_later=later)
 
 
 class PartialUpload(msgspec.Struct, array_like=True, frozen=True):

@@ -62,7 +62,7 @@ from .connectivity import NS_PER_MS, Connectivity, State
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
-from .records import Origin
+from .records import Extent, Origin
 from .replies import Replies
 
 log = logging.getLogger(__name__)
@@ -631,18 +631,21 @@ class DisconnectableServers:
         *,
         always: bool = False,
         was_sent: bool = False,
+        tail: Extent | None = None,
     ) -> Node | None:
         """Log the newest container as the contents of a file. ``base``: the version from which it
         derives. Return None if the mount is connected and the caller must publish. ``always``:
         publishing has failed, so emulate until the data is reintegrated. ``was_sent``: the publish
-        is in doubt."""
+        is in doubt. ``tail``: see ``Emulator.store``."""
         if not self.emulates:
             if not always:
                 return None
             self._enter(State.REINTEGRATING)
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
-        return self._emulator.store(inode, size, stored_bytes, mtime_ns, base, is_in_doubt=was_sent)
+        return self._emulator.store(
+            inode, size, stored_bytes, mtime_ns, base, is_in_doubt=was_sent, tail=tail
+        )
 
     def _sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
         """A logged change of one file of a set is useless without the other files."""

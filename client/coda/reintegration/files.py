@@ -12,7 +12,7 @@ from ...servers.interface import MetaServers
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import LoggedChange, NewFile
+from ..disconnected.records import Extent, LoggedChange, NewFile
 from ..disconnected.tree import Tree
 from .attributes import may_still_write, with_base_data
 from .namespace import Created, RemoteNamespace
@@ -167,9 +167,8 @@ class Files:
                 inode, ConflictKind.REFUSED, "another client revoked the permission to write it"
             )
             return
-        known = self._tree.inode(inode)
-        if known is not None:
-            self._namespace.may_be_sent(inode, before.size, known.size - before.size)
+        tail = Extent(before.size, self._uploads.size(inode) - before.size)
+        self._namespace.may_be_sent(inode, tail)
         published = await self._uploads.publish(inode, now, self._mtime_ns(inode))
         if not published.links:  # another client has just removed it
             raise TideError(Code.STALE_HANDLE, f"inode {inode}")
@@ -192,11 +191,10 @@ class Files:
         if known is None or not old:
             return None
         before = self._namespace.before(old, remote)
-        sent = (0, 0) if base is None else (base.sent_at, base.sent_bytes)
         merged = await self._uploads.append(
             inode,
             remote,
-            Appended(before.size, *sent),
+            Appended(before.size, () if base is None else base.sent),
             known.mtime_ns,
             known.data_version,
             partial(self._namespace.may_be_sent, old),

@@ -19,7 +19,7 @@ from ...servers.interface import MetaServers
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.logged import request_of
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import LoggedChange
+from ..disconnected.records import Extent, LoggedChange
 
 _GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
 
@@ -70,6 +70,6 @@ def _note_sent(log: OfflineLog, request: Change[Any]) -> None:
     if not isinstance(request, Publish):
         return
     base = log.base(request.inode)
-    if base is not None and not base.sent_bytes:
+    if base is not None and not base.sent:
         before_bytes = base.attributes.size
-        log.may_be_sent(request.inode, before_bytes, request.size - before_bytes)
+        log.may_be_sent(request.inode, Extent(before_bytes, request.size - before_bytes))

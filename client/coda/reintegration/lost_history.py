@@ -19,7 +19,8 @@ import trio
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError, first_error
 from ...wholefile.container import Container
-from ...wholefile.store import Containers, is_local_only
+from ...wholefile.paths import is_local_only
+from ...wholefile.store import Containers
 from ..disconnected.conflicts import Action, Conflict, Redo, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.connectivity import Order
@@ -129,7 +130,7 @@ class LostHistory:
             return False
         cause = f"{CAUSE}, and {'lacks' if now is None else 'has another version of'} this file"
         if container.openings:  # it is reported at its last close, or at the next mount
-            self._containers.protect(container, synced=True)
+            self._containers.files.protect(container, synced=True)
             self._containers.abandon(container, cause)
             return True
         kept = self._containers.quarantine(container)

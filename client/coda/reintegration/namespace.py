@@ -19,7 +19,7 @@ from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import git_directory_of
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import NewFile
+from ..disconnected.records import Extent, NewFile
 from ..disconnected.tree import DEPTH_MAX, Tree
 from .attributes import may_still_write, with_base_data
 from .conflict_names import conflict_name
@@ -235,9 +235,9 @@ class RemoteNamespace:
         else:
             self._tree.adopt(attributes)
 
-    def may_be_sent(self, inode: int, at: int, count: int) -> None:
+    def may_be_sent(self, inode: int, *sent: Extent) -> None:
         """Record that appended data is about to be sent: see ``OfflineLog``."""
-        self._log.may_be_sent(inode, at, count)
+        self._log.may_be_sent(inode, *sent)
         self._commit()
 
     def sends_as(self, file: NewFile) -> None:

@@ -17,6 +17,7 @@ from ...vfs.core import Core
 from ...wholefile.container import Container, aligned, checksum_of_all, copy_into, exactly, pieces
 from ...wholefile.store import Containers
 from ..disconnected.offline_log import OfflineLog
+from ..disconnected.records import Extent
 from .owners import create_inode
 from .resuming import ResumingTransfers, Uploader
 
@@ -27,12 +28,10 @@ _UNREADABLE = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK, Code.DEVICE_ERROR, Co
 
 
 class Appended(NamedTuple):
-    """The state of a local append: the previous size of the file, and the offset and length of the
-    appended data that is in doubt (`records.Base`)."""
+    """The state of a local append: the previous size of the file, and ``Base.sent``."""
 
     before_bytes: int
-    sent_at: int
-    sent_bytes: int
+    sent: tuple[Extent, ...]
 
 
 class Merged(NamedTuple):
@@ -59,6 +58,11 @@ class Uploads:
     def has(self, inode: int) -> bool:
         """Whether a file has a container."""
         return self._containers.newest(inode) is not None
+
+    def size(self, inode: int) -> int:
+        """The size of the local data of a file, including writes that are not logged yet."""
+        container = self._containers.newest(inode)
+        return 0 if container is None else container.size
 
     async def ancestor(self, inode: int, before: Attributes) -> str:
         """The path of a file's base contents: see ``Conflict.base``."""
@@ -133,7 +137,7 @@ class Uploads:
         if container.openings:  # open handles continue to use it
             container = await self._copy(container)
         await container.sync()
-        return self._containers.detach_and_quarantine(container)
+        return self._containers.quarantine(container)
 
     async def _copy(self, container: Container) -> Container:
         copy = self._containers.make(container.inode, 0)
@@ -194,17 +198,17 @@ class Uploads:
         appended: Appended,
         mtime_ns: int,
         version: int,
-        sending: Callable[[int, int], None],
+        sending: Callable[..., None],
     ) -> Merged | None:
         """If both sides have only appended text to a file, add the local text after the remote
         text. Otherwise return None.
 
         The result also becomes the newest local contents, as ``version``, unless the file was
-        written again meanwhile. ``sending`` is called with the offset and length of the text before
-        it is sent.
+        written again meanwhile. ``sending`` is called with the extents of ``Base.sent`` before
+        text is sent.
         """
         container = self._containers.newest(inode)
-        before_bytes, sent_at, sent_bytes = appended
+        before_bytes, sent = appended
         if container is None or not _may_be_appended(container, remote, appended):
             return None
         read_version = container.version
@@ -221,18 +225,16 @@ class Uploads:
         if ours[:before_bytes] != theirs[:before_bytes] or b"\0" in tail + theirs[before_bytes:]:
             return None
         if theirs.endswith(tail) and remote.mtime_ns == mtime_ns:
-            sent_at, sent_bytes = len(theirs) - len(tail), len(tail)  # the reply was lost
-        is_sent = sent_bytes and theirs[sent_at : sent_at + sent_bytes] == tail[:sent_bytes]
-        if is_sent:  # it arrived, and other clients have appended more since
-            tail = tail[sent_bytes:]
-        elif not before_bytes:
+            sent = (Extent(len(theirs) - len(tail), len(tail)),)  # the reply was lost
+        arrived, tail = _split(tail, theirs, sent)
+        if not (arrived or before_bytes):
             return None
         content = theirs + tail
         merged = self._new(inode, content, version)
         merged.mtime_ns = mtime_ns if tail else remote.mtime_ns
         try:
-            if tail and not is_sent:
-                sending(len(theirs), len(tail))
+            if tail:
+                sending(*arrived, Extent(len(theirs), len(tail)))
             published = await self._publish(merged, remote) if tail else remote
             is_same = self._containers.newest(inode) is container and not container.changed
             is_newest = is_same and container.version == read_version
@@ -253,11 +255,22 @@ class Uploads:
         return container
 
 
+def _split(tail: bytes, theirs: bytes, sent: tuple[Extent, ...]) -> tuple[list[Extent], bytes]:
+    """The extents of the remote text that hold the beginning of ``tail``, and the rest of it."""
+    arrived = []
+    for extent in sent:
+        if theirs[extent.at : extent.at + extent.length] != tail[: extent.length]:
+            break
+        arrived.append(extent)
+        tail = tail[extent.length :]
+    return arrived, tail
+
+
 def _may_be_appended(container: Container, remote: Attributes, appended: Appended) -> bool:
     """Whether both sides may have appended. An empty base does not qualify, unless this mount has
     sent something. Nor does a locally open file, whose writer would overwrite the result."""
     return (
-        bool(appended.before_bytes or appended.sent_bytes)
+        bool(appended.before_bytes or appended.sent)
         and appended.before_bytes < min(container.size, remote.size)
         and container.size + remote.size <= MERGED_MAX_BYTES
         and not (container.changed or container.openings)

@@ -17,7 +17,8 @@ from ....fs.errors import TideError
 from ....fs.limits import BUFFERED_FILE_MAX_BYTES
 from ...vfs.metadata import Metadata
 from ..container import Container
-from ..store import Containers, is_local_only
+from ..paths import is_local_only
+from ..store import Containers
 from .by_size import is_large, is_similar
 from .local import LocalFile
 

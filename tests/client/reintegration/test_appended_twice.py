@@ -1,5 +1,7 @@
 """A local append is applied exactly once, despite lost replies and appends by other clients."""
 
+import os
+
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
@@ -7,7 +9,7 @@ from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.coda.reintegration.merge import Merger
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Publish, Unlink
+from tidefs.fs.messages.meta import Commit, Publish, Unlink
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.conftest import FakeMeta
 
@@ -56,6 +58,46 @@ async def test_the_reply_was_lost_when_the_link_broke(autojump_clock, two, way, 
         await save(anna, way, b"1\n2\n4\n")
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"1\n2\n3\n4\n"}
+        assert not anna.conflicts()
+
+
+async def open_to_append(laptop):
+    return await laptop.user.open((b"f.txt",), os.O_WRONLY | os.O_APPEND)
+
+
+@pytest.mark.parametrize("is_applied", [True, False], ids=["applied", "not applied"])
+async def test_the_link_broke_while_a_tail_was_sent_after_the_text_of_others(
+    autojump_clock, two, monkeypatch, is_applied
+):
+    exchange = FakeMeta.exchange
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if self is not anna.remote or not isinstance(request, Commit):
+            return await exchange(self, request, payload, session=session)
+        monkeypatch.setattr(FakeMeta, "exchange", exchange)
+        if is_applied:
+            await exchange(self, request, payload, session=session)
+        anna.servers.connectivity.order = Order.DISCONNECT
+        anna.servers.decide()
+        raise TideError(Code.NOT_CACHED, "the answer is lost")
+
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await trio.sleep(1)  # sends the write-back log
+        file = await open_to_append(anna)
+        await bert.put(F, b"1\n2\n")
+        await trio.sleep(1)
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await file.write(0, b"3\n")
+        await file.fsync()
+        await file.close()
+        assert anna.local.log.stores(file.inode)
+        theirs = await bert.get(F) + b"4\n"  # directly: this cluster never expires the append lock
+        await bert.remote.exchange(Publish(file.inode, 0, len(theirs), None, 0), [theirs])
+        bert.vfs.core.metadata.forget([file.inode])
+        await anna.come_back()
+        merged = b"1\n2\n3\n4\n" if is_applied else b"1\n2\n4\n3\n"
+        assert await anna.tree() == await bert.tree() == {F: merged}
         assert not anna.conflicts()
 
 
@@ -268,6 +310,39 @@ async def test_more_is_appended_locally_while_the_merged_text_is_sent(
         await anna.come_back()
         assert written
         assert await anna.tree() == await bert.tree() == {F: b"1\n3\n2\n4\n"}
+        assert not anna.conflicts()
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["answered", "unanswered"])
+async def test_both_sides_append_during_each_of_several_uploads(
+    autojump_clock, two, monkeypatch, is_lost
+):
+    exchange, rounds = FakeMeta.exchange, [(b"4\n", b"c\n"), (b"3\n", b"b\n")]
+
+    async def nothing(self, is_due):
+        return 0
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        reply = await exchange(self, request, payload, session=session)
+        if isinstance(request, Publish) and self is not bert.remote and rounds:
+            ours, theirs = rounds.pop()
+            await anna.put(F, await anna.get(F) + ours)
+            bert.vfs.core.metadata.forget([request.inode])
+            await bert.put(F, await bert.get(F) + theirs)
+            if is_lost:
+                raise TideError(Code.NOT_CACHED, "the answer is lost")
+        return reply
+
+    monkeypatch.setattr(Batches, "send", nothing)
+    async with two() as (anna, bert):
+        await anna.put(F, b"1\n")
+        await anna.leave()
+        await anna.put(F, b"1\n2\n")
+        await bert.put(F, b"1\na\n")
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        await anna.come_back()
+        assert not rounds
+        assert await anna.tree() == await bert.tree() == {F: b"1\na\n2\nb\n3\nc\n4\n"}
         assert not anna.conflicts()
 
 

@@ -7,7 +7,8 @@ import trio
 from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
 from tidefs.client.servers.future import settled
 from tidefs.client.wholefile.container import Container, checksum_read
-from tidefs.client.wholefile.store import Containers, open_containers
+from tidefs.client.wholefile.opening import open_containers
+from tidefs.client.wholefile.store import Containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CONTAINER_PIECE_BYTES, KIB, MIB
 from tidefs.fs.ports.disk_real import RealDisk

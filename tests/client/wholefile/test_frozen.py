@@ -5,7 +5,7 @@ import random
 import pytest
 from tidefs.client.wholefile.container import exactly
 from tidefs.client.wholefile.frozen import frozen
-from tidefs.client.wholefile.store import open_containers
+from tidefs.client.wholefile.opening import open_containers
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.sim.crash_disk import CrashDisk
 from tidefs.tests.sim.ports import SimulatedRandomness

@@ -1,0 +1,88 @@
+"""Opens, initialises and inspects a cache directory."""
+
+import logging
+from collections.abc import Callable
+
+from ...fs.codec import Buffer
+from ...fs.errors import TideError
+from ...fs.ports.disk import Disk
+from ...fs.ports.replace_file import replace_file
+from ..coda.contents.ancestors import Ancestors
+from ..coda.disconnected.records import LOCAL_VERSIONS
+from .container import Container
+from .idle import NO_HOARD, Hoarded
+from .paths import DIRECTORY, IDENTITY, KEPT, OPEN, Whole, free_quarantine_path, parts_of
+from .store import COUNT_MAX, Containers
+
+log = logging.getLogger(__name__)
+
+FORMAT = "TideFS cache 1"
+
+
+async def open_containers(
+    disk: Disk,
+    cluster: str,
+    capacity_bytes: int,
+    is_pinned: Callable[[int], bool] = lambda inode: False,
+    ancestors: Ancestors | None = None,
+    hoard: Hoarded = NO_HOARD,
+) -> Containers:
+    """Open the containers in the directory if they belong to this cluster; otherwise initialise the
+    directory."""
+    identity = f"{FORMAT}\n{cluster}\n".encode()
+    if await _read(disk, IDENTITY) != identity:
+        await _begin(disk, identity)
+    containers = Containers(disk, capacity_bytes, COUNT_MAX, is_pinned, ancestors, hoard)
+    containers.find_all()
+    return containers
+
+
+async def cluster_of(disk: Disk) -> str:
+    """The ID of the cluster whose files are in the directory; empty: none."""
+    lines = (await _read(disk, IDENTITY)).decode(errors="replace").splitlines()
+    return lines[1] if len(lines) == 2 and lines[0] == FORMAT else ""
+
+
+async def _begin(disk: Disk, identity: Buffer) -> None:
+    """Initialise a directory that is new, damaged, or belongs to another cluster. Local-only data
+    in it is quarantined."""
+    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
+        path = f"{DIRECTORY}/{name}"
+        parts = parts_of(path)
+        is_changed = path.startswith((KEPT, OPEN))
+        if parts and (is_changed or (len(parts) > 1 and parts[1] > LOCAL_VERSIONS)):
+            aside = free_quarantine_path(disk, parts[0])
+            disk.rename(path, aside)
+            log.warning("unsent data of another cluster is kept as %s", aside)
+    for path in (IDENTITY, DIRECTORY):
+        if disk.exists(path):
+            disk.remove(path)
+    disk.make_directory(DIRECTORY)
+    await replace_file(disk, IDENTITY, [identity])
+
+
+async def _read(disk: Disk, path: str) -> bytes:
+    try:
+        file = disk.open(path)
+    except TideError:
+        return b""
+    try:
+        return await file.read(0, file.size())
+    finally:
+        file.close()
+
+
+def versions_in(disk: Disk) -> dict[tuple[int, int], Container]:
+    """All complete containers in the directory, by inode and data version, for inspection."""
+    found = {}
+    space = Containers(disk, 0)
+    for name in disk.names(DIRECTORY) if disk.exists(DIRECTORY) else ():
+        path = f"{DIRECTORY}/{name}"
+        parts = parts_of(path)
+        if len(parts) == len(Whole._fields):
+            inode, version, size, checksum, _ = parts
+            container = Container(space, inode, version, size, path)
+            container.checksum = checksum
+            container.find_data()
+            found[inode, version] = container
+    return found
