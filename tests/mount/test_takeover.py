@@ -21,6 +21,7 @@ from tidefs.client.mount import status_file
 from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster.cluster import open_cluster
 from tidefs.tests.conftest import TIDEFS, LiveCluster
+from tidefs.tests.inherited_mounts import without_foreign_mounts
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.test_locks import new_locker  # noqa: F401 - a fixture
 from tidefs.tests.mount.watching import Watcher, until_reported
@@ -32,6 +33,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="namespaces need root")
 
 HERE = Path(__file__).parent
 CONTAINER = ["unshare", "-m", "-p", "-f", "--mount-proc", "--propagation", "unchanged"]
+CONTAINER += without_foreign_mounts()
 NUMBERS = count()
 
 
