@@ -14,6 +14,7 @@ from ...fs.access.authority_files import AUTHORITY
 from ...fs.access.identity_files import CERTIFICATE, KEY
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import enrol
+from ...fs.errors import Code, TideError
 from ...fs.messages.access import OWNER, Access, Enrolled, RemoveAccess
 from ...fs.messages.hello import CLIENT
 from ...fs.ports.network import Principal
@@ -28,7 +29,7 @@ from ..local_cluster.access import real_ports
 from ..local_cluster.cluster_file import new_server_id
 from .api import Secrets
 from .cluster_secret import ClusterSecret
-from .patience import patiently
+from .patience import not_yet, patiently
 
 FILES = (AUTHORITY, CERTIFICATE, KEY)
 """The keys of the driver's Secret."""
@@ -69,7 +70,14 @@ def enrol_driver(secrets: Secrets, name: str, cluster: str, target: Target) -> s
 def _enrol(target: Target, machine: str) -> dict[str, bytes]:
     """Grant unlimited access, redeem its token, and return the files of the identity."""
     access = Access(new_server_id(), machine)
-    token, _ = split_token(with_leader(target, lambda session: authorise(session, target, access)))
+    try:
+        invitation = with_leader(target, lambda session: authorise(session, target, access))
+    except TideError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+        # A new cluster raises its version only when all its founders have started.
+        raise not_yet("not all metaservers have started") from None
+    token, _ = split_token(invitation)
     assert token is not None
     with tempfile.TemporaryDirectory() as name:
         enrolled = trio.run(enrol, real_ports(), target.addresses, token, Keyring(Path(name)))

@@ -289,6 +289,21 @@ def test_servers_are_ready_only_with_a_majority(serve):
 
 
 @pytest.mark.full
+def test_the_enrolment_of_the_driver_waits_for_the_last_founder(pods, serve, monkeypatch):
+    def echo(text):
+        if text == "waiting: not all metaservers have started" and late:
+            serve(late.pop())
+
+    late = [2]
+    monkeypatch.setattr(patience, "echo", echo)
+    serve(0)
+    serve(1)
+    run("pod", "admin", pods.source, "--secret=cluster", "--driver-secret=driver")
+    assert not late
+    assert pods.api.data("driver")
+
+
+@pytest.mark.full
 def test_the_driver_is_enrolled_once_and_a_running_cluster_is_not_founded_again(
     pods, serve, monkeypatch
 ):
