@@ -121,7 +121,9 @@ async def background() -> AsyncIterator[trio.Nursery]:
             nursery.cancel_scope.cancel()
         return
     except BaseExceptionGroup as group:
-        if len(group.exceptions) > 1:
+        # A cancellation that is dropped here is raised again at the next checkpoint.
+        errors = [one for one in group.exceptions if not isinstance(one, trio.Cancelled)]
+        if len(errors) > 1:
             raise
-        error = group.exceptions[0]
+        error = (errors or group.exceptions)[0]
     raise error  # outside the handler, so that the error retains its context
