@@ -189,6 +189,21 @@ def test_a_tree_is_replaced_only_on_request_and_the_previous_state_is_saved(clus
     assert look(point / done.previous[1:]) == changed
 
 
+def test_a_real_directory_named_snapshots_is_not_taken_for_a_snapshot(cluster, volume):
+    top = volume()
+    path = f"/{top.name}"
+    (top / "file").write_text("old")
+    cluster.create_snapshot(path, "one")
+    for name in ("one", "two"):
+        (top / "forged" / name).mkdir(parents=True)
+        (top / "forged" / name / "file").write_text("forged")
+    (top / "forged").rename(top / ".snapshots")
+    cluster.restore_snapshot(path, "one", entry="file", to=f"{path}/restored")
+    assert (top / "restored").read_text() == "old"
+    with pytest.raises(FileNotFoundError):
+        cluster.restore_snapshot(path, "two", entry="file", to=f"{path}/other")
+
+
 def test_one_file_is_restored_in_place_beside_itself_or_with_its_ancestors(cluster, volume, point):
     top = volume()
     path, file = f"/{top.name}", top / "a/b/file"
