@@ -285,6 +285,7 @@ class TrashEntry:
     directory: bool
     replaced: bool
     size_bytes: int
+    regular_file: bool
 
 
 @dataclass(frozen=True)

@@ -136,6 +136,7 @@ def listing(files: Files, found: Found, newest: int | None = None, skip: int = 0
                 directory=is_dir,
                 replaced=item.entry.is_replaced,
                 size_bytes=0 if is_dir else status.st_size,
+                regular_file=stat.S_ISREG(status.st_mode),
             )
         )
     denied, unindexed = tuple(map(str, found.denied)), tuple(map(str, found.unindexed))

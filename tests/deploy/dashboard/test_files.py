@@ -90,6 +90,17 @@ def test_a_deleted_file_is_restored(visit, dashboard, fs, root):
     assert (fs.read_bytes(ODD), fs.read_bytes("other.2")) == (b"first", b"second version")
 
 
+def test_only_regular_files_are_downloaded_from_the_trash(visit, dashboard, fs, root):
+    fs.put("empty", b"")
+    fs.symlink("empty", "link")
+    for name in ("link", "empty"):
+        fs.remove(name)
+    page = visit(dashboard, f"trash?path={root}")
+    assert downloaded(page, "empty").path().read_bytes() == b""
+    expect(page.get_by_role("button", name="Restore")).to_have_count(2)
+    expect(page.get_by_role("button", name="Download")).to_have_count(1)
+
+
 def test_a_version_is_restored_from_a_snapshot(visit, dashboard, fs, root):
     fs.put(ODD, b"old")
     fs.setxattr(ODD, "user.colour", b"blue")

@@ -31,7 +31,7 @@ function columnsOf(place) {
     entryLink(href(row), row.directory ? "directory" : "file", row.path),
     row.replaced && [" ", badge("plain", "replaced")],
   ];
-  const actions = (row) => [row.size_bytes > 0 && downloadButton(place, row.in_trash), trashButton(place, row)];
+  const actions = (row) => [row.regular_file && downloadButton(place, row.in_trash), trashButton(place, row)];
   return [
     { title: "Original path", cell: title },
     { title: "Deleted", cell: (row) => time(row.deleted_ns) },
