@@ -437,6 +437,8 @@ CONTAINER_PIECE_BYTES = 1 * MIB
 """The amount of data in one request of a whole-file transfer."""
 CONTAINER_PIECES_IN_FLIGHT = 4
 """The maximum number of concurrent requests in one whole-file transfer."""
+MERGED_MAX_BYTES = 4 * MIB
+"""The maximum total size of two versions of a file whose appends a ``coda`` mount merges."""
 DELTA_MIN_BYTES = 1 * MIB
 """The minimum amount of file data for a delta transfer. A smaller file is transferred whole."""
 DELTA_MAX_BYTES = 16 * GIB

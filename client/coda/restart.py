@@ -193,6 +193,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         await ports.disk.sync_directory(DIRECTORY)
     for inode, _ in stored_files(journal.recent, {}):
         containers.may_be_unsynced(inode)
+    containers.sent_tails.clear()
 
 
 class Leftovers:
@@ -209,6 +210,7 @@ class Leftovers:
         self._emulator = emulator
         self._containers = containers
         self._keeps = keeps
+        self._sent_tails = containers.sent_tails.load()
 
     async def settle(self) -> list[str]:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
@@ -291,7 +293,10 @@ class Leftovers:
         checksum = await checksum_read(container)
         inode, version, size = container.inode, container.version, container.size
         if not self._is_as_before(Ancestor(inode, version, size, checksum)):
-            reply = self._emulator.store(inode, size, container.data.bytes, None, may_be_sent=True)
+            tail = self._sent_tails.get((inode, version))
+            reply = self._emulator.store(
+                inode, size, container.data.bytes, None, may_be_sent=True, tail=tail
+            )
             version = reply.attributes.data_version
         if container in self._containers.left:
             self._containers.left.remove(container)

@@ -379,6 +379,8 @@ class File:
 
     def drop_changes(self, begin: int = 0) -> None:
         """Drop unwritable changes from ``begin`` on. The error was or will be reported."""
+        if self._is_only_promoted(begin):
+            begin = 0  # the servers have that data, so failing to move it must not count as a loss
         writes, pinned = self.writes, self.pinned_ranges(begin)
         writes.drop(begin)
         for start, end in pinned:
@@ -386,6 +388,11 @@ class File:
             self.data.forget(start, end)
             self.settle(start, end)
         self.size = max(self.server_size, writes.changes.end)
+
+    def _is_only_promoted(self, end: int) -> bool:
+        """Whether all changes before offset ``end`` are inline data on its way to chunk 0."""
+        promoted = self.writes.promoted
+        return not any(list(promoted.gaps(*changed)) for changed in self.pinned_ranges(0, end))
 
 
 def _is_inline(attributes: Attributes) -> bool | None:

@@ -4,6 +4,7 @@ identity   text: the cluster of the containers; written last when a directory is
 c/         the containers, see `client/wholefile/container.py`
 aside/     the quarantine: synced changes that could not be published, for the user
 base/      the contents of files before offline changes, see `ancestors.py`
+sent/      the remote offsets of appends that are being sent, see `sent_tails.py`
 """
 
 from collections.abc import Iterable
@@ -14,7 +15,7 @@ from ...fs.ports.disk import Disk
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container
 
-DIRECTORY, QUARANTINE, IDENTITY = "c", "aside", "identity"
+DIRECTORY, QUARANTINE, IDENTITY, SENT_TAILS = "c", "aside", "identity", "sent"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 QUARANTINE_PREFIX = "inode-"
 

@@ -13,14 +13,14 @@ import trio
 
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
-from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, WRITE_BACK_MS
+from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_BYTES, WRITE_BACK_MS
 from ...fs.messages.meta import Node, Publish
 from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
 from ..vfs.core import Core
-from .container import Container, checksum_of_all, copy_into, exactly, pieces
+from .container import Container, checksum_of_all, copy_into, exactly
 from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
 from .transfer import InDoubtError, Transfers
@@ -53,7 +53,7 @@ class Publisher:
         self.bases = BaseVersions(core)
         if core.local is not None:
             core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
-        self.tails = Tails()
+        self.tails = Tails(containers.sent_tails)
         """The unsent appends to containers."""
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
         """Called when a tail was appended to a version other than the container's base."""
@@ -232,9 +232,9 @@ class Publisher:
         )
         if reply is None:
             return False
-        self.tails.forget(container)
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
+        self.tails.forget(container)
         self._containers.prefer(container)
         return True
 
@@ -245,25 +245,36 @@ class Publisher:
         async with self._appender.stopped(file):
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
-            at = end = file.size
-            self.tails.sending(container, at)
+            at = file.size
+            await self.tails.sending(container, at)
             try:
-                for start, stop in pieces([(tail.start, container.size)]):
-                    piece = await exactly(container, start, stop)
-                    if not self._writer.has_space(len(piece)):
-                        await self._writer.wait_space(len(piece))
-                    file.write(end, piece, container.mtime_ns or self._clock.wall_ns())
-                    self._writer.written(file, end)
-                    end += len(piece)
+                await self._write_tail(file, container, tail.start, at)
                 await self._writer.flush(file, sync=sync)
             except BaseException:
                 with trio.CancelScope(shield=True):
                     await self._writer.discard(file, at)
                 raise
             is_exclusive = is_exclusive and self._attributes.has_write_lease(file.inode)
-            self.tails.forget(container)
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
+            self.tails.forget(container)
+
+    async def _write_tail(self, file: File, container: Container, begin: int, at: int) -> None:
+        """Buffer the container's data after offset ``begin`` as writes to ``file`` at ``at``.
+
+        A commit between two writes leaves a partial tail on the servers. So a tail that
+        reintegration can merge takes one write, and only the last write of a longer tail carries
+        the container's modification time, by which ``was_applied`` recognises a complete tail.
+        """
+        for start in range(begin, container.size, MERGED_MAX_BYTES):
+            stop = min(start + MERGED_MAX_BYTES, container.size)
+            piece = await exactly(container, start, stop)
+            if not self._writer.has_space(len(piece)):
+                await self._writer.wait_space(len(piece))
+            mtime_ns = container.mtime_ns if stop == container.size else None
+            offset = at + start - begin
+            file.write(offset, piece, mtime_ns or self._clock.wall_ns())
+            self._writer.written(file, offset)
 
     async def _replace(
         self, file: File, container: Container, *, base: int, sync: bool

@@ -13,6 +13,7 @@ from ....fs.limits import CONTAINER_PIECE_BYTES
 from ...wholefile.container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
 from ...wholefile.paths import is_named_whole
 from ..disconnected.records import Extent
+from .sent_tails import SentTails
 
 
 class Tail(NamedTuple):
@@ -28,7 +29,8 @@ class Tail(NamedTuple):
 class Tails:
     """The tails that were not sent yet."""
 
-    def __init__(self) -> None:
+    def __init__(self, sent: SentTails) -> None:
+        self._sent = sent
         self._of: dict[Container, Tail] = {}
 
     def __bool__(self) -> bool:
@@ -49,10 +51,13 @@ class Tails:
             checksum = container.checksum if container.size else 0
             self._of[container] = Tail(container.size, checksum if is_known else None)
 
-    def sending(self, container: Container, at: int) -> None:
+    async def sending(self, container: Container, at: int) -> None:
         """Record that the tail is about to be written at offset ``at`` of the remote file."""
         if (tail := self.of(container)) is not None:
-            self._of[container] = tail._replace(sent=Extent(at, container.size - tail.start))
+            extent = Extent(at, container.size - tail.start)
+            self._of[container] = tail._replace(sent=extent)
+            if container.kept:
+                await self._sent.record(container, extent)
 
     def rebased(self, container: Container, size: int) -> None:
         """Record that the servers have the first ``size`` bytes of a container."""
@@ -62,6 +67,7 @@ class Tails:
     def forget(self, container: Container) -> None:
         """Drop a tail that was sent, or is no longer the only change."""
         self._of.pop(container, None)
+        self._sent.remove(container)
 
     def export(self) -> dict[str, tuple[int, str]]:
         """The tails by path, for a successor."""

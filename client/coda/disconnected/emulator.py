@@ -391,7 +391,7 @@ class Emulator:
         reply = self._store(
             number, size, stored_bytes, mtime_ns, base, now_ns, is_in_doubt=is_in_doubt
         )
-        if may_be_sent and (before := self.log.base(number)):
+        if tail is None and may_be_sent and (before := self.log.base(number)):
             tail = Extent(before.attributes.size, size - before.attributes.size)
         if tail is not None:
             self.log.may_be_sent(number, tail)

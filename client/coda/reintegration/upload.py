@@ -9,7 +9,7 @@ from typing import NamedTuple
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
-from ....fs.limits import MIB
+from ....fs.limits import MERGED_MAX_BYTES
 from ....fs.messages.meta import CreateUnnamed
 from ...cache.intervals import Range
 from ...file_io.file import File
@@ -21,8 +21,6 @@ from ..disconnected.records import Extent
 from .owners import create_inode
 from .resuming import ResumingTransfers, Uploader
 
-MERGED_MAX_BYTES = 4 * MIB
-"""Larger files are not merged."""
 _UNREADABLE = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK, Code.DEVICE_ERROR, Code.CORRUPT})
 """Errors that mean that the local or remote data is lost."""
 

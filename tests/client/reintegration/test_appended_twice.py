@@ -9,6 +9,7 @@ from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.coda.reintegration.merge import Merger
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.limits import CONTAINER_PIECE_BYTES, MERGED_MAX_BYTES, WRITE_BEHIND_AGE_MS
 from tidefs.fs.messages.meta import Commit, Publish, Unlink
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.conftest import FakeMeta
@@ -92,13 +93,132 @@ async def test_the_link_broke_while_a_tail_was_sent_after_the_text_of_others(
         await file.fsync()
         await file.close()
         assert anna.local.log.stores(file.inode)
-        theirs = await bert.get(F) + b"4\n"  # directly: this cluster never expires the append lock
-        await bert.remote.exchange(Publish(file.inode, 0, len(theirs), None, 0), [theirs])
-        bert.vfs.core.metadata.forget([file.inode])
+        await append_directly(bert, file.inode, b"4\n")
         await anna.come_back()
         merged = b"1\n2\n3\n4\n" if is_applied else b"1\n2\n4\n3\n"
         assert await anna.tree() == await bert.tree() == {F: merged}
         assert not anna.conflicts()
+
+
+async def append_slowly_until_the_first_commit(anna, bert, monkeypatch, tail):
+    """Append after another client's two bytes, so slowly that the write-behind timer fires. The
+    link breaks after the first commit."""
+    exchange = FakeMeta.exchange
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        reply = await exchange(self, request, payload, session=session)
+        if self is anna.remote and isinstance(request, Commit):
+            monkeypatch.setattr(FakeMeta, "exchange", exchange)
+            anna.servers.connectivity.order = Order.DISCONNECT
+            anna.servers.decide()
+            raise TideError(Code.NOT_CACHED, "the answer is lost")
+        return reply
+
+    async def wait_space(size):
+        await trio.sleep(3 * WRITE_BEHIND_AGE_MS / 1000)
+
+    await anna.put(F, b"1\n")
+    await trio.sleep(1)  # sends the write-back log
+    file = await open_to_append(anna)
+    await bert.put(F, b"1\n2\n")
+    await trio.sleep(1)
+    monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+    with monkeypatch.context() as slow:
+        slow.setattr(anna.vfs.core.writer, "has_space", lambda size: False)
+        slow.setattr(anna.vfs.core.writer, "wait_space", wait_space)
+        await file.write(0, tail)
+        await file.fsync()
+    await file.close()
+    assert anna.local.log.stores(file.inode)
+
+
+async def test_a_tail_that_can_be_merged_is_committed_whole(autojump_clock, two, monkeypatch):
+    tail = b"3" * CONTAINER_PIECE_BYTES
+    async with two() as (anna, bert):
+        await append_slowly_until_the_first_commit(anna, bert, monkeypatch, tail)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"1\n2\n" + tail}
+        assert not anna.conflicts()
+
+
+async def test_a_partly_committed_tail_is_a_conflict_although_the_sizes_are_equal(
+    autojump_clock, two, monkeypatch
+):
+    tail = b"3" * (MERGED_MAX_BYTES + 2)
+    async with two() as (anna, bert):
+        await append_slowly_until_the_first_commit(anna, bert, monkeypatch, tail)
+        await anna.come_back()
+        assert set((await anna.tree()).values()) == {b"1\n2\n" + tail[:-2], b"1\n" + tail}
+        assert len(anna.conflicts()) == 1
+
+
+async def append_directly(laptop, inode, text):
+    """Append without the append lock, which this cluster never expires."""
+    laptop.vfs.core.metadata.forget([inode])
+    content = await laptop.get(F) + text
+    await laptop.remote.exchange(Publish(inode, 0, len(content), None, 0), [content])
+    laptop.vfs.core.metadata.forget([inode])
+
+
+async def append_across_a_reconnection(anna, bert):
+    """Return a file whose tail was written offline, and must go after another client's text."""
+    await anna.put(F, b"1\n")
+    await trio.sleep(1)  # sends the write-back log
+    await anna.leave()
+    file = await open_to_append(anna)
+    await file.write(0, b"3\n")
+    await anna.come_back()
+    await bert.put(F, b"1\n2\n")
+    await trio.sleep(1)
+    return file
+
+
+@pytest.mark.parametrize("is_applied", [True, False], ids=["applied", "not applied"])
+async def test_the_mount_is_killed_while_it_sends_a_tail_that_was_written_offline(
+    autojump_clock, two, monkeypatch, is_applied
+):
+    exchange, sending = FakeMeta.exchange, trio.Event()
+
+    async def exchanged(self, request, payload=(), *, session=None):
+        if self is not anna.remote or not isinstance(request, Commit):
+            return await exchange(self, request, payload, session=session)
+        monkeypatch.setattr(FakeMeta, "exchange", exchange)
+        if is_applied:
+            await exchange(self, request, payload, session=session)
+        sending.set()
+        return await trio.sleep_forever()
+
+    async with two() as (anna, bert):
+        file = await append_across_a_reconnection(anna, bert)
+        monkeypatch.setattr(FakeMeta, "exchange", exchanged)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(file.fsync)
+            await sending.wait()
+            anna.kill()
+            nursery.cancel_scope.cancel()
+        await append_directly(bert, file.inode, b"4\n")
+        await anna.start()
+        assert not anna.containers.sent_tails.load()
+        await anna.come_back()
+        merged = b"1\n2\n3\n4\n" if is_applied else b"1\n2\n4\n3\n"
+        assert await anna.tree() == await bert.tree() == {F: merged}
+        assert not anna.conflicts()
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["with space", "cache disk full"])
+async def test_a_tail_that_was_written_offline_is_sent_and_leaves_no_record(
+    autojump_clock, two, monkeypatch, is_full
+):
+    def refuse(path):
+        raise TideError(Code.NO_SPACE, path)
+
+    async with two() as (anna, bert):
+        file = await append_across_a_reconnection(anna, bert)
+        if is_full:
+            monkeypatch.setattr(anna.disk, "make_directory", refuse)
+        await file.close()
+        assert await anna.tree() == await bert.tree() == {F: b"1\n2\n3\n"}
+        assert not anna.containers.sent_tails.load()
 
 
 @pytest.mark.parametrize("theirs", [b"", b"0\n"], ids=["alone", "merged"])
