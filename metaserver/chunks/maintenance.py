@@ -98,7 +98,16 @@ class Maintenance:
         self._lost_in: list[int] = []
         self._lost_since: tuple[int, bool] | None = None
         """The inputs from which ``_lost`` was computed; None if that result is uncertain."""
-        self.summary = ReplicationSummary(0, 0, 0, [])
+        self._summary = ReplicationSummary(0, 0, 0, [])
+
+    @property
+    def summary(self) -> ReplicationSummary:
+        """The result of the last pass. Chunks may have been deleted since then, so the counts are
+        limited to the current number of chunks."""
+        chunks = min(self._summary.chunks, self._state.totals.chunks)
+        lost = min(self._summary.lost, chunks)
+        unavailable = min(self._summary.unavailable, chunks - lost)
+        return ReplicationSummary(chunks, unavailable, lost, self._summary.lost_in if lost else [])
 
     @property
     def held_chunks(self) -> int:
@@ -196,7 +205,7 @@ class Maintenance:
                 {under_replicated.without_replicas.get(handle, 0) for handle in self._lost} - {0}
             )
         lost = len(self._lost)
-        self.summary = ReplicationSummary(
+        self._summary = ReplicationSummary(
             len(under_replicated), under_replicated.unavailable - lost, lost, self._lost_in
         )
 

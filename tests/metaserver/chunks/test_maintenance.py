@@ -7,7 +7,7 @@ from tidefs.fs.limits import CHUNK_BYTES, GIB
 from tidefs.fs.messages.chunk import ChunkReport
 from tidefs.fs.messages.hello import CHUNKSERVER
 from tidefs.fs.messages.locations import ServerAddress
-from tidefs.fs.messages.meta import Commit, NewChunk
+from tidefs.fs.messages.meta import Commit, NewChunk, SetAttributes
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.metaserver.chunks import maintenance
@@ -44,7 +44,7 @@ class Leader:
         self.now_ns = clock.now_ns
         config = config_of(1)
         cluster.do(ReserveHandles(CHUNKS + 1))
-        inode = cluster.file()
+        self.inode = inode = cluster.file()
         chunks = [NewChunk(index, index + 1, VERSION) for index in range(CHUNKS)]
         cluster.do(Commit(inode, CHUNKS * CHUNK_BYTES, None, [], chunks, 1, True))
         for server in (1, 2, 3):
@@ -110,6 +110,17 @@ async def test_a_lost_server_is_noticed_soon_and_its_return_as_well(autojump_clo
     leader.register(2)
     await trio.sleep(1.1)
     assert leader.maintenance.summary == (0, 0, 0, [])
+
+
+async def test_summary_never_counts_more_chunks_than_exist(autojump_clock, leader):
+    for server in (1, 2, 3):
+        leader.lose(server)
+    await trio.sleep(1.1)
+    assert leader.maintenance.summary == (CHUNKS, CHUNKS, 0, [])
+    for left in (2, 0):
+        leader.cluster.do(SetAttributes(leader.inode, size=left * CHUNK_BYTES))
+        assert leader.cluster.state.totals.chunks == left
+        assert leader.maintenance.summary == (left, left, 0, [])
 
 
 async def test_chunks_that_cannot_gain_replicas_are_not_rechecked(
