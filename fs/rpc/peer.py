@@ -464,9 +464,12 @@ class Peer:
         self._once.warn(key, message, *arguments)
 
     async def _greeted_in_time(self) -> None:
-        with trio.move_on_after(HELLO_TIMEOUT_MS / 1000):
-            await self._opened.wait()
-            return
+        # After SIGSTOP and SIGCONT, epoll_wait returns no events (signal(7)), so timeouts expire
+        # before waiting input is read. A pause ends only one half of this timeout.
+        for _ in range(2):
+            with trio.move_on_after(HELLO_TIMEOUT_MS / 2 / 1000):
+                await self._opened.wait()
+                return
         self._abort(TideError(Code.TIMED_OUT, f"no handshake within {HELLO_TIMEOUT_MS} ms"))
 
     def close(self, reason: str) -> None:

@@ -5,8 +5,9 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import FRAME_PAYLOAD_MAX_BYTES
+from tidefs.fs.limits import FRAME_PAYLOAD_MAX_BYTES, HELLO_TIMEOUT_MS
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.chunk import ChunkData, Heartbeat, ReadChunk, SyncChunk, Written
 from tidefs.fs.ports import Ports
@@ -432,6 +433,24 @@ async def test_the_handshake_with_a_silent_client_times_out(address, autojump_cl
         stream = await PORTS.network.connect(there)
         header = await last_words(stream)
         assert header[1] == Code.TIMED_OUT
+        stream.close()
+
+
+async def test_a_paused_server_reads_the_hello_after_it_resumes(tmp_path, mock_clock):
+    """A resumed process handles its expired timeouts before it polls its sockets."""
+    async with serving(f"unix:{tmp_path}/s", answers) as (there, _):
+        stream = await PORTS.network.connect(there)
+        await trio.testing.wait_all_tasks_blocked()
+        mock_clock.jump(3 * HELLO_TIMEOUT_MS / 1000)
+        await trio.testing.wait_all_tasks_blocked()
+        caller = connection.Connection(there, hello=CLIENT.hello())
+        assert stream.send_nowait(caller.out) == caller.unsent_bytes
+        await trio.testing.wait_all_tasks_blocked()
+        reader = FrameReader()
+        for frame in reader.received(stream.receive_nowait(reader.buffer())):
+            caller.received(frame)
+        assert caller.state is connection.State.OPEN
+        assert stream.receive_nowait(reader.buffer()) is None, "the connection is still open"
         stream.close()
 
 
