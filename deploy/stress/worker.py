@@ -111,6 +111,8 @@ class Worker:
             if self.excuses(step.error, syncs_since_s):
                 raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
+            if isinstance(error.filename, str | Path):
+                detail += f": {os.path.relpath(error.filename, self.directory)!r}"
             if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
                 raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
             raise ViolationError(NO_ERRORS, detail, self.recent) from None

@@ -11,11 +11,23 @@ from tidefs.deploy.stress.time_source import now_s
 from tidefs.deploy.stress.worker import InterruptedByFaultError, Meter, Worker
 
 
-def test_a_power_loss_excuses_eio_only_from_a_sync_of_earlier_writes(tmp_path):
+@pytest.fixture
+def worker(tmp_path):
     mount, log = Mount("mount-1", str(tmp_path), "strict"), FaultLog(str(tmp_path / "faults"))
     plan = Plan("", [], "strict", "strict", 1, [], [], [], 1, 1)
     setting = Setting(plan, 1, [mount], None, "round", "", str(tmp_path), "")
-    worker = Worker("test", mount, setting, log, Meter(), threading.Event())
+    yield Worker("test", mount, setting, log, Meter(), threading.Event())
+    log.close()
+
+
+def test_an_unexplained_error_names_its_path(worker):
+    with pytest.raises(ViolationError) as caught, worker.operation("read all"):
+        (worker.directory / "tree" / "a\nb").stat()
+    assert caught.value.detail.endswith(r"failed: No such file or directory: 'tree/a\nb'")
+
+
+def test_a_power_loss_excuses_eio_only_from_a_sync_of_earlier_writes(worker):
+    log = worker.log
     written_s, fault = now_s(), Fault("power-loss", "", now_s(), loses_power=True)
     log.begin(fault)
     log.end(fault)
@@ -27,4 +39,3 @@ def test_a_power_loss_excuses_eio_only_from_a_sync_of_earlier_writes(tmp_path):
     for since_s, outcome in outcomes.items():
         with pytest.raises(outcome), worker.operation("fsync", syncs_since_s=since_s):
             raise OSError(errno.EIO, "lost")
-    log.close()
