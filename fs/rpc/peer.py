@@ -464,8 +464,9 @@ class Peer:
         self._once.warn(key, message, *arguments)
 
     async def _greeted_in_time(self) -> None:
-        # After SIGSTOP and SIGCONT, epoll_wait returns no events (signal(7)), so timeouts expire
-        # before waiting input is read. A pause ends only one half of this timeout.
+        # After SIGSTOP and SIGCONT, epoll_wait fails with EINTR (signal(7)), and Python does not
+        # retry it past its deadline (PEP 475). Timeouts then expire before waiting input is read.
+        # A pause ends only one half of this timeout.
         for _ in range(2):
             with trio.move_on_after(HELLO_TIMEOUT_MS / 2 / 1000):
                 await self._opened.wait()
