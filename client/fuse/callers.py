@@ -53,6 +53,15 @@ def directory_of(thread: int) -> str:
     return f"{_Processes.directory}/{thread}"
 
 
+def _stat(directory: str) -> list[bytes]:
+    """The fields of proc_pid_stat(5) that follow the name; empty if they are not readable. The name
+    is truncated to 15 bytes, possibly within a character, so it must not be decoded."""
+    try:
+        return Path(f"{directory}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return []
+
+
 # --- whether the thread is terminating -----------------------------------------------------------
 
 
@@ -103,12 +112,8 @@ def uptime_s() -> float:
 
 def started_before(process: int, time_s: float) -> bool:
     """Whether a process may have existed at this time."""
-    try:
-        stat = Path(f"{directory_of(process)}/stat").read_text()
-    except OSError:
-        return True
-    ticks = int(stat.rpartition(")")[2].split()[_START_BEHIND_NAME])
-    return ticks / os.sysconf("SC_CLK_TCK") <= time_s
+    stat = _stat(directory_of(process))
+    return not stat or int(stat[_START_BEHIND_NAME]) / os.sysconf("SC_CLK_TCK") <= time_s
 
 
 def is_dying(thread: int) -> bool:
@@ -117,7 +122,7 @@ def is_dying(thread: int) -> bool:
     if not thread:
         return True
     try:
-        status = Path(f"{directory_of(thread)}/status").read_text()
+        status = Path(f"{directory_of(thread)}/status").read_text(errors="replace")
     except OSError:
         return True
     fields = dict(line.split(":\t", 1) for line in status.splitlines() if ":\t" in line)
@@ -132,11 +137,8 @@ def is_exiting(thread: int) -> bool:
     """Whether the thread is exiting, so that no application sees the error of a close(2)."""
     if not thread:
         return True
-    try:
-        stat = Path(f"{directory_of(thread)}/stat").read_text()
-    except OSError:
-        return True
-    return bool(int(stat.rpartition(")")[2].split()[_FLAGS_BEHIND_NAME]) & _EXITING)
+    stat = _stat(directory_of(thread))
+    return not stat or bool(int(stat[_FLAGS_BEHIND_NAME]) & _EXITING)
 
 
 # --- whether the thread has processed a reply ----------------------------------------------------
@@ -166,19 +168,33 @@ def has_processed(thread: int) -> bool:
 
 def _run_ns(thread: int) -> int | None:
     """The CPU time of a thread; None if it is neither running nor runnable."""
-    directory = Path(directory_of(thread))
+    if not is_runnable(thread):
+        return None
     try:
-        if (directory / "stat").read_text().rpartition(")")[2].split()[0] != "R":
-            return None
-        return int((directory / "schedstat").read_text().split()[0])
+        return int(Path(f"{directory_of(thread)}/schedstat").read_text().split()[0])
     except OSError:
         return None
 
 
+# --- the scheduling state of a thread ------------------------------------------------------------
+
+
+def is_runnable(thread: int) -> bool:
+    """Whether a thread is running or waits for a CPU. False if that is unknown."""
+    return _stat(directory_of(thread))[:1] == [b"R"]
+
+
+def waits_for_lock(own_thread: int) -> bool:
+    """Whether a thread of this process may be waiting for the lock of an inode. That sleep is
+    uninterruptible (kernel/locking/rwsem.c, ``down_write``)."""
+    stat = _stat(f"/proc/self/task/{own_thread}")
+    return not stat or stat[0] == b"D"
+
+
 # --- the system call in which the thread is blocked ----------------------------------------------
 
-_NAMELESS_CALLS = {"x86_64": (78, 81, 190, 199, 217), "aarch64": (7, 16, 50, 61)}
-"""getdents(2), getdents64(2), fsetxattr(2), fremovexattr(2) and fchdir(2)."""
+_NAMELESS_CALLS = {"x86_64": (78, 81, 190, 193, 199, 217), "aarch64": (7, 10, 16, 50, 61)}
+"""getdents(2), getdents64(2), fsetxattr(2), fgetxattr(2), fremovexattr(2) and fchdir(2)."""
 _TIMES_CALLS = {"x86_64": (261, 280), "aarch64": (88,)}
 """futimesat(2) and utimensat(2). Without a path they apply to an open file."""
 _OPEN_CALLS = {"x86_64": {2: 2, 257: 3}, "aarch64": {56: 3}}
@@ -237,8 +253,10 @@ def may_hold_directory(thread: int) -> bool:
 
 def restarts_after_estale(thread: int) -> bool:
     """Whether Linux restarts the thread's call after ESTALE. It restarts every call that takes a
-    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c)."""
-    return syscall_of(thread) != _BIND_CALL.get(os.uname().machine, -1)
+    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c), but not fstat(2),
+    which opendir(3) calls."""
+    is_bind = syscall_of(thread) == _BIND_CALL.get(os.uname().machine, -1)
+    return not is_bind and not uses_descriptor(thread)
 
 
 _LINE_MAX_BYTES = 256

@@ -14,9 +14,10 @@ which is done by another thread that may block.
 The requesting thread may hold the directory (`callers.py`): permission to create an entry or to
 change extended attributes is checked with the lock held. The notifications would wait for that
 thread. If it is known to hold the directory it is answered immediately, since it has already looked
-up its names. If that is unknown, and nothing else can be blocking the notifications, the request
-fails with ESTALE. Linux then restarts the system call and looks up each path component again, but
-only once. So a thread that is still in the same call after a timeout is answered.
+up its names. If that is unknown, and a notification is blocked with no other known cause, the
+request fails with ESTALE. Linux then restarts the system call and looks up each path component
+again, but only once, and not every call. Any other call is answered after a timeout. A timeout
+alone proves nothing, since the requesting thread or the notifying one may merely lack CPU time.
 
 *Pages* are behind the same barrier, since the kernel checks a file's attributes before each
 read(2). It gets the attributes only after its pages of any other data version are invalidated. A
@@ -28,8 +29,8 @@ except the remover.
 """
 
 import logging
+import threading
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -50,11 +51,13 @@ from ..takeover_record import CoherenceRecord
 from ..vfs.interface import MIXED, Known
 from .callers import (
     DirectoryHolders,
+    is_runnable,
     makes_no_lookup,
     may_hold_directory,
     restarts_after_estale,
     uptime_s,
     wait_processed,
+    waits_for_lock,
 )
 from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
 from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups
@@ -77,22 +80,26 @@ class Removal(msgspec.Struct, eq=False):
 
 class _Barrier(msgspec.Struct, eq=False):
     """A closed directory barrier. ``names`` are still to be expired. ``expired`` is set when the
-    names being sent have been expired, and ``sent`` counts them. ``removing`` maps each thread that
-    removes names to its request."""
+    names being sent have been expired, and ``sent`` counts them. ``sender`` is the thread that is
+    sending one, or 0. ``removing`` maps each thread that removes names to its request."""
 
     names: set[bytes] = msgspec.field(default_factory=set)
     removing: dict[int, Removal] = msgspec.field(default_factory=dict)
     expired: trio.Event | None = None
     sent: int = 0
+    sender: int = 0
 
     def expiry_notifications(self, directory: int) -> Iterator[bytes]:
         """Take all names, as expiry notifications to be sent from a thread."""
         names, self.names = self.names, set()
-        return map(partial(self._expire, directory), names)
+        return self._notifications(directory, names)
 
-    def _expire(self, directory: int, name: bytes) -> bytes:
-        self.sent += 1
-        return notify.expire_name(directory, name)
+    def _notifications(self, directory: int, names: set[bytes]) -> Iterator[bytes]:
+        self.sender = threading.get_native_id()
+        for name in names:
+            self.sent += 1
+            yield notify.expire_name(directory, name)
+        self.sender = 0
 
     async def wait(self, expired: trio.Event) -> None:
         """Wait until all names are expired, or one notification has timed out."""
@@ -471,17 +478,24 @@ class KernelCoherence:
         expired = self._start_expiry(directory, barrier)
         if makes_no_lookup(thread):
             return False
-        may_restart = not self._was_restarted(thread) and restarts_after_estale(thread)
-        for _ in range(KERNEL_BARRIER_TIMEOUTS_MAX):
+        timeouts, may_restart = 0, False
+        while timeouts < KERNEL_BARRIER_TIMEOUTS_MAX:
             await barrier.wait(expired)
             if expired.is_set() or self.is_busy(directory):
                 return True
-            if makes_no_lookup(thread):  # at the first check it may not have been asleep yet
+            if is_runnable(thread):  # its call is unknown until it sleeps
+                continue
+            if makes_no_lookup(thread):
                 return False
-            if may_restart and may_hold_directory(thread):
+            if not barrier.sender:
+                continue
+            timeouts += 1
+            may_restart = not self._was_restarted(thread) and restarts_after_estale(thread)
+            if may_restart and may_hold_directory(thread) and waits_for_lock(barrier.sender):
                 break
         if not may_restart:
             return False
+        log.debug("thread %d may hold directory %d: its call is restarted", thread, directory)
         self._restarted[thread] = trio.current_time() + KERNEL_RESTART_TTL_MS / MS_PER_S
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 

@@ -292,7 +292,7 @@ def waiting_for(unwritten_bytes: int, waits_for: str) -> str:
 def began(pid: int) -> int | None:
     """The start time of a process; None if it has exited (proc(5): stat, field 22)."""
     try:
-        text = Path(f"/proc/{pid}/stat").read_text()
+        text = Path(f"/proc/{pid}/stat").read_text(errors="replace")
     except OSError:
         return None
     state, *fields = text.rpartition(")")[2].split()

@@ -67,7 +67,7 @@ def _watch(client: int, point: str, connection: int) -> None:
 def _is_dead(client: int) -> bool:
     """Whether the client, or its main thread, died before the kernel could send the signal."""
     try:
-        return Path(f"/proc/{client}/stat").read_text().rpartition(")")[2].split()[0] == "Z"
+        return Path(f"/proc/{client}/stat").read_bytes().rpartition(b")")[2].split()[0] == b"Z"
     except OSError:
         return True
 

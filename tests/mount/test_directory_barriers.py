@@ -4,6 +4,7 @@ The kernel is real. The other mount is simulated by a task that repeatedly inval
 directory.
 """
 
+import os
 import threading
 import time
 from collections.abc import AsyncIterator, Callable
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import trio
-from tidefs.client.fuse import invalidation
+from tidefs.client.fuse import callers, invalidation
 from tidefs.client.fuse.callers import DirectoryHolders
 from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Known, LeasedCaches
@@ -115,6 +116,76 @@ async def test_lock_holders_are_not_mistaken_for_arriving_threads(
     with trio.fail_after(TIMEOUT_S):
         await beside(mount, partial(work, rounds=20))
     assert len(in_vain) < THREADS, "at first it is not known how this kernel shows who comes"
+
+
+async def close_barrier(mount: Mount) -> None:
+    """Let the kernel cache a name in the root, and then invalidate the root."""
+    await mount.run(lambda path: (path / "file").touch())
+    await mount.run(lambda path: (path / "file").stat())
+    assert mount.caches.leases.forget([1]) is None
+    assert mount.caches.leases.is_closed(1, 0)
+
+
+@pytest.mark.parametrize("delay", ["before the thread starts", "in the thread"])
+@pytest.mark.parametrize("is_inspected", [True, False])
+async def test_fstat_succeeds_however_late_the_names_are_expired(
+    mount: Mount, monkeypatch: pytest.MonkeyPatch, delay: str, is_inspected: bool
+) -> None:
+    """Linux does not restart fstat(2) after ESTALE, and opendir(3) calls it."""
+    monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUTS_MAX", 3)
+    in_thread = delay == "in the thread"
+    timeouts, timeouts_max = 0, 2 if in_thread and not is_inspected else 5
+    resume = threading.Event()
+    wait, send_from_thread = invalidation._Barrier.wait, mount.caches.send_from_thread
+
+    async def counted(barrier: invalidation._Barrier, expired: trio.Event) -> None:
+        nonlocal timeouts
+        if timeouts == timeouts_max:
+            resume.set()
+            await expired.wait()
+        await wait(barrier, expired)
+        timeouts += 1
+
+    def held_back(notifications):
+        for notification in notifications:
+            resume.wait(TIMEOUT_S)
+            yield notification
+
+    async def late(notifications) -> None:
+        if not in_thread:
+            await trio.to_thread.run_sync(resume.wait, TIMEOUT_S)
+        await send_from_thread(held_back(notifications))
+
+    directory = await mount.run(lambda path: os.open(path, os.O_RDONLY))
+    try:
+        await close_barrier(mount)
+        monkeypatch.setattr(invalidation._Barrier, "wait", counted)
+        monkeypatch.setattr(mount.caches, "send_from_thread", late)
+        monkeypatch.setattr(DirectoryHolders, "may_hold", lambda self, thread: None)
+        if not is_inspected:
+            monkeypatch.setattr(callers, "_syscall", lambda thread: [])
+        await mount.run(lambda path: os.fstat(directory))
+        assert timeouts >= 2
+    finally:
+        resume.set()
+        await mount.run(lambda path: os.close(directory))
+
+
+async def test_an_unrecognised_lock_holder_is_restarted_because_the_notification_blocks(
+    mount: Mount, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """setxattr(2) holds the directory while the kernel requests its attributes."""
+    monkeypatch.setattr(DirectoryHolders, "may_hold", lambda self, thread: None)
+    blocked: list[bool] = []
+
+    def waits_for_lock(sender: int) -> bool:
+        blocked.append(callers.waits_for_lock(sender))
+        return blocked[-1]
+
+    monkeypatch.setattr(invalidation, "waits_for_lock", waits_for_lock)
+    await close_barrier(mount)
+    await mount.run(lambda path: os.setxattr(path, "user.a", b"1"))
+    assert blocked[-1:] == [True]
 
 
 class Asked(MemoryFileSystem):

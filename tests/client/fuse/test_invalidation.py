@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 import trio.testing
+from tidefs.client.fuse import invalidation
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.nodeids import Nodes
 from tidefs.client.fuse.notifications import linux_version
@@ -41,8 +42,9 @@ class Kernel:
         await self.send_from_thread([notify.invalidate_pages(inode)])
 
     async def send_from_thread(self, wanted) -> None:
-        await self.free.wait()
-        self.told += wanted
+        for notice in wanted:
+            await self.free.wait()
+            self.told.append(notice)
 
 
 def known(inode: int) -> Known:
@@ -50,8 +52,11 @@ def known(inode: int) -> Known:
 
 
 @pytest.fixture
-async def kernel():
-    return Kernel()
+async def kernel(monkeypatch):
+    kernel = Kernel()
+    monkeypatch.setattr(invalidation, "waits_for_lock", lambda sender: not kernel.free.is_set())
+    monkeypatch.setattr(invalidation, "is_runnable", lambda thread: False)
+    return kernel
 
 
 @pytest.fixture
@@ -172,12 +177,26 @@ async def test_a_possible_holder_of_the_directory_gets_estale_once(kernel, lease
 async def test_a_thread_can_get_estale_again_in_its_next_call(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
-    for _ in range(5):
+    for timeouts in (2, 1, 1, 1, 1):  # the start of the first notification counts as progress
         began_s = trio.current_time()
         with pytest.raises(TideError):
             await leases.enter(DIRECTORY, ONE)
-        assert trio.current_time() - began_s < 2 * KERNEL_BARRIER_TIMEOUT_MS / 1000
+        assert trio.current_time() - began_s == pytest.approx(
+            timeouts * KERNEL_BARRIER_TIMEOUT_MS / 1000
+        )
         leases.change(ONE, lambda: None)
+
+
+async def test_a_thread_that_is_not_asleep_yet_gets_no_estale(
+    kernel, leases, autojump_clock, monkeypatch
+):
+    """Its call is unknown, and may be one that Linux does not restart."""
+    monkeypatch.setattr(invalidation, "is_runnable", lambda thread: True)
+    kernel.free = trio.Event()
+    leases.forget([DIRECTORY])
+    with trio.move_on_after(60) as waited:
+        await leases.enter(DIRECTORY, ONE)
+    assert waited.cancelled_caught
 
 
 async def test_a_call_that_would_not_be_restarted_passes_the_barrier(
