@@ -5,6 +5,7 @@ between the two steps, each byte is either unchanged or zero.
 """
 
 import os
+from collections.abc import Awaitable, Callable
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES, WRITE_BEHIND_BYTES
@@ -20,7 +21,14 @@ _ZEROS = memoryview(bytes(WRITE_BEHIND_BYTES))
 class Holes:
     """Creates and finds holes in all files of a mount."""
 
-    def __init__(self, backend: Backend, writer: Writer) -> None:
+    def __init__(
+        self,
+        backend: Backend,
+        writer: Writer,
+        acquire_write_lease: Callable[[File], Awaitable[None]],
+    ) -> None:
+        """``acquire_write_lease`` returns when a file may be written."""
+        self._acquire_write_lease = acquire_write_lease
         self._backend = backend
         self._writer = writer
 
@@ -79,6 +87,7 @@ class Holes:
             length = WRITE_BEHIND_BYTES - start % WRITE_BEHIND_BYTES
             if not self._writer.has_space(length):
                 await self._writer.wait_space(length)
+            await self._acquire_write_lease(file)  # it can be recalled at every earlier step
             stop = min(start + length, end, file.size)
             if start < stop:
                 file.write(start, _ZEROS[: stop - start], self._backend.clock.wall_ns())

@@ -90,11 +90,14 @@ class Leases:
         The caller holds the file's lock. With deferred writes it therefore cannot get a new lease,
         which is granted only after they are sent, and this raises SESSION_EXPIRED.
         """
-        if file.inode in self.unanswered:
-            return
-        if file.has_deferred and not self._attributes.has_write_lease(file.inode):
+
+        def may_write() -> bool:  # a recall can arrive at any time, even with the grant
+            return file.inode in self.unanswered or self._attributes.has_write_lease(file.inode)
+
+        if file.has_deferred and not may_write():
             raise TideError(Code.SESSION_EXPIRED, f"no write lease on inode {file.inode}")
-        await self.acquire_write_lease(file)
+        if self._exist:
+            await request_until(may_write, lambda: self.request_write_lease(file.inode))
 
     async def _request_attributes(self, inode: int) -> None:
         """Request a lease once. None is granted while another client changes the inode."""

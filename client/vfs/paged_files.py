@@ -52,7 +52,7 @@ class PagedFiles:
         self._reader = core.reader
         self._writer = core.writer
         self._deferred_writes = core.deferred_writes
-        self._holes = Holes(core.backend, core.writer)
+        self._holes = Holes(core.backend, core.writer, core.leases.acquire_write_lease)
         self._cloner = Cloner(core.backend, core.writer)
         self._coherent = CoherentReads(core, self._settle)
         self.getattr = core.attributes.getattr

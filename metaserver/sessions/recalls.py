@@ -31,6 +31,8 @@ from .read_write_sets import reply_set
 from .session_manager import SessionManager
 
 _MS = 10**6
+DELAYS_LOGGED_AT = 3
+"""A recall is logged once, when its client has answered BUSY this many times."""
 
 log = logging.getLogger(__name__)
 
@@ -183,10 +185,10 @@ class Recalls:
         if peer is not None:
             self._post(recall, peer, now_ns)
 
-    def _post(self, recall: PendingRecall, peer: Peer, now_ns: int) -> None:
+    def _post(self, recall: PendingRecall, peer: Peer, now_ns: int, delays: int = 0) -> None:
         def done(outcome: Message | TideError, payload: memoryview) -> None:
             if isinstance(outcome, TideError):
-                self._failed(recall, peer, now_ns, outcome)
+                self._failed(recall, peer, now_ns, outcome, delays + 1)
             else:
                 self._statistics.answered += 1
                 self._leases.complete(recall)
@@ -198,13 +200,21 @@ class Recalls:
             done=done,
         )
 
-    def _failed(self, recall: PendingRecall, peer: Peer, sent_ns: int, error: TideError) -> None:
+    def _failed(
+        self, recall: PendingRecall, peer: Peer, sent_ns: int, error: TideError, delays: int
+    ) -> None:
         """Handle a failed Recall. The session either resumes on a new connection, without leases,
         or expires."""
         if recall.is_complete or peer.closed:
             return
         if error.code is Code.BUSY:  # the client is alive, but cannot commit its writes yet
-            self._post(recall, peer, self._clock.now_ns())
+            if delays == DELAYS_LOGGED_AT:
+                log.warning(
+                    "session %d cannot commit its changes, so other clients wait for %d inodes,"
+                    " such as %d: see the log of that client",
+                    *(recall.session, len(recall.inodes), recall.inodes[0]),
+                )
+            self._post(recall, peer, self._clock.now_ns(), delays)
             return
         waited_ms = (self._clock.now_ns() - sent_ns) // _MS
         if waited_ms < self._sessions.session_leases.lease_ms:

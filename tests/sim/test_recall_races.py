@@ -11,9 +11,11 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 import trio
 from tidefs.chunkserver.storage.store import SPACE_CACHE_NS
+from tidefs.client.vfs.leases import Leases
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, SESSION_LEASE_MS
 
+from .mutation import nothing_soon
 from .stage import Stage, play
 from .user import OpenFile, User, settled
 
@@ -129,7 +131,54 @@ def test_a_replica_fails_during_the_flush_for_a_recall():
     play(scene)
 
 
-def test_the_flush_for_a_recall_is_blocked_for_a_long_time():
+async def recall_at_next(pair: Pair, request: str) -> None:
+    """Deliver a recall to the first mount together with the reply to its next such request."""
+    await pair.stage.seen("c0>m1", request)
+    with pair.stage.kept_back("m1", "c0"):
+        await pair.stage.seen("m1>c0 held", "reply#")
+        pair.stage.nursery.start_soon(pair.theirs.attributes)
+        await pair.stage.seen("m1>c0 held", "Recall#")
+
+
+def test_the_lease_is_recalled_between_the_steps_of_making_a_hole():
+    """The ends of a hole are zeroed under a write lease, so a reader waits for them."""
+
+    async def scene(stage: Stage) -> None:
+        pair = await Pair.meet(stage)
+        with stage.kept_back("c0", "s1"):
+            async with meanwhile(lambda: pair.mine.make_hole(AT, LENGTH - 1, extend=False)):
+                await recall_at_next(pair, "Punch#")
+                await stage.let_half_pass("c0", "s1", "WriteChunk#")
+                async with meanwhile(lambda: pair.theirs.read(AT, LENGTH)) as read:
+                    await trio.sleep(SOON_S)
+                    assert not read
+                    stage.cluster.network.open("c0", "s1")
+        assert read == [bytes(LENGTH - 1) + b"o"]
+
+    play(scene)
+
+
+def test_a_lease_that_a_flush_has_reacquired_is_recalled_at_once(monkeypatch):
+    """The flush holds the file, so the recall waits for it. The flush must not request the lease
+    again, since that request would wait for the recall. To need a lease, it starts without one."""
+
+    async def scene(stage: Stage) -> None:
+        pair = await Pair.meet(stage)
+        monkeypatch.setattr(Leases, "ready_to_write", nothing_soon)
+        with stage.kept_back("c0", "s1"):
+            async with meanwhile(lambda: pair.mine.write(AT, NEW)) as written:
+                await stage.seen("c0>s1 held", "WriteChunk#")
+                await pair.theirs.truncate(AT + 1)  # the Commit fails, and the flush is repeated
+                stage.cluster.network.open("c0", "s1")
+                await recall_at_next(pair, "Claim#")
+                await trio.sleep(SOON_S)
+                assert written
+        assert await pair.theirs.read(AT, LENGTH) == NEW
+
+    play(scene)
+
+
+def test_the_flush_for_a_recall_is_blocked_for_a_long_time(caplog):
     """A writer that reports the delay retains its session and its data; other clients wait."""
 
     async def scene(stage: Stage) -> None:
@@ -146,6 +195,7 @@ def test_the_flush_for_a_recall_is_blocked_for_a_long_time():
         assert read == [NEW]
 
     play(scene)
+    assert caplog.text.count("cannot commit its changes, so other clients wait") == 1
 
 
 def test_the_disk_becomes_full_halfway_through_a_write():
