@@ -164,7 +164,7 @@ def test_a_lease_that_a_flush_has_reacquired_is_recalled_at_once(monkeypatch):
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
-        monkeypatch.setattr(Leases, "ready_to_write", nothing_soon)
+        monkeypatch.setattr(Leases, "ready_to_write", nothing_soon(None))
         with stage.kept_back("c0", "s1"):
             async with meanwhile(lambda: pair.mine.write(AT, NEW)) as written:
                 await stage.seen("c0>s1 held", "WriteChunk#")
