@@ -1,5 +1,6 @@
 """Three-way merge of the base, remote and local attributes of an inode. Pure."""
 
+from collections.abc import Container
 from typing import Any
 
 from msgspec.structs import replace
@@ -71,10 +72,15 @@ def changed_permissions(before: Attributes, now: Attributes) -> dict[str, int]:
     return {one: getattr(now, one) for one in _SET if getattr(now, one) != getattr(before, one)}
 
 
-def at_version(now: Attributes, change: int, data_version: int) -> Attributes:
-    """The attributes of an inode right after a batch, derived from possibly newer attributes."""
-    # A later remote change must not look like a mark: see ``was_only_invalidated``.
-    ctime_ns = now.ctime_ns - (now.change != change)
+def at_version(
+    now: Attributes, change: int, data_version: int, times_ns: Container[int]
+) -> Attributes:
+    """The attributes of an inode right after a batch, derived from possibly newer attributes.
+    ``times_ns``: the times of the batch's changes, which the servers store as ctime."""
+    # A later remote change must not look like a mark, and a later mark must not look like a change:
+    # see ``was_only_invalidated``.
+    is_changed = now.change != change and now.ctime_ns not in times_ns
+    ctime_ns = now.ctime_ns - is_changed
     return replace(now, ctime_ns=ctime_ns, change=change, data_version=data_version)
 
 

@@ -559,13 +559,14 @@ class Batches:
             if change.made and at not in refused:
                 self._numbers.add(change.made, dict(sending.made)[change.made])
         done = [self._log.change(number) for at, number in sent if at not in refused]
-        own = own_versions(done)
+        own, times_ns = own_versions(done), {change.time_ns for change in done}
         for remote, version, data_version in reply.versions:
             inode = local_numbers[remote]
             known = self._tree.inode(inode)
             attributes = now.get(inode) or (known and known.attributes())
             if attributes and self._log.touches(inode):
-                attributes = replace(at_version(attributes, version, data_version), inode=inode)
+                attributes = at_version(attributes, version, data_version, times_ns)
+                attributes = replace(attributes, inode=inode)
                 self._log.rebase(self._without_remote_changes(attributes, own[inode]))
         settled: dict[int, Base | None] = {}
         for at, number in sent:

@@ -26,13 +26,15 @@ async def note_applied(
     log, tree = local.log, local.tree
     versions = {remote: (change, data_version) for remote, change, data_version in reply.versions}
     now = await queries.attributes({remote: remote for remote in versions})
+    changes = {number: log.change(number) for number in sending.changes}
+    times_ns = {change.time_ns for change in changes.values()}
 
     def after_batch(inode: int, remote: int) -> Attributes | None:
         known = tree.inode(inode)
         attributes = now.get(remote) or (known and known.attributes())
         if not attributes or remote not in versions:
             return None
-        return replace(at_version(attributes, *versions[remote]), inode=inode)
+        return replace(at_version(attributes, *versions[remote], times_ns), inode=inode)
 
     for inode, remote, *_ in effect.files:
         earlier = numbers.to_local(remote)
@@ -41,7 +43,6 @@ async def note_applied(
                 earlier, earlier
             )  # the new file takes over the number of the file that it replaced
         numbers.add(inode, remote)
-    changes = {number: log.change(number) for number in sending.changes}
     lost = {inode for change in changes.values() for inode in (change.target, change.displaced)}
     for inode in lost - {0, *(file[0] for file in effect.files)}:
         remote = numbers.to_remote(inode)

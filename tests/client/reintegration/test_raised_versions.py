@@ -2,7 +2,10 @@
 
 import pytest
 from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.metaserver.state.entries import DoubtChunks
+
+from .conftest import Link
 
 OLD, NEW = b"1" * 50_000, b"2" * 60_000
 
@@ -44,3 +47,35 @@ async def test_a_write_after_a_ctime_change_does_not_conflict(
         await anna.come_back()
         assert not anna.conflicts()
         assert await bert.tree() == expected
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+@pytest.mark.parametrize("action", ["write", "remove"])
+async def test_a_version_is_raised_before_the_outcome_of_a_batch_is_recorded(
+    autojump_clock, two, monkeypatch, action, is_changed
+):
+    """That happens if the sender was killed: its session ends while the next process recovers the
+    batch. A real change at that moment is still a conflict."""
+    exchange, is_pending, theirs = Link.exchange, True, b"3" * len(OLD)
+
+    async def interfering(link, request, *arguments, **named):
+        nonlocal is_pending
+        reply = await exchange(link, request, *arguments, **named)
+        if isinstance(request, Reintegrate) and is_pending:
+            is_pending = False
+            await (anna.put("/file", NEW) if action == "write" else anna.remove("/file"))
+            link.forget_leases()
+            raise_version(anna.cluster, (await bert.look("/file")).inode)
+            if is_changed:
+                await bert.put("/file", theirs)
+        return reply
+
+    async with two() as (anna, bert):
+        await anna.leave()
+        await anna.put("/file", OLD)
+        monkeypatch.setattr(Link, "exchange", interfering)
+        await anna.come_back()
+        assert not is_pending
+        assert len(anna.conflicts()) == is_changed
+        ours = NEW if action == "write" else None
+        assert (await bert.tree()).get("/file") == (theirs if is_changed else ours)
