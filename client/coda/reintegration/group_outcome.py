@@ -8,6 +8,7 @@ from ....fs.attributes import Attributes
 from ....fs.messages.modlog import Reintegrated
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
+from ..disconnected.offline_log import OfflineLog
 from ..disconnected.records import Base, Sending, SentGroup
 from .attributes import at_version, with_base_data
 from .queries import Queries
@@ -36,13 +37,7 @@ async def note_applied(
             return None
         return replace(at_version(attributes, *versions[remote], times_ns), inode=inode)
 
-    for inode, remote, *_ in effect.files:
-        earlier = numbers.to_local(remote)
-        if earlier != inode and numbers.to_remote(earlier) == remote:
-            numbers.add(
-                earlier, earlier
-            )  # the new file takes over the number of the file that it replaced
-        numbers.add(inode, remote)
+    _renumber(log, numbers, effect)
     lost = {inode for change in changes.values() for inode in (change.target, change.displaced)}
     for inode in lost - {0, *(file[0] for file in effect.files)}:
         remote = numbers.to_remote(inode)
@@ -63,6 +58,21 @@ async def note_applied(
     for number, change in changes.items():
         settled |= log.done(number, change)
     return settled
+
+
+def _renumber(log: OfflineLog, numbers: InodeNumbers, effect: SentGroup) -> None:
+    """Map the local files of a group to the remote files that now have their contents."""
+    inodes = [file[0] for file in effect.files]
+    former = [numbers.to_remote(inode) for inode in inodes if not numbers.is_local_only(inode)]
+    for inode, remote, *_ in effect.files:
+        earlier = numbers.to_local(remote)
+        if earlier != inode and numbers.to_remote(earlier) == remote:
+            # The new file takes over the number of the file that it replaced.
+            numbers.add(earlier, earlier)
+        numbers.add(inode, remote)
+    for remote in former:
+        if numbers.to_remote(numbers.to_local(remote)) != remote:
+            numbers.add(log.next_inode(), remote)  # two files need two local numbers
 
 
 def _note_lost_name(local: Local, inode: int, now: Attributes | None) -> None:

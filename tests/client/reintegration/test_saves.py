@@ -233,3 +233,17 @@ async def test_a_temporary_file_that_the_servers_have_replaces_nothing_if_it_is_
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"old"}
         assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE[:3000])]
+
+
+@each_way
+async def test_a_saved_file_that_another_client_has_moved_and_changed_stays_distinct(
+    autojump_clock, two, way
+):
+    """A backup is the local inode of the moved file, and becomes another remote file."""
+    async with two() as (anna, bert):
+        await bert.put(F, b"old")
+        await anna.leave()
+        await play(anna, WAYS[way](b"ours"))
+        await play(bert, [("put", F, b"theirs"), ("move", F, G)])
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"ours", G: b"theirs", **backup(way)}
