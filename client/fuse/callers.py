@@ -253,8 +253,8 @@ def may_hold_directory(thread: int) -> bool:
 
 def restarts_after_estale(thread: int) -> bool:
     """Whether Linux restarts the thread's call after ESTALE. It restarts every call that takes a
-    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c), but not fstat(2),
-    which opendir(3) calls."""
+    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c). It does not restart
+    fstat(2), which opendir(3) calls."""
     is_bind = syscall_of(thread) == _BIND_CALL.get(os.uname().machine, -1)
     return not is_bind and not uses_descriptor(thread)
 
