@@ -59,6 +59,7 @@ from .callers import (
     wait_processed,
     waits_for_lock,
 )
+from .file_sizes import FileSizes
 from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
 from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups
 from .notifications import KernelNotifier
@@ -117,6 +118,7 @@ class KernelCoherence:
         self._kernel = kernel
         self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
+        self.sizes = FileSizes(kernel, self.cached)
         self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
         """Whether the kernel may hold a directory because a request is unanswered."""
@@ -365,6 +367,10 @@ class KernelCoherence:
         with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / MS_PER_S):
             for inode in emptied:
                 await self.wait_pages_invalidated(inode)
+                if self._inodes.get(inode, NOTHING).pages is not None:
+                    # sent during an earlier invalidation, which may have passed them
+                    self.invalidate_pages(inode)
+                    await self.wait_pages_invalidated(inode)
         with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
             for inode in inodes:
                 await self.created_files.wait_processed(inode)

@@ -52,6 +52,8 @@ class KernelInode(msgspec.Struct):
     """The names in a directory."""
     pages: int | None = None
     """For a file or a listing, the data version of all cached pages, or MIXED."""
+    sent_size: tuple[int, int] | None = None
+    """The data version and the size of a file that were last sent (`file_sizes.py`)."""
     listing: KernelListing | None = None
     loss: Loss | None = None
 
@@ -154,7 +156,9 @@ class KernelCache:
         for node in record.nodes:
             listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
             names = set(node.names) if node.names else None
-            self.inodes[node.inode] = KernelInode(node.lookups, True, names, node.pages, listing)
+            self.inodes[node.inode] = KernelInode(
+                node.lookups, True, names, node.pages, listing=listing
+            )
         for loss in record.losses:
             error = TideError(Code(loss.code), loss.detail)
             self.inodes[loss.inode].loss = Loss(error, loss.uptime_s, set(loss.reported))

@@ -8,9 +8,11 @@ must take effect before the open that caused it is answered.
 
 import errno
 import logging
+import mmap
 import os
 import re
 from collections.abc import Callable, Iterable
+from functools import partial
 
 import trio
 
@@ -28,6 +30,9 @@ that is processing a reply about that name (fs/fuse/dir.c, fuse_reverse_inval_en
 c9ba789dad15). Some of these kernels have the fix, but that cannot be detected."""
 
 UNMOUNTED = (errno.ENOTCONN, errno.ENODEV, errno.EBADF)
+
+_UNREADABLE = memoryview(mmap.mmap(-1, 1, prot=0))
+"""A byte without access rights (PROT_NONE). Only the kernel may attempt to read it."""
 
 
 def linux_version(release: str) -> tuple[int, ...]:
@@ -79,6 +84,17 @@ class KernelNotifier:
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         await self.send_from_thread([notify.invalidate_pages(inode)])
+
+    async def extend(self, inode: int, size: int) -> None:
+        """Raise the kernel's size of a file to at least ``size``, and wait until that has taken
+        effect.
+
+        FUSE has no notification for a size alone. STORE raises the size before it copies its data
+        (``fuse_notify_store`` in fs/fuse/), so STORE of an unreadable last byte fails with EFAULT
+        after it has raised the size, and changes no page.
+        """
+        store = notify.store_byte(inode, size - 1)
+        await self.send_from_thread([store], partial(self.send, data=_UNREADABLE))
 
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Expire a name, in every mode in which the kernel may know the directory."""
@@ -141,29 +157,33 @@ class KernelNotifier:
         self._sending.discard(sent)
         sent.set()
 
-    def send(self, notification: bytes) -> bool:
+    def send(self, notification: bytes, data: memoryview | None = None) -> bool:
         """Send one notification. Returns whether the kernel knew the inode or the name."""
-        is_known = self._send(notification)
+        is_known = self._send(notification, data)
         if self.nodes.variants:
             for other in self.nodes.others_of(notify.inode_of(notification)):
-                is_known = self._send(notify.about(notification, other)) or is_known
+                is_known = self._send(notify.about(notification, other), data) or is_known
         return is_known
 
-    def _send(self, notification: bytes) -> bool:
+    def _send(self, notification: bytes, data: memoryview | None) -> bool:
         if self._mode:
-            return self._write(in_mode(notification, self._mode))
-        return self._write(
-            notify.for_root(notification, self._root) if self._root != ROOT else notification
-        )
+            notification = in_mode(notification, self._mode)
+        elif self._root != ROOT:
+            notification = notify.for_root(notification, self._root)
+        return self._write(notification, data)
 
-    def _write(self, notification: bytes) -> bool:
+    def _write(self, notification: bytes, data: memoryview | None = None) -> bool:
         if self._closed:
             return True
         try:
-            os.write(self._device, notification)
+            if data is None:
+                os.write(self._device, notification)
+            else:
+                os.writev(self._device, [notification, data])
         except OSError as error:
             if error.errno == errno.ENOENT:
                 return False
-            if error.errno not in UNMOUNTED:
+            is_intended = error.errno == errno.EFAULT and data is _UNREADABLE
+            if error.errno not in UNMOUNTED and not is_intended:
                 log.warning("the kernel rejected a notification: %s", error)
         return True

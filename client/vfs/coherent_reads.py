@@ -81,6 +81,7 @@ class CoherentReads:
             return None
         end = min(offset + length, file.size)
         if offset >= end:
+            self._kernel_pages.filled(file)  # the kernel caches a page of zeros
             return b""
         if not file.data.valid.covers(offset, end):
             return None

@@ -83,9 +83,12 @@ class AttributeHandlers:
     ) -> MaybeAwaitable[Known]:
         if coherence.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
+        has_new_size = arguments[0] & o.GETATTR_FH and coherence.sizes.is_new(known.attributes)
+        if has_new_size:
+            known = _uncached(known)
         if not coherence.admit_attributes(header[NODEID], known):
             return self._getattr_without_pages(coherence, header, arguments)
-        return known
+        return coherence.sizes.send(known) if has_new_size else known
 
     async def _getattr_at_barrier(
         self, coherence: KernelCoherence, header: Header, arguments: Arguments
@@ -182,7 +185,8 @@ def _if_open(thread: int, before: Attributes, error: TideError) -> Known | None:
 
 
 def _uncached(known: Known) -> Known:
-    """The reply to a change, which the kernel accepts even if a notification has overtaken it."""
+    """A reply that the kernel may not cache. The reply to a change is one, since the kernel accepts
+    it even if a notification has overtaken it."""
     return replace(known, attributes_ttl_ms=0)
 
 

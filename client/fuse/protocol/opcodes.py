@@ -64,6 +64,7 @@ class Notification(IntEnum):
 
     INVAL_INODE = 2
     INVAL_ENTRY = 3
+    STORE = 4
 
 
 class InitFlag(IntFlag):

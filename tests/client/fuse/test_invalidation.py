@@ -315,6 +315,20 @@ async def test_invalidation_waits_for_a_reply_in_flight(kernel, leases, autojump
     await forgetting  # the reply arrived, and the kernel has forgotten the inode
 
 
+async def test_a_recall_invalidates_pages_that_were_sent_during_an_earlier_invalidation(
+    kernel, leases, autojump_clock
+):
+    leases.note_pages(FILE, 5)
+    kernel.free = trio.Event()
+    await leases.forget([FILE])
+    leases.note_pages(FILE, 6)
+    recalled = leases.forget([FILE])
+    kernel.free.set()
+    await recalled
+    assert kernel.told.count(notify.invalidate_pages(FILE)) == 2
+    assert leases.pages_version(FILE) is None
+
+
 async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
     kernel, leases, autojump_clock
 ):

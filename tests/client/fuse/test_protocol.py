@@ -28,6 +28,7 @@ SIZES = {
     "CREATE_REPLY": 16 + 128 + 16, "WRITE_REPLY": 16 + 8, "SIZE_REPLY": 16 + 8,
     "OFFSET_REPLY": 16 + 8, "LK_REPLY": 16 + 24, "STATFS_REPLY": 16 + 80, "INIT_REPLY": 16 + 64,
     "DIRENT": 24, "DIRENTPLUS": 128 + 24, "INVAL_INODE": 16 + 24, "INVAL_ENTRY": 16 + 16,
+    "STORE": 16 + 24,
 }  # fmt: skip
 """sizeof of the structures in <linux/fuse.h>, replies and notifications with their header."""
 
