@@ -1,5 +1,6 @@
 """After any offline work and reintegration, the servers have the client's tree."""
 
+import itertools
 import random
 from contextlib import suppress
 
@@ -130,6 +131,45 @@ async def test_the_servers_get_the_local_tree_despite_kills(autojump_clock, monk
             assert not anna.conflicts(), seed
             assert await anna.tree() == content, seed
             assert without_times(tree_of(anna.cluster.state)) == without_times(here), seed
+
+
+async def edit(laptop, draw, number, kind=None):
+    """Save, remove or rename the document as an editor does. Create it if it is missing."""
+    data = b"%03d" % number * (draw.choice([100, 300, 7_000]) + number)
+    kind = kind or draw.choice(["overwrite", "overwrite", "replace", "replace", "remove", "rename"])
+    try:
+        await laptop.get("/doc")
+    except TideError:
+        kind = "create"
+    if kind == "create":
+        await laptop.put("/doc", data)
+    elif kind == "overwrite":
+        file = await laptop.user.open((b"doc",))
+        await file.truncate(0)
+        await file.write(0, data)
+        await file.close()
+    elif kind == "replace":
+        await laptop.put(f"/doc.{number}", data)
+        await laptop.move(f"/doc.{number}", "/doc")
+    elif kind == "remove":
+        await laptop.remove("/doc")
+    else:
+        await laptop.move("/doc", f"/doc.{number}")
+
+
+async def test_two_clients_that_edit_one_document_agree_after_reintegration(autojump_clock):
+    for seed in range(deep(60)):
+        draw, numbers = random.Random(seed), itertools.count()
+        async with laptops("anna", "bert") as (anna, bert):
+            await edit(bert, draw, next(numbers))
+            for _ in range(2):
+                await anna.leave()
+                for laptop in [anna] * draw.randint(1, 3) + [bert] * draw.randint(0, 2):
+                    await edit(laptop, draw, next(numbers))
+                if draw.random() < 0.6:
+                    await edit(bert, draw, next(numbers), "rename")
+                await anna.come_back()
+                assert await anna.tree() == await bert.tree(), seed
 
 
 def without_times(tree):

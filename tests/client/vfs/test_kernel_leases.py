@@ -127,6 +127,15 @@ async def test_the_kernel_caches_pages_read_through_read_only_handles(mount):
     assert not (await mount.open(inode, os.O_RDONLY)).keep_cache
 
 
+async def test_a_page_of_zeros_beyond_the_end_of_a_file_is_tracked(mount):
+    known, writing = await mount.create(ROOT, b"file", 0o644, os.O_RDWR | os.O_CREAT, ME)
+    await mount.write(writing.handle, 0, b"first")
+    await mount.fsync(writing.handle, False)
+    reading = await mount.open(known.attributes.inode, os.O_RDONLY)
+    assert bytes(await mount.read(reading.handle, 8192, 100)) == b""
+    assert known.attributes.inode in mount.kernel.leases.bytes
+
+
 async def test_pages_that_a_mapping_may_have_read_are_invalidated(mount):
     known, both = await mount.create(ROOT, b"file", 0o644, os.O_RDWR | os.O_CREAT, ME)
     inode = known.attributes.inode
