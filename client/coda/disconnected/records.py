@@ -25,6 +25,7 @@ empty in a client:
 | 0xee                   | HoardCheck: the last comparison of the hoard with the servers     |
 | 0xef                   | the inode numbers of the roots of all volumes but the first       |
 | 0xea inode             | PartialUpload: the progress of an interrupted upload              |
+| 0xeb inode             | (directory, name) of an inode that the servers refused to create  |
 | 0xe4                   | the number of the next conflict                                   |
 | 0xe8                   | the value of the user's ``Order``, as text                        |
 | 0xe9                   | the history to which the cache belongs: see `lost_history.py`     |
@@ -57,6 +58,7 @@ FILE_SET = b"\xe0"
 HOARD_CHECK = b"\xee"
 VOLUME_ROOTS = b"\xef"
 PARTIAL_UPLOAD = b"\xea"
+REFUSED_ENTRY = b"\xeb"
 NEXT_CONFLICT = b"\xe4"
 ORDER = b"\xe8"
 HISTORY = b"\xe9"

@@ -142,13 +142,21 @@ class Tree:
     # --- locations
 
     def entry(self, inode: int) -> tuple[int, bytes] | None:
-        """A directory entry of an inode; a former entry if the inode is unlinked."""
+        """A directory entry of an inode; a former entry if the inode is unlinked or refused."""
         former = None
         for entry_key in self._entries(inode):
             if self.tables.names.resolve(*entry_key) == inode:
                 return entry_key
             former = entry_key
+        if former is None and (packed := self.kv.get(keys.numbered(records.REFUSED_ENTRY, inode))):
+            refused: Any = unpack(packed)
+            return refused[0], refused[1]
         return former
+
+    def set_refused_entry(self, inode: int, directory: int, name: bytes) -> None:
+        """Record the entry of an inode whose creation was refused. The next listing removes the
+        entry itself, but the offline log may still have data that belongs there."""
+        self.kv.put(keys.numbered(records.REFUSED_ENTRY, inode), pack((directory, name)))
 
     def names_of(self, inode: int) -> list[tuple[int, bytes]]:
         """The cached directory entries of an inode."""
@@ -296,6 +304,7 @@ class Tree:
         """Adopt the remote attributes of an inode that has no unsent changes left."""
         known = self.inode(attributes.inode)
         self._seen.pop(attributes.inode, None)
+        self.kv.delete(keys.numbered(records.REFUSED_ENTRY, attributes.inode))
         if known is not None:
             if known.data_version > records.LOCAL_VERSIONS:
                 versions = [known.data_version, attributes.data_version]
@@ -577,6 +586,7 @@ class Tree:
         self.count -= was_known and _is_remote_number(number)
         for prefix in (keys.INLINE, keys.ORPHAN, records.XATTRS, records.WANTED, records.SENT):
             self.kv.delete(keys.numbered(prefix, number))
+        self.kv.delete(keys.numbered(records.REFUSED_ENTRY, number))
         self.replaced.discard(number)
         self._seen.pop(number, None)
 

@@ -119,6 +119,7 @@ class Refusals:
         dentry, theirs = (named.parent, named.name), namespace.based_on(change.target)
         if change.made:
             namespace.refused(change.made, dentry)
+            self._tree.set_refused_entry(change.made, *self._final_entry(change.made))
             self._errors[change.made] = error
         if isinstance(request, Create | MakeSymlink):
             dentry = self._final_entry(change.made)

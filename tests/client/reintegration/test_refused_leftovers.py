@@ -1,7 +1,11 @@
 """After a refusal, every client reads the version that the servers have."""
 
 import pytest
+import trio
+from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.coda.reintegration.files import Files
 from tidefs.client.coda.reintegration.refusals import Refusals
+from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.process.quantities import format_size
 
@@ -165,3 +169,34 @@ async def test_a_refused_directory_is_not_reported_as_created(autojump_clock, tw
         assert await anna.tree() == await bert.tree() == {}
         actions = sorted((one.path, one.redo.action) for one in anna.conflicts())
         assert actions == [("/d", "mkdir"), ("/d/file", "write"), ("/d/link", "symlink")]
+
+
+@pytest.mark.parametrize("path", ["/file", "/new/file"])
+async def test_refused_data_keeps_its_path_if_sending_is_interrupted_after_the_creation(
+    autojump_clock, two, monkeypatch, path
+):
+    """A listing from the servers removes the name from the cache before the data is sent."""
+    publish, interrupted = Files.publish, trio.Event()
+
+    async def hang(*_):
+        interrupted.set()
+        await trio.sleep_forever()
+
+    async with two() as (anna, _):
+        await anna.leave()
+        if path != "/file":
+            await anna.mkdir("/new")
+        await anna.put(path, LARGE)
+        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
+        monkeypatch.setattr(Files, "publish", hang)
+        anna.servers.connectivity.order = Order.NONE
+        await interrupted.wait()
+        anna.local.tree.forget_names(ROOT)
+        anna.local.journal.commit()
+        anna.kill()
+        monkeypatch.setattr(Files, "publish", publish)
+        await anna.start()
+        await anna.come_back()
+        listed = refusals(anna)
+        assert set(listed) - {"/new"} == {path}
+        assert kept(anna, listed[path]) == LARGE
