@@ -161,6 +161,11 @@ KERNEL_BARRIER_TIMEOUTS_MAX = 25
 thread holds the directory's kernel lock."""
 KERNEL_RESTART_TTL_MS = 60_000
 """How long a client remembers that it made the kernel restart a thread's system call."""
+KERNEL_MOVE_TIMEOUT_MS = 1_000
+"""How long the lookup of a directory that another mount has moved waits for renames on this mount,
+which prevent the kernel from moving the directory."""
+KERNEL_MOVE_POLL_MS = 1
+"""The interval at which such a lookup checks whether the renames have ended."""
 KERNEL_LATE_REPLY_MS = 1
 """The delay before a client repeats an invalidation that reached the kernel before the kernel had
 processed a reply about that inode."""

@@ -203,6 +203,7 @@ they hold no directory."""
 _STAT_CALLS = {"x86_64": {5: 0, 262: 4, 332: 3}, "aarch64": {80: 0, 79: 4, 291: 3}}
 """fstat(2), newfstatat(2) and statx(2), with the position of the flags argument (0: none)."""
 _AT_EMPTY_PATH = 0x1000
+_RENAME_CALLS = {"x86_64": (82, 264, 316), "aarch64": (38, 276)}
 _BIND_CALL = {"x86_64": 49, "aarch64": 200}
 _HOLDING_CALLS = {
     "x86_64": (
@@ -249,6 +250,11 @@ def may_hold_directory(thread: int) -> bool:
     if flags is not None:
         return bool(int(fields[flags], 16) & os.O_CREAT)
     return call in calls
+
+
+def is_renaming(thread: int) -> bool:
+    """Whether the thread is blocked in rename(2), renameat(2) or renameat2(2)."""
+    return syscall_of(thread) in _RENAME_CALLS.get(os.uname().machine, ())
 
 
 def restarts_after_estale(thread: int) -> bool:

@@ -37,9 +37,12 @@ OpenMode: TypeAlias = Callable[[str, KernelCaches], Awaitable[FileSystem]]
 
 def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
     """Let the dispatcher pass requests to a mode."""
-    if served.coherence is not None:
-        served.coherence.is_busy = dispatcher.may_hold
-        served.coherence.implied = dispatcher.implied
+    coherence, moved = served.coherence, served.moved_directories
+    moved.is_held, moved.threads = dispatcher.may_hold, dispatcher.recent_threads
+    if coherence is not None:
+        coherence.is_busy = dispatcher.may_hold
+        coherence.implied = dispatcher.implied
+        moved.is_held = lambda inode: dispatcher.may_hold(inode) or coherence.is_expiring(inode)
     dispatcher.tables[served.number] = table_of(served)
 
 

@@ -44,6 +44,8 @@ log = logging.getLogger(__name__)
 REFUSED = {int(Opcode.IOCTL): errno.ENOTTY}
 """Unsupported requests that must not get ENOSYS, after which the kernel never sends them again."""
 
+_RENAMES = frozenset({int(Opcode.RENAME), int(Opcode.RENAME2)})
+
 NAMES = {int(opcode): opcode.name.lower() for opcode in Opcode}
 MS_PER_S = 1_000
 
@@ -100,14 +102,19 @@ class Dispatcher:
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
+        self._renaming_thread = 0
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
         return any(
-            waiting.header[OPCODE] in (Opcode.RENAME, Opcode.RENAME2)
+            waiting.header[OPCODE] in _RENAMES
             or (waiting.header[NODEID] == directory and waiting.header[OPCODE] != Opcode.GETATTR)
             for waiting in self.waiting.values()
         )
+
+    def recent_threads(self) -> set[int]:
+        """The threads with unanswered requests, and the one that has sent the last rename."""
+        return {self._renaming_thread, *(one.header[PID] for one in self.waiting.values())} - {0}
 
     def handle(self, buffer: memoryview, length: int) -> bool:
         """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
@@ -128,6 +135,8 @@ class Dispatcher:
         if operation is None or self.refuses:
             self._refuse(header, operation)
             return False
+        if header[OPCODE] in _RENAMES:
+            self._renaming_thread = header[PID]
         if self.divert is not None:
             operation = self.divert(header, operation)
         name = NAMES[header[OPCODE]]

@@ -449,6 +449,11 @@ class KernelCoherence:
         del self._barriers[directory]
         return False
 
+    def is_expiring(self, directory: int) -> bool:
+        """Whether notifications about a directory's names, which lock it, are being sent."""
+        barrier = self._barriers.get(directory)
+        return barrier is not None and barrier.expired is not None
+
     async def enter(self, directory: int, thread: int) -> bool:
         """Wait until the kernel has no stale names in a directory. If the expiry may be waiting for
         this thread, returns False when the thread will look up no name, and raises STALE_HANDLE
@@ -501,7 +506,7 @@ class KernelCoherence:
                 break
         if not may_restart:
             return False
-        log.debug("thread %d may hold directory %d: its call is restarted", thread, directory)
+        log.info("thread %d may hold directory %d: its call is restarted", thread, directory)
         self._restarted[thread] = trio.current_time() + KERNEL_RESTART_TTL_MS / MS_PER_S
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 

@@ -14,6 +14,7 @@ from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileSystem, Known
 from .invalidation import KernelCoherence
 from .mappings import Mappings
+from .moved_directories import MovedDirectories
 from .nodeids import INODE_MASK, mode_of, node_in
 from .notifications import KernelNotifier
 from .passthrough import Passthrough
@@ -65,6 +66,7 @@ class ServedMode:
         self.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
+        self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:
             self.coherence = caches.leases = KernelCoherence(caches, is_immutable=is_immutable)
@@ -104,6 +106,8 @@ class ServedMode:
     def forget(self, inodes: Sequence[tuple[int, int]]) -> None:
         """Report the number of lookups that the kernel has dropped for each inode."""
         self.vfs.forget(inodes)
+        for inode, _ in inodes:
+            self.moved_directories.forget(inode)
         if self.coherence is not None:
             self.coherence.forgotten(inodes)
         if self.directories is not None:

@@ -96,6 +96,8 @@ class DirectoryHandlers:
         return self._note_entries(header, reply)
 
     def _note_entries(self, header: Header, reply: Listing) -> MaybeAwaitable[Listing]:
+        for directory in reply.directories:
+            self._served.moved_directories.note(header[NODEID], directory)
         coherence = self._coherence
         if coherence is None or not reply.inodes:
             return reply

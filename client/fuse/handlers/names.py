@@ -11,11 +11,12 @@ import trio
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
+from ....fs.limits import KERNEL_MOVE_TIMEOUT_MS
 from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known
 from ..callers import process_of
-from ..invalidation import KernelCoherence
+from ..invalidation import MS_PER_S, KernelCoherence
 from ..protocol.requests import GID, NODEID, PID, UID, Arguments, Header
 from ..served_mode import ServedMode
 from ..translation import DEVICES, KINDS
@@ -36,6 +37,7 @@ class NameHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._moved = served.moved_directories
 
     # --- look up
 
@@ -44,6 +46,34 @@ class NameHandlers:
         return after(found, self._found, header, arguments)
 
     def _found(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
+        if self._has_moved(header[NODEID], arguments[0], known):
+            return self._lookup_moved(header, arguments, known)
+        return self._entry(header, arguments, known)
+
+    def _has_moved(self, parent: int, name: bytes, known: Known) -> bool:
+        """Record the parent of a directory. Returns whether the kernel may have another one."""
+        if known.attributes.kind is not Kind.DIRECTORY or name in (b".", b".."):
+            return False
+        return self._moved.note(parent, known.attributes.inode)
+
+    async def _lookup_moved(self, header: Header, arguments: Arguments, known: Known) -> Known:
+        """Wait until the kernel can move a directory. The name may change during a wait."""
+        parent, name, thread = header[NODEID], arguments[0], header[PID]
+        deadline_s = trio.current_time() + KERNEL_MOVE_TIMEOUT_MS / MS_PER_S
+        while True:
+            self._vfs.forget([(known.attributes.inode, 1)])
+            with trio.move_on_at(deadline_s) as waiting:
+                await self._moved.wait(known.attributes.inode, thread)
+            known = await settled(self._vfs.lookup(parent, name))
+            inode = known.attributes.inode
+            if not self._has_moved(parent, name, known) or waiting.cancelled_caught:
+                break
+            if not self._moved.is_blocked(inode, thread):
+                self._moved.attempted(inode)
+                break
+        return await settled(self._entry(header, arguments, known))
+
+    def _entry(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
         served, coherence = self._served, self._coherence
         if coherence is not None:
             inode, thread = known.attributes.inode, header[PID]
@@ -104,6 +134,7 @@ class NameHandlers:
         return after(created, self._created, header, name)
 
     def _created(self, header: Header, name: bytes, known: Known) -> Known:
+        self._has_moved(header[NODEID], name, known)
         if self._coherence is not None:
             known = self._coherence.created(header[PID], header[NODEID], name, known)
         return self._served.with_node(known) if self._served.number else known

@@ -90,7 +90,7 @@ class UnopenedDirectories(DirectoryHandlers):
                 self._served.directories.note(known)
         kept = self._kept
         if kept is None:
-            return reply
+            return self._note_entries(header, reply)
         if not reply.name_lengths:
             # Only an empty directory ends without an entry whose offset is END.
             is_whole = stream.offset == PARENT_COOKIE and state.ttl_ms > 0

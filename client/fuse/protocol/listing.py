@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 
+from ....fs.attributes import Kind
 from ....fs.messages.meta import DirectoryEntry
 from ...vfs.interface import Known
 from ..nodeids import node_in
@@ -27,8 +28,9 @@ class Listing:
     """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``space_bytes``. ``mode`` is
     the number of the consistency mode.
 
-    ``inodes`` lists the inodes for which the kernel counts a lookup, and ``names`` the names that
-    it may cache. ``name_lengths`` and ``last_offset`` describe all entries.
+    ``inodes`` lists the inodes for which the kernel counts a lookup, ``directories`` those that are
+    directories, and ``names`` the names that it may cache. ``name_lengths`` and ``last_offset``
+    describe all entries.
     """
 
     def __init__(
@@ -40,6 +42,7 @@ class Listing:
         self._numbering = numbering
         self._used = 0
         self.inodes: list[int] = []
+        self.directories: list[int] = []
         self.names: list[bytes] = []
         self.name_lengths: list[int] = []
         self.last_offset = 0
@@ -106,6 +109,8 @@ class Listing:
             self.name_lengths.append(length)
             if fields[0]:
                 inodes.append(inode)
+                if attributes.kind is Kind.DIRECTORY:
+                    self.directories.append(inode)
                 if known.entry_ttl_ms:
                     names.append(name)
         self._used = used
