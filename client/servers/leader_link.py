@@ -7,6 +7,7 @@ expired.
 
 import logging
 from collections.abc import Awaitable, Sequence
+from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
 import trio
@@ -115,6 +116,16 @@ class LinkEvents(Protocol):
         ...
 
 
+@dataclass
+class _Answering:
+    """A request from a server. ``done`` is set when it can be answered. ``is_repeated``: an equal
+    request has arrived since it was last handled."""
+
+    request: Request[Any]
+    done: trio.Event
+    is_repeated: bool = False
+
+
 class LinkKeeper:
     """Maintains the link, and reports to ``events``."""
 
@@ -155,9 +166,8 @@ class LinkKeeper:
         self._final_error: TideError | None = None
         self._refused_since_ns = 0
         self._waiters = trio.lowlevel.ParkingLot()
-        self._answering: dict[Received, trio.Event] = {}
-        """Unanswered requests from servers, each with an event that is set when it can be answered.
-        A repeated request waits for the same event."""
+        self._answering: dict[Received, _Answering] = {}
+        """Unanswered requests from servers. Equal requests are answered together."""
 
     def _now_ns(self) -> int:
         return self._ports.clock.monotonic_ns() + self._ports.clock.asleep_ns()
@@ -257,21 +267,31 @@ class LinkKeeper:
             incoming.reply(self._events.transfers())
             return None
         received = incoming.peer, incoming.request.METHOD, pack(incoming.request)
-        done = self._answering.get(received)
-        if done is None:
-            work = self._events.received(incoming.request)
-            if work is None:
-                incoming.reply(Done())
-                return None
-            assert self._nursery is not None, "connections live in it"
-            done = self._answering[received] = trio.Event()
-            self._nursery.start_soon(self._finish, received, done, work)
-        return self._reply_after(incoming, done)
+        answering = self._answering.get(received)
+        if answering is not None:
+            answering.is_repeated = True
+            return self._reply_after(incoming, answering.done)
+        work = self._events.received(incoming.request)
+        if work is None:
+            incoming.reply(Done())
+            return None
+        assert self._nursery is not None, "connections live in it"
+        answering = self._answering[received] = _Answering(incoming.request, trio.Event())
+        self._nursery.start_soon(self._finish, received, answering, work)
+        return self._reply_after(incoming, answering.done)
 
-    async def _finish(self, received: Received, done: trio.Event, work: Awaitable[None]) -> None:
-        await work
-        done.set()
-        if self._answering.get(received) is done:
+    async def _finish(
+        self, received: Received, answering: _Answering, work: Awaitable[None] | None
+    ) -> None:
+        """Finish the work of a request, and handle the request again if an equal one has arrived
+        meanwhile: an equal Recall may concern a lease that was granted after the first."""
+        peer = received[0]
+        while work is not None:
+            await work
+            is_due, answering.is_repeated = answering.is_repeated and not peer.closed, False
+            work = self._events.received(answering.request) if is_due else None
+        answering.done.set()
+        if self._answering.get(received) is answering:
             del self._answering[received]
 
     async def _reply_after(self, incoming: Incoming, done: trio.Event) -> None:

@@ -12,6 +12,7 @@ import pytest
 import trio
 from tidefs.chunkserver.storage.store import SPACE_CACHE_NS
 from tidefs.client.vfs.leases import Leases
+from tidefs.client.vfs.recalls import Recalls
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES, SESSION_LEASE_MS
 
@@ -457,5 +458,35 @@ def test_two_mounts_recall_each_others_write_leases():
                 await trio.sleep(SOON_S)
         assert await other.read(AT, LENGTH) == NEW
         assert await pair.mine.read(AT, LENGTH) == NEW
+
+    play(scene)
+
+
+def test_a_lease_that_is_granted_during_a_recall_is_recalled_too(monkeypatch):
+    """The second Recall equals the first, which is unanswered, but it is no repetition."""
+    return_leases = Recalls._return_leases
+
+    async def scene(stage: Stage) -> None:
+        first, reader, second = [await stage.mount(name) for name in ("c0", "c1", "c2")]
+        theirs = await second.create(PATH, 0o644)
+        await theirs.write(0, b"0")
+        mine, read = await first.open(PATH), await reader.open(PATH)
+        await mine.write(0, b"1")
+        has_returned, may_answer = trio.Event(), trio.Event()
+
+        async def answer_late(*arguments) -> None:
+            await return_leases(*arguments)
+            has_returned.set()
+            await may_answer.wait()
+
+        monkeypatch.setattr(Recalls, "_return_leases", answer_late)
+        async with meanwhile(lambda: read.read(0, 1)):
+            await within(SOON_S, has_returned.wait())
+            assert await mine.read(0, 1) == b"1"
+            async with meanwhile(lambda: theirs.write(0, b"2")):
+                await stage.seen("m1>c0", "Recall#")
+                await trio.sleep(0.1)
+                may_answer.set()
+        assert await mine.read(0, 1) == b"2"
 
     play(scene)

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 import trio
+import trio.testing
 from tidefs.client.servers.leader_link import SessionOwner
 from tidefs.client.servers.metaserver import MetaClient
 from tidefs.fs.attributes import Attributes, Kind
@@ -416,8 +417,10 @@ async def test_a_repeated_recall_joins_the_one_in_progress(autojump_clock):
             await peer.call(Recall([5]), timeout_ms=SESSION_LEASE_MS)
         assert events.recalled_inodes == [[5, 6], [5]], "that is another one"
         events.may.set()
+        await trio.testing.wait_all_tasks_blocked()
+        assert events.recalled_inodes == [[5, 6], [5], [5, 6]], "once more for all repetitions"
         await peer.call(Recall([5, 6]))
-        assert events.recalled_inodes == [[5, 6], [5], [5, 6]]
+        assert events.recalled_inodes == [[5, 6], [5], [5, 6], [5, 6]]
 
 
 async def test_a_recall_in_the_next_session_is_a_separate_recall(autojump_clock):
