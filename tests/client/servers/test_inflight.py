@@ -444,7 +444,9 @@ async def test_completed_requests_leave_nothing_for_the_garbage_collector(autoju
         meta.rules.append(always(SetXattr, TideError(Code.NO_ENTRY, "gone")))
         heard = Heard()
         requests = [GET, OPEN, UNLINK, SetXattr(5, b"user.a", b"v", 0)]
-        await client.call(GET)
+        for request in requests:  # the first use of a message type creates its codec
+            with suppress(TideError):
+                await client.call(request)
         with garbage() as left:
             for _ in range(10):
                 for request in requests:
