@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes
+from ....fs.attributes import Attributes, Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.limits import (
@@ -73,8 +73,12 @@ class OfflineLog:
         self._settings = Settings() if packed is None else decoded(Settings, packed)
         self._count = 0
         self._bytes = 0
+        self._deleted: set[int] = set()
+        """Inodes that may have been deleted since ``skip_superseded``."""
         for number, change in self.all():
             self._note(number, change, request_of(change))
+            if change.displaced:
+                self._deleted.add(change.target)
         sending = self.sending
         self._frozen = set(() if sending is None else sending.changes)
         """The changes in flight, which must not be modified."""
@@ -216,6 +220,18 @@ class OfflineLog:
         for inode in inodes_of(change, request):
             if inode not in self.trails:
                 self._kv.delete(keys.numbered(records.BASE, inode))
+        deleted = target if isinstance(request, Unlink) else displaced
+        if deleted in self.trails:
+            self._deleted.add(deleted)
+
+    def skip_superseded(self) -> None:
+        """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""
+        deleted, self._deleted = self._deleted, set()
+        for inode in sorted(deleted) if self._optimises else ():
+            base, known = self.base(inode), self._tree.inode(inode)
+            is_file = known is not None and known.kind is Kind.FILE
+            if is_file and (base is None or not base.attributes.size):
+                optimise.skip_superseded(self, inode)
 
     # --- the Log protocol of `optimise.py`
 

@@ -353,6 +353,34 @@ def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
     return remote
 
 
+def skip_superseded(log: Log, number: int) -> None:
+    """Keep a deleted file, whose data the servers do not have, from replacing another file.
+
+    Such a rename remains in the log if a change of the file was in flight, or already applied, when
+    the file was deleted. It would leave an empty file until the deletion arrives. So the rename
+    becomes a removal of the old name, and the deletion applies to the replaced file instead.
+    """
+    own = {at: request_of(log.change(at)) for at in log.trails.of(number).own}
+    renames = [(at, one) for at, one in own.items() if isinstance(one, Rename)]
+    if _exists(log, number) or not renames or any(isinstance(one, Link) for one in own.values()):
+        return
+    at, rename = max(renames, key=lambda one: one[0])
+    later = [one for one in log.trails.at((rename.new_parent, rename.new_name)) if one > at]
+    if not later or not (log.is_open(at) and log.is_open(min(later))) or _is_exchange(rename):
+        return
+    change, deletion = log.change(at), log.change(min(later))
+    request = request_of(deletion)
+    if not change.displaced or _is_exchange(request) or deletion.target == change.displaced:
+        return
+    if isinstance(request, Unlink) and deletion.target == number:
+        log.put(min(later), replace(deletion, target=change.displaced))
+    elif deletion.displaced == number:
+        log.put(min(later), replace(deletion, displaced=change.displaced))
+    else:
+        return
+    log.put(at, with_request(replace(change, displaced=0), Unlink(rename.parent, rename.name)))
+
+
 def _name_given(request: Change[Any]) -> tuple[int, bytes] | None:
     """The directory entry that a change gives to its inode."""
     match request:

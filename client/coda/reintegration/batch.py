@@ -166,6 +166,7 @@ class Batches:
         before = self._done
         if await self.recover():
             return self._done - before
+        self._log.skip_superseded()
         units = self._next_units(is_due)
         self._log.freeze(item.number for unit in units for item in unit)
         staged: dict[int, File] = {}
