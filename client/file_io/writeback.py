@@ -242,7 +242,14 @@ class Writer:
 
     async def _flush(self, file: File, *, sync: bool) -> None:
         async with self._without_deferred(file):
-            await self._flush_locked(file, sync=sync)
+            try:
+                await self._flush_locked(file, sync=sync)
+            except TideError as error:
+                if error.code is not Code.STALE_HANDLE or not _is_unused(file):
+                    raise
+                # The file was deleted while deferred data outlived its last close. As on a local
+                # disk, that data is not needed, and discarding it is no error.
+                await self.committer.discard(file)
         self._space.unpark_all()
 
     async def _flush_locked(self, file: File, *, sync: bool) -> None:
@@ -435,3 +442,8 @@ class Writer:
                     async with Quiesced(file.writes):
                         yield
                     return
+
+
+def _is_unused(file: File) -> bool:
+    """Whether the file is closed, and no append to it is in progress."""
+    return not (file.openings or file.writes.appending.locked())

@@ -10,10 +10,17 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 from tidefs.client.file_io.dirty_ranges import WRITE_RANGES_MAX
+from tidefs.client.vfs import takeover
 from tidefs.client.vfs.interface import Caller, LockRange, NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import INLINE_MAX_BYTES, KIB, WRITE_BACK_MS, WRITE_LEASE_BACKOFF_MS
+from tidefs.fs.limits import (
+    INLINE_MAX_BYTES,
+    KIB,
+    WRITE_BACK_MS,
+    WRITE_BEHIND_AGE_MS,
+    WRITE_LEASE_BACKOFF_MS,
+)
 from tidefs.fs.messages import meta
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.depth import deep
@@ -368,6 +375,49 @@ async def test_refused_data_does_not_block_later_changes(autojump_clock, cluster
         await mount.vfs.beforehand.flush()
         assert cluster.state.lookup(ROOT, b"other")
     caplog.clear()
+
+
+async def close_deleted_with_deferred_data(mount, cluster):
+    """The close reaches the servers before the write-back log, so they refuse the Commit."""
+    inode, handle = await make_large(mount, cluster, LARGE)
+    await mount.unlink(ROOT, b"file")
+    await mount.write(handle, 0, b"for nobody")
+    await mount.vfs.beforehand.flush()
+    mount.known_to_answer("write", handle, 0, b"for nobody")
+    await mount.vfs.core.writer.push_all(mount.vfs.files.peek(inode))  # as in the background
+    await mount.release(handle)
+    cluster.opens.clear()
+    cluster.reap()
+    await mount.vfs.beforehand.flush()
+    assert mount.vfs.files.peek(inode).modified
+
+
+async def test_refused_data_of_a_closed_and_deleted_file_leaves_the_cache(
+    autojump_clock, cluster, on_alone
+):
+    async with on_alone() as mount:
+        await close_deleted_with_deferred_data(mount, cluster)
+        with trio.move_on_after(3 * WRITE_BEHIND_AGE_MS / 1000):
+            await mount.vfs.core.writer.flush_forever()
+        assert mount.vfs.files.account.bytes == mount.vfs.files.blocks.pinned_bytes == 0
+
+
+async def test_refused_data_of_a_closed_and_deleted_file_does_not_prevent_a_takeover(
+    autojump_clock, cluster, on_alone
+):
+    async with on_alone() as mount:
+        await close_deleted_with_deferred_data(mount, cluster)
+        await takeover.drain(mount.vfs.core)
+        assert takeover.obstacle(mount.vfs.core) == ""
+
+
+async def test_refused_data_of_a_closed_and_deleted_file_is_no_error_at_unmount(
+    autojump_clock, cluster, on_alone
+):
+    async with on_alone() as mount:
+        await close_deleted_with_deferred_data(mount, cluster)
+        await mount.vfs.close()
+        assert not mount.vfs.files.modified()
 
 
 async def test_commits_of_appends_are_deferred(autojump_clock, cluster, on_alone):
