@@ -82,7 +82,7 @@ from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView
 from .sender import BatchSender
-from .single_flight import SingleFlight
+from .single_flight import SingleFlight, end_if_stopped
 from .stage import Staging
 
 log = logging.getLogger(__name__)
@@ -486,6 +486,7 @@ class Reintegrator:
                 self._in_place.forget()
             began_ns = self._clock.wall_ns()
             await self._sender.begin()
+            await end_if_stopped()
             self._begun_in, self._used_ns = session, began_ns
 
     async def _send(self) -> None:
@@ -530,6 +531,7 @@ class Reintegrator:
             session = self._meta.session
             try:
                 staged.update(await self._staged(batch, again=layout_changed))
+                await end_if_stopped()
                 if not staged:
                     session = self._meta.session
                 return await self._send_batch(batch, staged, overwritten, session)
@@ -635,6 +637,7 @@ class Reintegrator:
         session, began_ns = self._meta.session, self._clock.wall_ns()
         self._in_place.forget()
         shift = await self._sender.replace_forgotten()
+        await end_if_stopped()
         self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
         self._lost(self._log.touched(), None)

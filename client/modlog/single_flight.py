@@ -8,6 +8,10 @@ from ...fs.errors import Code, TideError
 from ...fs.rpc.wakeups import WakeupEvent
 from ..servers.future import Future
 
+end_if_stopped = trio.lowlevel.checkpoint_if_cancelled
+"""A run awaits this before it uses state that the caller of ``stop`` resets. A task that was
+already scheduled when it was cancelled continues up to its next checkpoint."""
+
 
 class _Runner:
     """The task that executes successive runs: starting a task for each run costs twice as much as

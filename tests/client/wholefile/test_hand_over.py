@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
+from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import KIB, WRITE_LEASE_BACKOFF_MS
@@ -277,3 +278,20 @@ async def test_the_take_over_handles_earlier_remote_changes(autojump_clock, clus
         assert contents(cluster) == {b"again": b"new", b"moved": b"theirs"}
         assert list(mount.local.conflicts.all()) == []
     assert "lost" not in caplog.text
+
+
+@pytest.mark.parametrize("turns", range(8))
+@pytest.mark.parametrize("large", [LARGE, b"not large"], ids=["chunks", "inline"])
+async def test_going_offline_at_each_turn_of_a_batch(autojump_clock, cluster, large, turns):
+    """After a suspension, the timers of write-back and of the disconnection expire together."""
+    async with writing_back(cluster) as mount:
+        made = await change_everything(mount, large)
+        mount.vfs.core.reintegrator.hurry()
+        for _ in range(turns):
+            await trio.lowlevel.checkpoint()
+        mount.servers.connectivity.order = Order.DISCONNECT
+        mount.servers.decide()
+        await check_here(mount, *made, large)
+        mount.servers.connectivity.order = Order.NONE
+        await mount.come_back()
+        assert contents(cluster) == expected(large)
