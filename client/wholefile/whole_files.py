@@ -143,6 +143,12 @@ class WholeFiles:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
         if container.write_lock.locked() or not self._containers.keeps_ancestor(container):
             return self._setattr_when_free(container, inode, new, handle)
+        return self._truncate(container, inode, new, handle)
+
+    def _truncate(
+        self, container: Container, inode: int, new: NewAttributes, handle: int | None
+    ) -> MaybeAwaitable[Known]:
+        assert new.size is not None, "see setattr"
         self._tails.forget(container)
         container.truncate(new.size, self._clock.wall_ns())
         if handle is not None:
@@ -207,7 +213,11 @@ class WholeFiles:
     ) -> Known:
         async with container.write_lock:
             await self._containers.read_ancestor(container)
-        return await settled(self.setattr(inode, new, handle))
+            if self._container_to_truncate(inode, handle) is container:
+                done = self._truncate(container, inode, new, handle)
+            else:
+                done = self.setattr(inode, new, handle)
+        return await settled(done)
 
     def _container_to_truncate(self, inode: int, handle: int | None) -> Container | None:
         """The container that a truncation changes: that of the open file, or the one with changes.
@@ -451,9 +461,12 @@ class WholeFiles:
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
         if not isinstance(opened, Session):
             return None
-        file, container = opened.file, opened.container
-        if self._local is not None and container.write_lock.locked():
+        if self._local is not None and opened.container.write_lock.locked():
             return self._release_when_free(opened)
+        return self._release(opened)
+
+    def _release(self, opened: Session) -> Awaitable[None] | None:
+        file, container = opened.file, opened.container
         is_last = container.openings == 1
         if container.changed and (is_last or opened.emptied or opened.writers):
             is_wanted = not (self._metadata.is_unlinked(file.inode) or opened.lost)
@@ -465,12 +478,10 @@ class WholeFiles:
 
     async def _release_when_free(self, opened: Session) -> None:
         """Release a file after its tail has been sent. Until then the tail counts as paged
-        writes."""
+        writes. The lock is fair, so it may belong to the next waiter at once."""
         async with opened.container.write_lock:
             pass
-        releasing = self.release(opened)
-        if releasing is not None:
-            await releasing
+        await settled(self._release(opened))
 
     async def _release_changed(self, opened: Session) -> None:
         """Publish the writes that no close(2) has published (see ``flush``), and later changes
