@@ -38,7 +38,7 @@ from ..disconnected.records import LOCAL_VERSIONS, SentGroup
 from .attributes import may_still_write
 from .batch import Batches
 from .files import copy_xattrs
-from .groups import Group, moves
+from .groups import Group, moves, stores_except
 from .namespace import RemoteNamespace
 from .owners import create_inode
 from .queries import each
@@ -143,8 +143,11 @@ class GroupSender:
         return self._log.stores(inode) or bool(self._containers.changed(inode))
 
     def is_possible(self, plan: Plan) -> bool:
-        """Whether a plan can be applied: the contents are cached, write permission has not been
-        revoked, and no file that has another local name would lose its last remote name."""
+        """Whether a plan can be applied: it sends every write that the group removes from the
+        log, the contents are cached, write permission has not been revoked, and no file that has
+        another local name would lose its last remote name."""
+        if stores_except(plan.group.changes, {*plan.targets, *plan.linked}, self._tree):
+            return False
         for dentry, inode in plan.group.before.items():
             known, now = self._tree.inode(inode), plan.found.get(dentry)
             is_removed = (

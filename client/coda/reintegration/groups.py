@@ -10,7 +10,7 @@ last. The intermediate steps do not matter. There are two kinds:
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ....fs.attributes import Kind
@@ -50,7 +50,8 @@ def group_at(
     log: OfflineLog, tree: Tree, entries: Iterable[EntryKey], limit: int = 0
 ) -> Group | None:
     """The group of all changes that affect these entries, their inodes, and the other entries of
-    those inodes. None if there are more than ``limit`` changes."""
+    those inodes. None if there are more than ``limit`` changes. The writes to a file whose
+    remaining names lie outside the group stay in the log."""
     before: dict[EntryKey, int] = {}
     after: dict[EntryKey, int] = {}
     changes: dict[int, LoggedChange] = {}
@@ -77,7 +78,21 @@ def group_at(
                     todo += entries_of(request)
         if limit and len(changes) > limit:
             return None
-    return Group(before, after, dict(sorted(changes.items())))
+    outside = stores_except(changes, after.values(), tree)
+    return Group(before, after, {one: changes[one] for one in sorted(changes.keys() - outside)})
+
+
+def stores_except(
+    changes: Mapping[int, LoggedChange], inodes: Container[int], tree: Tree
+) -> list[int]:
+    """The changes that write a file which has a name, and is not among ``inodes``."""
+    return [
+        number
+        for number, change in changes.items()
+        if isinstance(request := request_of(change), Publish)
+        and request.inode not in inodes
+        and _has_name(tree, request.inode)
+    ]
 
 
 def _named(change: LoggedChange) -> tuple[int, ...]:

@@ -247,3 +247,20 @@ async def test_a_saved_file_that_another_client_has_moved_and_changed_stays_dist
         await play(bert, [("put", F, b"theirs"), ("move", F, G)])
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"ours", G: b"theirs", **backup(way)}
+
+
+@pytest.mark.parametrize("way", ["replaced", "backed up", "anew", "twice"])
+@pytest.mark.parametrize("is_written_first", [False, True])
+async def test_a_write_to_another_name_of_the_replaced_file_arrives(
+    autojump_clock, two, way, is_written_first
+):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.link(F, G)
+        anna.cluster.apply(SetVolume(1, Settings(bytes_max=1 << 30)))
+        await anna.leave()
+        save, write = WAYS[way](b"saved"), [("put", G, b"new work")]
+        await play(anna, write + save if is_written_first else save + write)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: b"saved", G: b"new work"}
+        assert not anna.conflicts()
