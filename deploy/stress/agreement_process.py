@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import xxhash
+from msgspec.structs import replace
 
 from . import channel
 from .checkers.exposure import STALE_MAX_S
@@ -78,7 +79,8 @@ def check(setting: Setting) -> Check:
         if not wrong:
             return Check(MOUNTS, AGREE if len(mounts) > 1 else READABLE, Verdict.PASSED, len(paths))
         if began_s >= deadline_s:
-            return _violation(mounts, trees, wrong, began_s)
+            path = os.path.join(setting.directory, wrong[0])
+            return replace(_violation(mounts, trees, wrong, began_s), paths=(path,))
         threading.Event().wait(RETRY_S)
 
 

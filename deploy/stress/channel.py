@@ -6,6 +6,7 @@ import threading
 from typing import NoReturn
 
 import msgspec
+from msgspec.structs import replace
 
 from .messages import Checked, Message
 from .model import Check, Setting, Step
@@ -42,12 +43,19 @@ def conclude(checks: list[Check]) -> NoReturn:
 
 def _as_text(check: Check) -> Check:
     steps = tuple(map(printable, check.steps))
-    return msgspec.structs.replace(check, detail=_encodable(check.detail), steps=steps)
+    paths = tuple(map(_encodable, check.paths))
+    excuses = tuple(
+        replace(usage, first=replace(usage.first, file=_encodable(usage.first.file)))
+        for usage in check.excuses
+    )
+    return replace(
+        check, detail=_encodable(check.detail), steps=steps, paths=paths, excuses=excuses
+    )
 
 
 def printable(step: Step) -> Step:
     """Return a copy in which bytes of file names that are not UTF-8 are escaped."""
-    return msgspec.structs.replace(step, what=_encodable(step.what), result=_encodable(step.result))
+    return replace(step, what=_encodable(step.what), result=_encodable(step.result))
 
 
 def _encodable(text: str) -> str:

@@ -5,8 +5,11 @@ All times are seconds of the monotonic clock, which the processes of one machine
 
 from collections.abc import Iterable
 from enum import Enum
+from pathlib import PurePath
 
 from msgspec import Struct
+
+from .checkers.excuses import Scope, Usage
 
 DIRECTORY_PREFIX = "tidefs-stress-"
 MOUNTS, CLUSTER = "mounts", "cluster"
@@ -101,6 +104,10 @@ class Step(Struct):
     result: str = ""
     error: int = 0
 
+    def scope(self, file: str | PurePath) -> Scope:
+        """The scope of an excuse for the result of this step."""
+        return Scope(str(file), self.mount, self.began_s, self.ended_s or self.began_s)
+
 
 class Verdict(Enum):
     """The outcome of a check, from best to worst. The values appear in text and JSON output."""
@@ -122,7 +129,9 @@ class Check(Struct, frozen=True):
     without a full stop; the same in every round. ``count``: how many results were checked.
     ``detail``: what contradicts the guarantee, or why the check could not finish. ``steps``: the
     few operations that show a violation, in order. ``if_unchecked``: the ``detail`` if ``count``
-    is 0 after all rounds.
+    is 0 after all rounds. ``paths``: the affected files, relative to the mount point. ``events``:
+    the lines of the flight recorder about those files. ``excuses``: the excuses that the subject
+    has needed; one of its checks carries them all.
     """
 
     subject: str
@@ -132,16 +141,27 @@ class Check(Struct, frozen=True):
     detail: str = ""
     steps: tuple[Step, ...] = ()
     if_unchecked: str = "no result was available to check"
+    paths: tuple[str, ...] = ()
+    events: tuple[str, ...] = ()
+    excuses: tuple[Usage, ...] = ()
 
 
 class ViolationError(Exception):
-    """A result contradicts a guarantee. See ``Check`` for the arguments."""
+    """A result contradicts a guarantee. See ``Check`` for the arguments. ``files``: the affected
+    files, relative to the directory of the workload."""
 
-    def __init__(self, guarantee: str, detail: str, steps: Iterable[Step] = ()) -> None:
+    def __init__(
+        self,
+        guarantee: str,
+        detail: str,
+        steps: Iterable[Step] = (),
+        files: Iterable[str | PurePath] = (),
+    ) -> None:
         super().__init__(detail)
         self.guarantee = guarantee
         self.detail = detail
         self.steps = tuple(steps)
+        self.files = tuple(map(str, files))
 
 
 class CannotContinueError(Exception):

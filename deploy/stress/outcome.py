@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from .checkers.excuses import Usage, summed
 from .latencies import Series
 from .model import Check, Fault, Plan, Verdict, worst
 
@@ -27,11 +28,13 @@ class Outcome:
         self.faults: list[Fault] = []
         self.rounds: list[tuple[float, float]] = []
         self.is_interrupted = False
+        self.excuses: list[Usage] = []
         self._checks: dict[tuple[str, str], Check] = {}
 
     def add(self, checks: Iterable[Check]) -> None:
         """Record results. For each guarantee, the first of the worst results is retained."""
         for check in checks:
+            self.excuses = summed([*self.excuses, *check.excuses])
             key = check.subject, check.guarantee
             known = self._checks.get(key)
             if known is None:

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 
+from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
 from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
@@ -59,6 +60,7 @@ class Worker:
 
     ``directory``: the workload's directory on this mount, which all its workers share. ``rng``:
     the worker's random numbers, from the seed. ``stopping`` is set at the end of the round.
+    ``ledger``: the excuses that were needed, for files relative to ``directory``.
     """
 
     def __init__(
@@ -74,6 +76,7 @@ class Worker:
         self.directory = Path(mount.point, setting.directory, workload)
         self.rng = random.Random(f"{setting.plan.seed} {setting.number} {workload} {mount.name}")
         self.log = log
+        self.ledger = ExcuseLedger()
         self.stopping = stopping
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
@@ -111,11 +114,13 @@ class Worker:
             if self.excuses(step.error, syncs_since_s):
                 raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
+            files = []
             if isinstance(error.filename, str | Path):
-                detail += f": {os.path.relpath(error.filename, self.directory)!r}"
+                files = [os.path.relpath(error.filename, self.directory)]
+                detail += f": {files[0]!r}"
             if step.error in (errno.ENOSPC, errno.EDQUOT) and not self._has_space:
                 raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
-            raise ViolationError(NO_ERRORS, detail, self.recent) from None
+            raise ViolationError(NO_ERRORS, detail, self.recent, files) from None
         except Exception:
             self._end(step, failed=True, counted=counted)
             raise

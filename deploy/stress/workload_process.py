@@ -3,13 +3,17 @@
 The command itself never makes a call on a mount, so that a blocked mount cannot block it.
 """
 
+import os
 import sys
 import threading
 import traceback
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+
 from . import channel
+from .checkers.excuses import summed
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Done, Progress
 from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
@@ -28,6 +32,7 @@ class Runner:
 
     def __init__(self, name: str, setting: Setting) -> None:
         self._name = name
+        self._directory = os.path.join(setting.directory, name)
         self._meter = Meter()
         self._stopping = threading.Event()
         kind, log = load(name), FaultLog(setting.fault_log)
@@ -99,7 +104,7 @@ class Runner:
             found = Check(
                 self._name, error.guarantee, Verdict.VIOLATED, 1, error.detail, error.steps
             )
-            self._conclude([found])
+            self._conclude([replace(found, paths=tuple(map(self._path, error.files)))])
         except InterruptedByFaultError as error:
             detail = f"a call failed while no fault was active: {error}"
             self._conclude(
@@ -113,7 +118,16 @@ class Runner:
 
     def _conclude(self, checks: list[Check]) -> None:
         self._send_progress()
-        channel.conclude(checks)
+        usages = [usage for worker in self._workers for usage in worker.ledger.usages()]
+        excuses = tuple(
+            replace(usage, first=replace(usage.first, file=self._path(usage.first.file)))
+            for usage in summed(sorted(usages, key=lambda usage: usage.first.began_s))
+        )
+        channel.conclude([*checks[:-1], replace(checks[-1], excuses=excuses)])
+
+    def _path(self, file: str) -> str:
+        """The path of one of the workload's files, relative to the mount point."""
+        return os.path.normpath(os.path.join(self._directory, file))
 
     def _report_progress(self) -> None:
         while True:

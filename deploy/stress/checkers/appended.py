@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from math import inf
 
 from ..model import Step, ViolationError
+from . import excused
 from .exposure import Change, Exposure
 
 INTACT = "appended records are intact, and appear once"
@@ -55,12 +56,16 @@ class AppendChecker:
         found = self._check_version(file)
         in_copies = {number for copy in conflict_copies for number in self._check_version(copy)}
         for append in self._appends.values():
-            if append.number in found or self._may_be_lost(append.change):
+            if append.number in found:
                 continue
-            if append.number not in in_copies or not self._may_conflict(append.change):
+            if append.number in in_copies and self._may_conflict(append.change):
+                self._exposure.ledger.use(excused.OFFLINE, append.step.scope(file.name))
+            elif self._may_be_lost(append.change):
+                self._exposure.excuse_loss(file.name, append.change, append.step)
+            else:
                 steps = [append.step, *([append.closed] if append.closed else []), file.read]
                 detail = f"record {append.number} is not in {file.name}"
-                raise ViolationError(COMPLETE, detail, steps)
+                raise ViolationError(COMPLETE, detail, steps, [file.name])
         return len(found)
 
     def _may_conflict(self, change: Change) -> bool:
@@ -86,7 +91,7 @@ class AppendChecker:
                 continue
             if append.number in found:
                 detail = f"record {append.number} is in {file.name} twice"
-                raise ViolationError(INTACT, detail, [append.step, file.read])
+                raise ViolationError(INTACT, detail, [append.step, file.read], [file.name])
             found[append.number] = append
             gaps.append((end, file.data[end : match.start()]))
             end = match.end()
@@ -111,7 +116,7 @@ class AppendChecker:
                     f" {gap[:40]!r}"
                 )
                 steps = [append.step for append in missing if b"<%d " % append.number in gap]
-                raise ViolationError(INTACT, detail, [*steps[:3], file.read])
+                raise ViolationError(INTACT, detail, [*steps[:3], file.read], [file.name])
 
     def _check_order(self, file: Contents, appends: Iterable[Append]) -> None:
         """No record may follow the record of a write that began after it had taken effect."""
@@ -122,22 +127,18 @@ class AppendChecker:
             last_of[append.step.mount] = append
             if own and own.step.began_s > append.step.began_s:
                 raise _reordered(file, [append.step], append, own)
-            if self._may_conflict(append.change):
-                continue
+            may_conflict = self._may_conflict(append.change)
             effective = append.closed if self._mode in ("nfs", "coda") else append.step
             effective_s = (effective.ended_s if effective else None) or inf
-            if (
-                effective
-                and newest
-                and effective_s < newest.step.began_s
-                and not append.change.failed
-            ):
-                steps = [append.step, *([] if effective is append.step else [effective])]
-                raise _reordered(file, steps, append, newest)
-            if newest is None or append.step.began_s > newest.step.began_s:
+            if effective and newest and effective_s < newest.step.began_s:
+                if not (may_conflict or append.change.failed):
+                    steps = [append.step, *([] if effective is append.step else [effective])]
+                    raise _reordered(file, steps, append, newest)
+                self._exposure.excuse_loss(file.name, append.change, append.step)
+            if not may_conflict and (newest is None or append.step.began_s > newest.step.began_s):
                 newest = append
 
 
 def _reordered(file: Contents, steps: list[Step], first: Append, second: Append) -> ViolationError:
     detail = f"{file.name} has record {second.number} before the earlier record {first.number}"
-    return ViolationError(ORDERED, detail, [*steps, second.step, file.read])
+    return ViolationError(ORDERED, detail, [*steps, second.step, file.read], [file.name])

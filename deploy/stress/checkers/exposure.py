@@ -4,11 +4,13 @@ The rules are those of "File data" and "Write-back" in ``docs/reference/guarante
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 
 from ....fs.limits import NFS_TTL_MAX_MS
-from ..model import Fault, Mount
+from ..model import Fault, Mount, Step
+from . import excused
+from .excuses import ExcuseLedger
 
 WHOLE_FILE_MODES = ("afs", "coda")
 SESSION_EXPIRY_S = 13.0
@@ -45,10 +47,11 @@ def overlaps(fault: Fault, began_s: float, ended_s: float) -> bool:
 @dataclass(frozen=True)
 class Exposure:
     """The faults of a round. ``was_connected``: whether a mount, by name, is known to have worked
-    online throughout a period."""
+    online throughout a period. ``ledger`` receives the excuses that checkers need."""
 
     faults: Sequence[Fault] = ()
     was_connected: Callable[[str, float, float], bool] = lambda mount, began_s, ended_s: True
+    ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
 
     def kills(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
         """The faults that killed the client in the period."""
@@ -87,3 +90,8 @@ class Exposure:
             or self.may_be_offline(change)
             or (in_chunks and self.storage_faults(change))
         )
+
+    def excuse_loss(self, file: str, change: Change, step: Step) -> None:
+        """Record that an uncertain change, which ``step`` has made, is missing or late."""
+        is_offline = self.may_be_offline(change) and not change.failed
+        self.ledger.use(excused.OFFLINE if is_offline else excused.LOST_CHANGE, step.scope(file))

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from ..model import Step, ViolationError
+from . import excused
 from .exposure import Change, Exposure
 
 EXCLUSIVE = "an exclusive lock has one holder at a time"
@@ -50,9 +51,29 @@ def check_counter(
     held = [one for one in ordered if _held_until_read(one, exposure)]
     for first, second in pairwise(held):
         _check_exclusion(name, first, second, exposure)
-        _check_tokens(first, second)
+        _check_tokens(name, first, second)
     _check_values(name, ordered, held, exposure)
+    for first, second in pairwise(one for one in ordered if one.read):
+        if not _follows(first, second):
+            affected = second if exposure.is_certain(first.change) else first
+            is_offline = exposure.may_be_offline(affected.change)
+            excuse = excused.OFFLINE if is_offline else excused.LOST_LOCK
+            exposure.ledger.use(excuse, affected.lock.scope(name))
     return held
+
+
+def _follows(first: Increment, second: Increment) -> bool:
+    """Whether two consecutive increments need no excuse."""
+    least = (first.value or 0) + bool(first.write)
+    is_current = second.value is not None and second.value >= least
+    is_exclusive = first.steps[-1].began_s <= second.granted_s
+    return is_current and is_exclusive and _has_later_token(first, second)
+
+
+def _has_later_token(first: Increment, second: Increment) -> bool:
+    """A mount that has cached a lock grants it again with the same token."""
+    repeated = first.token == second.token and first.lock.mount == second.lock.mount
+    return repeated or not second.token or second.token > first.token
 
 
 def _held_until_read(increment: Increment, exposure: Exposure) -> bool:
@@ -67,15 +88,13 @@ def _check_exclusion(name: str, first: Increment, second: Increment, exposure: E
     last = first.unlock if exposure.is_certain(first.change) else first.read
     if last and second.granted_s < last.began_s:
         detail = f"{second.lock.mount} locked {name} while {first.lock.mount} held the lock"
-        raise ViolationError(EXCLUSIVE, detail, [first.lock, second.lock, last])
+        raise ViolationError(EXCLUSIVE, detail, [first.lock, second.lock, last], [name])
 
 
-def _check_tokens(first: Increment, second: Increment) -> None:
-    """A mount that has cached a lock grants it again with the same token."""
-    repeated = first.token == second.token and first.lock.mount == second.lock.mount
-    if second.token and second.token <= first.token and not repeated:
+def _check_tokens(name: str, first: Increment, second: Increment) -> None:
+    if not _has_later_token(first, second):
         detail = f"the lock with token {second.token} followed the lock with token {first.token}"
-        raise ViolationError(TOKENS, detail, [first.lock, second.lock])
+        raise ViolationError(TOKENS, detail, [first.lock, second.lock], [name])
 
 
 def _check_values(
@@ -89,9 +108,9 @@ def _check_values(
         value, mount = increment.value, increment.lock.mount
         if value is None or value not in written:
             detail = f"{mount} read a value from {name} that nobody wrote"
-            raise ViolationError(NO_LOST_UPDATE, detail, increment.steps[:2])
+            raise ViolationError(NO_LOST_UPDATE, detail, increment.steps[:2], [name])
         if value < least:
             detail = f"{mount} read {value} from {name}, which had reached {least}"
-            raise ViolationError(NO_LOST_UPDATE, detail, [*proof, *increment.steps[:2]])
+            raise ViolationError(NO_LOST_UPDATE, detail, [*proof, *increment.steps[:2]], [name])
         if increment.write and exposure.is_certain(increment.change):
             least, proof = value + 1, increment.steps

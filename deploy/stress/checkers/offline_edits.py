@@ -10,9 +10,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
+from pathlib import PurePath
 
 from ..model import Step, ViolationError
+from . import excused
 from .delivery import Delivery
+from .excuses import ExcuseLedger
 
 SURVIVES = "every saved version survives offline periods"
 HAS_CAUSE = "a conflict has a concurrent change as its cause"
@@ -45,11 +48,14 @@ class Edit:
 
 @dataclass(eq=False)
 class Document:
-    """``stale_s``: how long the ordinary mount can resolve the name to a replaced file."""
+    """``stale_s``: how long the ordinary mount can resolve the name to a replaced file.
+    ``ledger`` receives the excuses that the checks need. ``directory`` holds the document."""
 
     name: str
     stale_s: float = 0
     edits: list[Edit] = field(default_factory=list)
+    ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
+    directory: PurePath = field(default_factory=PurePath)
 
     def writer_of(self, content: bytes) -> Edit | None:
         """The edit that wrote exactly this content."""
@@ -66,24 +72,43 @@ class Document:
         changes. ``end``: the reading of the files.
         """
         edits = self._effective()
-        if self.is_doubtful():
-            return 0
+        doubtful = [edit for edit in edits if edit.delivery.is_doubtful]
         for name, content in files.items():
             if self.writer_of(content) is None:
-                detail = f"{name} holds {len(content)} bytes that no mount has saved"
-                raise ViolationError(SURVIVES, detail, [*_steps(edits[-STEPS_MAX:]), end])
+                path = self.directory / name
+                if not doubtful:
+                    detail = f"{name} holds {len(content)} bytes that no mount has saved"
+                    raise ViolationError(
+                        SURVIVES, detail, [*_steps(edits[-STEPS_MAX:]), end], [path]
+                    )
+                self.ledger.use(excused.LOST_CHANGE, doubtful[-1].delivery.step.scope(path))
         contents = {*files.values(), *kept}
         accounted = {
             ancestor
             for edit in edits
-            if edit.content in contents or edit.action is Action.REMOVE or self._is_raced(edit)
+            if edit.content in contents or edit.action is Action.REMOVE
             for ancestor in _lineage(edit)
         }
+        raced = {ancestor for edit in edits if self._is_raced(edit) for ancestor in _lineage(edit)}
         versions = [edit for edit in edits if edit.content is not None]
         for edit in reversed(versions):
             if edit not in accounted:
-                raise self._loss(edit, end)
+                self._excuse_loss(edit, doubtful, end, is_raced=edit in raced)
+                accounted.update(_lineage(edit))
         return len(versions)
+
+    def _excuse_loss(self, lost: Edit, doubtful: list[Edit], end: Step, *, is_raced: bool) -> None:
+        """A doubtful edit endangers the versions that precede its arrival, or are based on it."""
+        excuse, cause = excused.UNLOCKED_EDIT, lost
+        if not is_raced:
+            bases = [*_lineage(lost)]
+            causes = [
+                one for one in doubtful if one in bases or lost.read_s <= one.delivery.arrived_s
+            ]
+            if not causes:
+                raise self._loss(lost, end)
+            excuse, cause = excused.LOST_CHANGE, causes[-1]
+        self.ledger.use(excuse, cause.delivery.step.scope(self.directory / self.name))
 
     def has_concurrent_edits(self) -> bool:
         """Whether the ordinary mount changed the document after the laptop had cached it, and
@@ -141,7 +166,9 @@ class Document:
             f"the result of `{step.what}` on {step.mount} is lost: it is not under its name, in a"
             " conflict copy or in a refused change, and no surviving version is based on it"
         )
-        return ViolationError(SURVIVES, detail, [*_steps([lost, *others]), end])
+        return ViolationError(
+            SURVIVES, detail, [*_steps([lost, *others]), end], [self.directory / self.name]
+        )
 
 
 def _lineage(edit: Edit | None) -> Iterator[Edit]:

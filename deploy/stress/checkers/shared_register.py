@@ -182,7 +182,9 @@ class RegisterChecker:
             if len(read.values) != 1:
                 sources = [self._writes[one].step for one in read.values if one in self._writes]
                 detail = f"{read.mount.name} read {read.step.result} from {self._register.name}"
-                raise ViolationError(UNTORN, detail, _shown([*sources, read.step]))
+                raise ViolationError(
+                    UNTORN, detail, _shown([*sources, read.step]), [self._register.name]
+                )
         return len(reads)
 
     def check_open_files(self) -> int:
@@ -197,7 +199,7 @@ class RegisterChecker:
                 sources = [self._writes[one].step for one in read.values if one in self._writes]
                 detail = f"{self._register.name} changed while {read.mount.name} had it open"
                 steps = [read.file.opened, before.step, *sources, read.step]
-                raise ViolationError(UNCHANGING, detail, _shown(steps))
+                raise ViolationError(UNCHANGING, detail, _shown(steps), [self._register.name])
         return count
 
     def check_order(self) -> int | None:
@@ -255,10 +257,14 @@ class RegisterChecker:
         write, name = self._writes.get(value), self._register.name
         if write is None:
             detail = f"{read.mount.name} read {read.step.result} from {name}, which nobody wrote"
-            raise ViolationError(guarantee_of(self._register, self._mode), detail, [read.step])
+            raise ViolationError(
+                guarantee_of(self._register, self._mode), detail, [read.step], [self._register.name]
+            )
         if self._is_unpublished(write) and write.file is not read.file:
             detail = f"{read.mount.name} read {value} from {name}, which no close has published"
-            raise ViolationError(SESSIONS, detail, _shown([write.step, read.step]))
+            raise ViolationError(
+                SESSIONS, detail, _shown([write.step, read.step]), [self._register.name]
+            )
 
     def _stale(self, evidence: list[list[Step]]) -> ViolationError:
         steps = _shown(step for several in evidence for step in several)
@@ -268,7 +274,9 @@ class RegisterChecker:
             f"{last.mount} read {last.result} from {self._register.name}, which cannot have been"
             " the current value"
         )
-        return ViolationError(guarantee_of(self._register, self._mode), detail, steps)
+        return ViolationError(
+            guarantee_of(self._register, self._mode), detail, steps, [self._register.name]
+        )
 
     # --- the periods in which operations take effect ---------------------------------------------
 

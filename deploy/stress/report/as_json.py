@@ -6,6 +6,7 @@ The keys are stable, so they are spelled out here and not derived from the names
 import errno
 from typing import Any
 
+from ..checkers.excuses import Usage
 from ..latencies import Histogram
 from ..model import Check, Plan, Step
 from ..outcome import Outcome
@@ -27,6 +28,7 @@ def as_json(outcome: Outcome) -> dict[str, Any]:
         "plan": _plan(outcome.plan),
         "omitted": [{"name": name, "reason": reason} for name, reason in outcome.omitted.items()],
         "checks": [_check(outcome, check) for check in outcome.checks],
+        "excuses": [_usage(outcome, usage) for usage in outcome.excuses],
         "rounds": [_period(outcome, *period) for period in outcome.rounds],
         "faults": [
             {"kind": fault.kind, "description": fault.description}
@@ -79,6 +81,21 @@ def _check(outcome: Outcome, check: Check) -> dict[str, Any]:
         "checked": check.count,
         "detail": check.detail,
         "steps": [_step(outcome, step) for step in check.steps],
+        "paths": [*check.paths],
+        "events": [*check.events],
+    }
+
+
+def _usage(outcome: Outcome, usage: Usage) -> dict[str, Any]:
+    excuse, first = usage.excuse, usage.first
+    return {
+        "name": excuse.name,
+        "allows": excuse.allows,
+        "source": excuse.source,
+        "bug": bool(excuse.bug_test),
+        "count": usage.count,
+        "first": {"file": first.file, "mount": first.mount}
+        | _period(outcome, first.began_s, first.ended_s),
     }
 
 

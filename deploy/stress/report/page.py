@@ -28,6 +28,7 @@ def page(outcome: Outcome) -> str:
         *_section(
             "Checks", [html_table(summary.check_table(outcome)) or "<p>Nothing was checked.</p>"]
         ),
+        *_section("Excuses", _excuses(outcome)),
         *_section("Workloads", [html_table(summary.workload_table(outcome))]),
         *_section("Faults", _faults(outcome)),
     ]
@@ -71,7 +72,15 @@ def _finding(outcome: Outcome, check: Check) -> Iterator[str]:
             yield html_table(summary.fault_table(outcome, faults))
         elif outcome.faults:
             yield "<p>No fault was active around these steps.</p>"
+    if events := "\n".join(map(as_text, check.events)):
+        yield from _paragraphs([summary.events_heading(check)])
+        yield f"<pre>{events}</pre>"
     yield "</section>"
+
+
+def _excuses(outcome: Outcome) -> Iterator[str]:
+    yield html_table(summary.excuse_table(outcome))
+    yield from _paragraphs(summary.excuse_sentences(outcome))
 
 
 def _over_time(outcome: Outcome) -> Iterator[str]:

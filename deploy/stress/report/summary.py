@@ -56,7 +56,9 @@ def verdict_sentence(outcome: Outcome) -> str:
         return f"Unknown: {count(unknown, 'check')} could not finish; no violation was found."
     operations = count(combined(totals(outcome).values()).count, "operation")
     faults = count(len(outcome.faults), "fault") if outcome.faults else "no faults"
-    return f"Passed: {checks} found no violation in {operations} with {faults}."
+    bugs = sum(bool(usage.excuse.bug_test) for usage in outcome.excuses)
+    ending = f", apart from {count(bugs, 'known bug')}" * bool(bugs)
+    return f"Passed: {checks} found no violation in {operations} with {faults}{ending}."
 
 
 def setup_sentence(outcome: Outcome) -> str:
@@ -102,6 +104,34 @@ def check_table(outcome: Outcome) -> Table:
         for group in sorted(groups.values(), key=lambda group: len(group) == 1)
     ]
     return Table(["subject", "guarantee", "verdict", "checked"], rows, (3,))
+
+
+def excuse_table(outcome: Outcome) -> Table:
+    """The excuses that the checks have needed."""
+    rows = [
+        [
+            usage.excuse.name,
+            "known bug" if usage.excuse.bug_test else "allowed",
+            f"{usage.count:,}",
+            f"{usage.first.began_s - outcome.began_s:.2f}",
+            usage.first.mount,
+            usage.first.file,
+        ]
+        for usage in outcome.excuses
+    ]
+    return Table(["excuse", "kind", "used", "first (s)", "mount", "file"], rows, (2, 3))
+
+
+def excuse_sentences(outcome: Outcome) -> list[str]:
+    """What each of those excuses accepts."""
+    excuses = [usage.excuse for usage in outcome.excuses]
+    sentences = [f"{one.name}: {one.allows} (docs/{one.source})." for one in excuses]
+    return sentences or ["No result needed an excuse."]
+
+
+def events_heading(check: Check) -> str:
+    """The line above the events of a violation."""
+    return f"Recorded events of {', '.join(check.paths)}:" if check.paths else "Recorded events:"
 
 
 def latencies_s(histogram: Histogram) -> tuple[float, float, float]:

@@ -22,6 +22,7 @@ def lines(outcome: Outcome) -> list[str]:
         _aligned(summary.check_table(outcome)),
         _aligned(summary.workload_table(outcome)),
         _wrapped(summary.fault_sentences(outcome) + summary.omission_sentences(outcome)),
+        _aligned(summary.excuse_table(outcome)) + _wrapped(summary.excuse_sentences(outcome)),
         *(_finding(outcome, check) for check in summary.findings(outcome)),
         [
             *_wrapped([summary.as_if_note(outcome)]),
@@ -63,5 +64,7 @@ def _finding(outcome: Outcome, check: Check) -> list[str]:
         body += ["Faults around these steps:", *_aligned(summary.fault_table(outcome, faults))]
     elif check.steps and outcome.faults:
         body.append("No fault was active around these steps.")
+    if check.events:
+        body += map(on_one_line, [summary.events_heading(check), *check.events])
     title = f"{check.verdict.value.upper()} {check.subject}: {check.guarantee}"
     return [on_one_line(title), *(INDENT + line for line in body)]

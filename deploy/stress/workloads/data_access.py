@@ -251,7 +251,7 @@ class Access:
         if wrong:
             step.result = wrong
             detail = f"{step.what} on {self._mount} returned {wrong}"
-            raise ViolationError(READS, detail, self.file.steps)
+            raise ViolationError(READS, detail, self.file.steps, [self.file.name])
 
     @contextmanager
     def _operation(

@@ -80,7 +80,7 @@ class Record:
         is_foreign = found is not None and first_foreign_byte(self.versions, found) is not None
         synced = f"version {self.synced} was synced" if self.synced else "no version was synced"
         detail = f"{synced}, and {step.what} on {step.mount} returned {step.result}"
-        raise ViolationError(GENUINE if is_foreign else SURVIVES, detail, self.steps)
+        raise ViolationError(GENUINE if is_foreign else SURVIVES, detail, self.steps, [self.name])
 
     @property
     def directory(self) -> str:
@@ -156,10 +156,10 @@ class Durability(Workload):
             number = error.steps[-1].error
             if number == errno.EIO and was_synced:
                 detail = f"version {record.synced} was synced, and {error.detail}"
-                raise ViolationError(SURVIVES, detail, record.steps) from None
+                raise ViolationError(SURVIVES, detail, record.steps, [record.name]) from None
             if number == errno.ENOENT and self._has_synced_in(record.directory):
                 detail = f"a name is missing after fsync: {error.detail}"
-                raise ViolationError(SURVIVES, detail, error.steps) from None
+                raise ViolationError(SURVIVES, detail, error.steps, [record.name]) from None
             raise
 
     def _has_synced_in(self, directory: str) -> bool:

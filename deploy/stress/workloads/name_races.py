@@ -68,7 +68,7 @@ class Races:
             return
         if (first := self._winners.setdefault(name, mount)) != mount:
             detail = f"both {first} and {mount} created {DIRECTORY}/{name}"
-            raise ViolationError(ONE_WINNER, detail, self._attempts[name])
+            raise ViolationError(ONE_WINNER, detail, self._attempts[name], [DIRECTORY])
 
     def move_token(self, worker: Worker) -> None:
         """Rename a token, if it has the name that the worker guesses."""
@@ -98,7 +98,7 @@ class Races:
             if len(found) != 1:
                 listing.result = ", ".join(found) or f"no token-{token}"
                 detail = f"token-{token} has {len(found)} names on {listing.mount}"
-                raise ViolationError(CONSERVED, detail, [*renames, listing])
+                raise ViolationError(CONSERVED, detail, [*renames, listing], [DIRECTORY])
 
     def _check_claims(self, names: list[str], listing: Step) -> None:
         for name, attempts in self._attempts.items():
@@ -107,9 +107,9 @@ class Races:
                 detail = (
                     f"{self._winners[name]} created {name}; {listing.mount} lists {listing.result}"
                 )
-                raise ViolationError(ONE_WINNER, detail, [*attempts, listing])
+                raise ViolationError(ONE_WINNER, detail, [*attempts, listing], [DIRECTORY])
             if all(step.result == "EEXIST" for step in attempts):
                 detail = (
                     f"every attempt to create the new name {DIRECTORY}/{name} found it existing"
                 )
-                raise ViolationError(ONE_WINNER, detail, attempts)
+                raise ViolationError(ONE_WINNER, detail, attempts, [DIRECTORY])

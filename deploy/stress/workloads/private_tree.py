@@ -74,7 +74,7 @@ class PrivateTree:
         if errors and not step.error:
             names = " or ".join(sorted(errno.errorcode[error] for error in errors))
             detail = f"{what} on {step.mount} succeeded instead of failing with {names}"
-            raise ViolationError(PREDICTED, detail, self._steps)
+            raise ViolationError(PREDICTED, detail, self._steps, [self.name])
 
     def look(self) -> None:
         """Compare the attributes of a random name, or the listing of a random directory."""
@@ -96,7 +96,7 @@ class PrivateTree:
         self.results += 1
         if wrong:
             detail = f"{step.what} on {step.mount} returned {step.result} instead of {wrong}"
-            raise ViolationError(PREDICTED, detail, self._steps)
+            raise ViolationError(PREDICTED, detail, self._steps, [os.path.join(self.name, *path)])
 
     def sync(self) -> None:
         """Make the state durable."""
@@ -169,7 +169,9 @@ class PrivateTree:
             f" {show_entry(found.get(path))} instead of {expected}"
         )
         nearest = ", compared with the nearest allowed state" if guarantee == PREFIX else ""
-        return ViolationError(guarantee, detail + nearest, self._steps)
+        return ViolationError(
+            guarantee, detail + nearest, self._steps, [os.path.join(self.name, *path)]
+        )
 
     @contextmanager
     def _operation(
@@ -180,7 +182,7 @@ class PrivateTree:
                 self._steps.append(step)
                 yield step
         except ViolationError as error:
-            raise ViolationError(PREDICTED, error.detail, self._steps) from None
+            raise ViolationError(PREDICTED, error.detail, self._steps, error.files) from None
 
 
 def _show_names(names: list[str]) -> str:

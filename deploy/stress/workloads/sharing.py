@@ -48,6 +48,7 @@ class SharedFiles:
             lambda mount, began_s, ended_s: self._connections[mount].was_connected(
                 began_s, ended_s
             ),
+            self._first.ledger,
         )
 
     def begin_change(self, worker: Worker, descriptor: int | None = None) -> Change:

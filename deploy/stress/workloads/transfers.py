@@ -141,7 +141,7 @@ class Transfers(Workload):
             step.result = str(total)
         if total != ACCOUNTS * OPENING_BALANCE:
             detail = f"the accounts of {name} total {total}, not {ACCOUNTS * OPENING_BALANCE}"
-            raise ViolationError(BALANCED, detail, [*self._last_transfers(name), step])
+            raise ViolationError(BALANCED, detail, [*self._last_transfers(name), step], [name])
         self._audits.append(step)
 
     def _last_transfers(self, name: str) -> list[Step]:
@@ -171,7 +171,7 @@ class Transfers(Workload):
         except sqlite3.DatabaseError as error:
             step.result = str(error)
             steps = [*self._last_transfers(name), step]
-            raise ViolationError(INTACT, f"{name}: {error}", steps) from None
+            raise ViolationError(INTACT, f"{name}: {error}", steps, [name]) from None
 
     @contextmanager
     def _excusing_damage(self, database: _Database) -> Iterator[None]:
@@ -236,20 +236,20 @@ class Transfers(Workload):
             rows = connection.execute("select * from transfers").fetchall()
         steps = [*self._last_transfers(name), step]
         if step.result != "ok":
-            raise ViolationError(INTACT, f"{name}: {step.result}", steps)
+            raise ViolationError(INTACT, f"{name}: {step.result}", steps, [name])
         expected = dict.fromkeys(range(ACCOUNTS), OPENING_BALANCE)
         for _, source, target, amount in rows:
             expected[source] -= amount
             expected[target] += amount
         if balances != expected:
             detail = f"the balances in {name} are not those that its transfers give"
-            raise ViolationError(BALANCED, detail, steps)
+            raise ViolationError(BALANCED, detail, steps, [name])
         self._audits.append(step)
         present = {row[0] for row in rows}
         for transfer in committed:
             if transfer.number not in present:
                 detail = f"transfer {transfer.number} is not in {name}"
-                raise ViolationError(DURABLE, detail, [transfer.step, step])
+                raise ViolationError(DURABLE, detail, [transfer.step, step], [name])
 
 
 def _journal_mode(setting: Setting) -> str:

@@ -204,7 +204,7 @@ def _check(watcher: _Watcher, change: _Change) -> str:
         if not times and watcher.trouble:
             return f"{detail}, and reports: {watcher.trouble}"
         if times != 1:
-            raise ViolationError(ONCE, detail, [change.step])
+            raise ViolationError(ONCE, detail, [change.step], [name])
     return ""
 
 

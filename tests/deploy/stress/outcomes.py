@@ -4,6 +4,7 @@ import errno
 import random
 
 from msgspec.structs import replace
+from tidefs.deploy.stress.checkers.excuses import Excuse, Usage
 from tidefs.deploy.stress.latencies import Histogram
 from tidefs.deploy.stress.model import Check, Fault, Plan, Step, Verdict
 from tidefs.deploy.stress.outcome import Outcome
@@ -16,6 +17,7 @@ KINDS = [
     *("delay", "bitflip", "disk-full", "power-loss"),
 ]
 PLAN = Plan("", [], "strict", "strict", 3, [*WORKLOADS], KINDS, [], 60.0, 7)
+BUG = Excuse("old-data", "a read is stale", "page.md#part", "tests/test_a.py::test_b")
 MARKUP = """<script>document.title = "ran"</script><img src="missing.png">"'&amp;"""
 CONTROLS = "\x1b[2J\r\x07\N{RIGHT-TO-LEFT OVERRIDE}"
 
@@ -81,5 +83,7 @@ def with_text(text):
     outcome = violated(text, source=text, commands=[text])
     outcome.omitted = {"workload fio": text}
     step = Step(text, text, START_S + 1, START_S + 2, text)
-    outcome.add([Check("run", text, Verdict.UNKNOWN, 1, f"{text}\n{text}", (step,))])
+    check = Check("run", text, Verdict.UNKNOWN, 1, f"{text}\n{text}", (step,))
+    usage = Usage(BUG, 2, step.scope(text))
+    outcome.add([replace(check, paths=(text,), events=(f"recall {text}",), excuses=(usage,))])
     return outcome

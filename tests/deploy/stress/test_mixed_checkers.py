@@ -64,10 +64,22 @@ def test_versions_survive_unless_a_connected_mount_replaces_them(document, files
             document.check_survival(named, kept, END)
 
 
-def test_a_document_with_an_interrupted_edit_is_not_counted():
+def test_a_doubtful_edit_is_counted_only_if_it_has_done_damage():
     document = edited(12)
     document.edits[-1].delivery.is_doubtful = True
-    assert document.check_survival({"doc": b""}, [], END) == 0
+    document.check_survival({"doc": b"ours", "doc.1": b"theirs"}, [], END)
+    assert not document.ledger.usages()
+    document.check_survival({"doc": b""}, [], END)
+    assert [(one.excuse.name, one.count) for one in document.ledger.usages()] == [
+        ("lost-change", 1)
+    ]
+
+
+def test_a_doubtful_edit_excuses_no_loss_of_a_later_version():
+    document = edited(2)
+    document.edits[-1].delivery.is_doubtful = True
+    with pytest.raises(ViolationError):
+        document.check_survival({"doc": b"first"}, [], END)
 
 
 @pytest.mark.parametrize(

@@ -10,14 +10,18 @@ import tidefs
 from click.testing import CliRunner
 from tidefs.deploy.commands.stress import stress
 from tidefs.deploy.stress import session
+from tidefs.deploy.stress.checkers.excuses import Scope, Usage
 from tidefs.deploy.stress.model import Check, Verdict
 from tidefs.deploy.stress.outcome import Outcome
 from tidefs.deploy.stress.report.as_json import as_json
 from tidefs.deploy.stress.report.invocation import command_line
+from tidefs.deploy.stress.report.page import page
 from tidefs.deploy.stress.report.text import lines
 from tidefs.tests.deploy.stress.outcomes import (
+    BUG,
     CONTROLS,
     MARKUP,
+    START_S,
     empty,
     healthy,
     violated,
@@ -149,6 +153,34 @@ def test_json_has_times_since_the_start():
     assert total["operations"] == sum(interval["operations"] for interval in intervals) > 0
     assert total["median_s"] < total["p99_s"] <= total["longest_s"]
     assert as_json(empty())["workloads"]["data"]["median_s"] is None
+
+
+def test_all_reports_show_the_excuses_of_all_rounds():
+    outcome = healthy(10)
+    assert "No result needed an excuse." in lines(outcome)
+    for at in (1, 5):
+        usage = Usage(BUG, 2, Scope(f"file-{at}", "mount-1", START_S + at, START_S + at + 1))
+        outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=(usage,))])
+    assert "old-data known bug 4 1.00 mount-1 file-1" in words(outcome)
+    assert lines(outcome)[-1].endswith(", apart from 1 known bug.")
+    assert "old-data: a read is stale (docs/page.md#part)." in page(outcome)
+    assert as_json(outcome)["excuses"] == [
+        {
+            "name": "old-data",
+            "allows": "a read is stale",
+            "source": "page.md#part",
+            "bug": True,
+            "count": 4,
+            "first": {"file": "file-1", "mount": "mount-1", "began_s": 1, "ended_s": 2},
+        }
+    ]
+
+
+def test_all_reports_show_the_recorded_events():
+    outcome = with_text("<f>")
+    assert "Recorded events of <f>: recall <f>" in words(outcome)
+    assert "<pre>recall &lt;f&gt;</pre>" in page(outcome)
+    assert as_json(outcome)["checks"][-1]["events"] == ["recall <f>"]
 
 
 def keys_in(value):

@@ -60,4 +60,4 @@ def check_cause(conflict: Listed, documents: dict[str, Document]) -> None:
     conflict.step.result = f"{entry.kind}: {entry.detail}"
     detail = f"{actor.name} lists a conflict for {conflict.path}, which nothing else had changed"
     steps = document.last_steps() if document else [one.step for one in own[-10:]]
-    raise ViolationError(HAS_CAUSE, detail, [*steps, conflict.step])
+    raise ViolationError(HAS_CAUSE, detail, [*steps, conflict.step], [conflict.path])

@@ -41,7 +41,7 @@ class Documents:
 
     def _new(self, owner: Actor) -> Document:
         stale_s = STALE_MAX_S if owner.worker.mount.mode == "nfs" else 0
-        document = Document(f"doc-{next(self._numbers)}", stale_s)
+        document = Document(f"doc-{next(self._numbers)}", stale_s, [], owner.worker.ledger, PLACE)
         self.all.append(document)
         return document
 

@@ -109,7 +109,9 @@ class LimitedFiles:
                 end = reader.worker.recent[-1]
                 end.result = f"{charge.name}: {label_of(files.get(charge.name))}"
                 detail = f"{LIMITED}/{charge.name} is neither stored nor listed as a refused change"
-                raise ViolationError(SURVIVES, detail, [charge.write.step, end])
+                raise ViolationError(
+                    SURVIVES, detail, [charge.write.step, end], [LIMITED / charge.name]
+                )
         return len(saved)
 
     def _check_usage(self, reader: Actor) -> int:

@@ -158,7 +158,9 @@ class OwnFiles:
                 step = actor.worker.recent[-1]
                 step.result = label_of(content)
                 detail = f"user {user} has read {path}{where}, which is private to user {file.user}"
-                raise ViolationError(PRIVATE, detail, [*file.history.steps(step.began_s), step])
+                raise ViolationError(
+                    PRIVATE, detail, [*file.history.steps(step.began_s), step], [FILES / file.path]
+                )
 
     def _new(self, actor: Actor, directory: str, user: int) -> OwnFile:
         file = OwnFile(f"{directory}/file-{next(self._numbers)}", user, b"")

@@ -142,7 +142,9 @@ class Snapshots:
                 )
                 read = _read_step(snapshot, reading, file.path)
                 steps = [*file.history.steps(read.began_s), creation, read]
-                raise ViolationError(HOLDS, detail, sorted(steps, key=lambda one: one.began_s))
+                raise ViolationError(
+                    HOLDS, detail, sorted(steps, key=lambda one: one.began_s), [FILES / file.path]
+                )
         return decided
 
     def _check_constancy(self, snapshot: Snapshot, reader: Actor) -> int:
@@ -168,7 +170,7 @@ class Snapshots:
                 if earlier.contents[path] != content:
                     reads = [_read_step(snapshot, one, path) for one in (earlier, reading)]
                     detail = f"{path} in {snapshot.name} differs between two reads"
-                    raise ViolationError(CONSTANT, detail, [creation, *reads])
+                    raise ViolationError(CONSTANT, detail, [creation, *reads], [FILES / path])
         return compared
 
 

@@ -132,4 +132,9 @@ def _missing(deletion: Deletion, contents: list[bytes], look: Step) -> Violation
         f"{deletion.file.path} held {label_of(deletion.content)} when {step.mount} deleted or"
         " replaced it, and the trash lacks that version"
     )
-    return ViolationError(RETAINS, detail, [*deletion.file.history.steps(step.began_s), look])
+    return ViolationError(
+        RETAINS,
+        detail,
+        [*deletion.file.history.steps(step.began_s), look],
+        [FILES / deletion.file.path],
+    )

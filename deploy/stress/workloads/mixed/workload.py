@@ -194,7 +194,9 @@ class Mixed(Workload):
             if possible is not None and tree.get(file.path) not in possible:
                 end.result = f"{file.path}: {label_of(tree.get(file.path))}"
                 detail = f"{file.path} should have {label_of(possible[0])} at the end"
-                raise ViolationError(SURVIVES, detail, [*file.history.steps(now_s()), end])
+                raise ViolationError(
+                    SURVIVES, detail, [*file.history.steps(now_s()), end], [FILES / file.path]
+                )
             count += possible is not None
         end.result = ""
         return count
