@@ -2,6 +2,7 @@
 
 import math
 import os
+import signal
 
 import trio
 
@@ -13,7 +14,7 @@ from ...exits import Exit
 from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
-from .process import Process
+from .process import STOP_POLL_S, Process
 
 
 class Client(Process):
@@ -41,6 +42,13 @@ class Client(Process):
             code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
             raise mount_failure(self._source, code, self.log)
         self.follow(child.pid, child)
+
+    async def stop(self) -> None:
+        """Unmount, and wait until the client has exited."""
+        self.signal(signal.SIGTERM)
+        while self.is_running:  # noqa: ASYNC110
+            await trio.sleep(STOP_POLL_S)
+        self.close()
 
     async def take_over(self) -> None:
         """Replace the client process. A takeover that is refused for now is repeated."""

@@ -1,0 +1,1 @@
+"""The workload ``reference``: a local disk is the oracle for the calls on a mount."""

@@ -1,0 +1,27 @@
+"""Everything that the workload leaves out, in one list. Each entry is a difference that the kernel
+causes (docs/reference/posix.md), or a call for which a local disk has no single result.
+"""
+
+from enum import Enum
+
+
+class Omission(Enum):
+    """The value is the rule, as in docs/reference/stress-results.md."""
+
+    ATIME = "atime is not compared, because the kernel does not report cached reads"
+    SPACE = "Block counts, the positions of holes, and the size and link count of a directory vary among local file systems"  # noqa: E501
+    UNSUPPORTED = "A call that the local file system does not support is not made"
+    DIRECT = "Only a TideFS mount gets O_DIRECT, because a local disk requires alignment"
+    SET_GROUP_ID = "No file gets set-group-id without group execute permission"
+    TIMES_OF_STORES = "A program that stores through a mapping compares no timestamps"
+    BEYOND_THE_END = "A mapping is not accessed while it is longer than its file"
+    UNSYNCED_STORE = "On two mounts, msync(2) follows each store"
+    OLD_SIZE = "On two mounts, fstat(2) precedes an access to a mapping that would raise SIGBUS"
+    APPEND_POSITION = "On two mounts, the file position is reset after an append"
+    LATE_RELEASE = "On two mounts, an open file is unlocked before it is closed"
+    DIRECTORY_LOCK = "On two mounts, directories are not locked"
+    MOVED_DIRECTORY = "On two mounts, directories are not moved to another parent"
+
+
+class LeftOutError(Exception):
+    """The call is made on neither side: an ``Omission`` applies, or its descriptor is not open."""

@@ -1,0 +1,98 @@
+"""The text of a program. Each line is a call, as in ``p0 open f1 a O_RDWR|O_TRUNC``, or an event.
+
+A call has its process, a method of ``Calls`` and the arguments. An event acts on a ``coda`` mount.
+"""
+
+import fcntl
+import inspect
+import mmap
+import os
+import re
+from collections.abc import Callable
+from functools import lru_cache, reduce
+from operator import or_
+from typing import NamedTuple, TypeAlias
+
+from .calls import Calls, Name, Slot
+
+Program: TypeAlias = tuple[str, ...]
+
+PROCESSES = "p0", "p1", "p2", "p3"
+"""On two mounts, the odd processes use the second mount."""
+OF_OTHER_USER = PROCESSES[2:]
+DISCONNECT, RECONNECT, PAUSE, SUSPEND, TAKEOVER, REMOUNT = EVENTS = (
+    "disconnect",
+    "reconnect",
+    "pause",
+    "suspend",
+    "takeover",
+    "remount",
+)
+NUMBER_MAX = 1 << 27
+"""The final comparison reads each file into memory."""
+
+_CONSTANTS = {
+    name: value
+    for module in (os, fcntl, mmap)
+    for name, value in vars(module).items()
+    if re.fullmatch(r"(O|SEEK|XATTR|LOCK|MAP|PROT)_\w+|F_..LCK|._OK", name)
+} | {"KEEP_SIZE": 1, "PUNCH_HOLE": 2, "ZERO_RANGE": 16, "NOREPLACE": 1, "EXCHANGE": 2}
+_PARAMETERS = {
+    name: [*inspect.signature(method).parameters.values()][1:]
+    for name, method in vars(Calls).items()
+    if not name.startswith("_")
+}
+
+
+class Call(NamedTuple):
+    """A parsed line."""
+
+    process: str
+    method: str
+    arguments: tuple[object, ...]
+
+
+def events_of(program: Program) -> Program:
+    """The events of a program, in order."""
+    return tuple(line for line in program if line in EVENTS)
+
+
+@lru_cache(maxsize=64)
+def parse(line: str) -> Call:
+    """Parse a call. ValueError, with the expected form."""
+    process, method, *words = [*line.split(), *["", ""][len(line.split()) :]]
+    if process not in PROCESSES:
+        raise ValueError(f"begin with {', '.join(PROCESSES)}, or give one of {', '.join(EVENTS)}")
+    if method not in _PARAMETERS:
+        raise ValueError(f"choose a call from {', '.join(sorted(_PARAMETERS))}")
+    parameters = _PARAMETERS[method]
+    if not sum(one.default is one.empty for one in parameters) <= len(words) <= len(parameters):
+        names = (one.name.upper() for one in parameters)
+        raise ValueError(" ".join(["the form is", process, method, *names]))
+    pairs = zip(parameters, words, strict=False)
+    return Call(process, method, tuple(_PARSERS[one.annotation](word) for one, word in pairs))
+
+
+def _name(word: str) -> str:
+    if not re.fullmatch(r"\.|\w+(/\w+)*", word):
+        raise ValueError(f"{word!r} is not a relative path of letters and digits, such as d/a")
+    return word
+
+
+def _number(word: str) -> int:
+    try:
+        parts = [_CONSTANTS[one] if one in _CONSTANTS else int(one, 0) for one in word.split("|")]
+    except ValueError:
+        raise ValueError(f"{word!r} is not a number such as 5, 0o644 or O_RDWR|O_TRUNC") from None
+    if max(map(abs, parts)) > NUMBER_MAX:
+        raise ValueError(f"{word} exceeds the limit of {NUMBER_MAX:,}")
+    return int(reduce(or_, parts))
+
+
+def _data(word: str) -> bytes:
+    if not re.fullmatch(r"[A-Za-z]\*[0-9]+", word):
+        raise ValueError(f"{word!r} is not a letter with a count, such as A*100")
+    return word[0].encode() * _number(word[2:])
+
+
+_PARSERS: dict[object, Callable[[str], object]] = {Name: _name, Slot: str, int: _number, bytes: _data}
