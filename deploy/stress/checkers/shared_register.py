@@ -228,7 +228,7 @@ class RegisterChecker:
                 recorded.returned = published if self._in_sessions else _end(write.step)
             else:
                 recorded.mount = 0
-        count = 0
+        count, last_s = 0, max((_end(read.step) for read in self._reads), default=0)
         for read in self._reads:
             value = read.values[place]
             self._check_source(read, value)
@@ -239,6 +239,7 @@ class RegisterChecker:
                 or self._may_be_resent(value, read)
             ):
                 continue
+            returned = max(returned, self._optional_until(self._writes[value], last_s))
             history.read(number(read.mount), name, value, since, called, returned, len(evidence))
             opened = read.file.opened if read.file and since != read.step.began_s else None
             evidence.append([*([opened] if opened else []), read.step])
@@ -255,7 +256,7 @@ class RegisterChecker:
 
     def _check_source(self, read: ReadCall, value: int) -> None:
         write, name = self._writes.get(value), self._register.name
-        if write is None:
+        if write is None or _end(read.step) < write.step.began_s:
             detail = f"{read.mount.name} read {read.step.result} from {name}, which nobody wrote"
             raise ViolationError(
                 guarantee_of(self._register, self._mode), detail, [read.step], [self._register.name]
@@ -296,6 +297,14 @@ class RegisterChecker:
         if self._in_sessions and file.closed and write.value in self._certain:
             began_s = file.closed.began_s
         return began_s, _end(file.closed)
+
+    def _optional_until(self, write: WriteCall, last_s: float) -> float:
+        """Until when opens in ``nfs`` may miss a write, although another mount has read it. Only
+        the commit obliges them (modes.md, "Mode nfs"): the chunkservers have the data earlier, but
+        an open that finds the file unchanged retains its cache."""
+        if self._mode != "nfs" or write.file is None:
+            return -inf
+        return min(write.change.committed_s, _end(write.file.closed), last_s)
 
     def _read_period(
         self, read: ReadCall, history: CloseToOpenHistory

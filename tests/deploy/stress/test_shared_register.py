@@ -88,6 +88,29 @@ def test_an_open_after_a_close_sees_the_write(mode):
     assert history.violation()[-4:] == ["write 2", "close", "open", "read 1"]
 
 
+def test_a_read_of_unclosed_data_obliges_no_other_open():
+    """The close of mount a waits for a partitioned leader."""
+    history = History("nfs", in_chunks=True)
+    history.write("b", 37, 221.9)
+    file = history.open("a", 222.2, closed=222.367)
+    file.closed.ended_s = 224.7876
+    history.write("a", 40, 222.265, file)
+    history.read("c", 40, 222.4471)
+    history.read("b", 37, 223.3064)
+    assert history.violation() is None
+    assert history.violation("strict")
+    history.read("b", 37, 224.9)
+    assert history.violation()[-1] == "read 37"
+
+
+def test_no_read_returns_a_write_that_has_not_begun():
+    history = History("nfs")
+    history.read("b", 2, 1)
+    history.write("a", 2, 2)
+    history.read("b", 2, 3)
+    assert history.violation() == ["read 2"]
+
+
 def test_an_open_file_changes_except_in_a_session():
     history = History("strict")
     file = history.open("b", 1)
