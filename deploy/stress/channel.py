@@ -43,20 +43,19 @@ def conclude(checks: list[Check]) -> NoReturn:
 
 def _as_text(check: Check) -> Check:
     steps = tuple(map(printable, check.steps))
-    paths = tuple(map(_encodable, check.paths))
+    paths = tuple(map(encodable, check.paths))
     excuses = tuple(
-        replace(usage, first=replace(usage.first, file=_encodable(usage.first.file)))
+        replace(usage, first=replace(usage.first, file=encodable(usage.first.file)))
         for usage in check.excuses
     )
-    return replace(
-        check, detail=_encodable(check.detail), steps=steps, paths=paths, excuses=excuses
-    )
+    return replace(check, detail=encodable(check.detail), steps=steps, paths=paths, excuses=excuses)
 
 
 def printable(step: Step) -> Step:
     """Return a copy in which bytes of file names that are not UTF-8 are escaped."""
-    return replace(step, what=_encodable(step.what), result=_encodable(step.result))
+    return replace(step, what=encodable(step.what), result=encodable(step.result))
 
 
-def _encodable(text: str) -> str:
+def encodable(text: str) -> str:
+    """Escape the bytes of file names that are not UTF-8."""
     return text.encode(errors="backslashreplace").decode()

@@ -10,14 +10,13 @@ from contextlib import contextmanager
 from math import inf
 from pathlib import Path
 
+from .checkers import excused
+from .checkers.call_errors import NO_ERRORS, Call, CallErrors
 from .checkers.excuses import ExcuseLedger
 from .fault_log import FaultLog
 from .latencies import Histogram
 from .model import CannotContinueError, Fault, Mount, Setting, Step, ViolationError
 from .time_source import now_s
-
-NO_ERRORS = "calls fail only as the faults allow"
-"""The guarantee that every workload checks."""
 
 RECENT_STEPS = 12
 POLL_S = 0.05
@@ -77,6 +76,7 @@ class Worker:
         self.rng = random.Random(f"{setting.plan.seed} {setting.number} {workload} {mount.name}")
         self.log = log
         self.ledger = ExcuseLedger()
+        self.errors = CallErrors(mount)
         self.stopping = stopping
         self.recent: deque[Step] = deque(maxlen=RECENT_STEPS)
         self.succeeded = 0
@@ -91,6 +91,8 @@ class Worker:
         expected: Collection[int] = (),
         *,
         counted: bool = True,
+        file: str | Path = ".",
+        reports: bool = False,
         syncs_since_s: float = inf,
     ) -> Iterator[Step]:
         """Time and record the calls in the block, which may set the ``result`` of the step.
@@ -99,22 +101,27 @@ class Worker:
         InterruptedByFaultError, as does any outcome after the client was killed. Every other
         OSError raises ViolationError, or CannotContinueError if another file system is full.
         ``counted``: the block counts among the workload's operations and latencies.
+        ``file``: what the block uses, relative to ``directory``. ``reports``: the block writes,
+        syncs or closes that file, and so can report the loss of a buffered change.
         ``syncs_since_s``: the block syncs data that may have been written since that time.
         """
         step = Step(self.mount.name, what, now_s())
+        call = Call(str(file), step.began_s, reports or syncs_since_s < inf, syncs_since_s)
+        self.errors.note_use(call)
         self.recent.append(step)
         try:
             yield step
         except OSError as error:
             step.error = error.errno or errno.EIO
             step.result = errno.errorcode.get(step.error, str(step.error))
-            self._end(step, failed=step.error not in expected, counted=counted)
+            self._end(step, file, failed=step.error not in expected, counted=counted)
             if step.error in expected:
                 raise
-            if self.excuses(step.error, syncs_since_s):
+            if excuse := self.errors.accept(step.error, call, self.log.faults()):
+                self.ledger.use(excuse, step.scope(file))
                 raise InterruptedByFaultError(step, restarted=False) from None
             detail = f"{step.what} on {step.mount} failed: {os.strerror(step.error)}"
-            files = []
+            files = [call.file]
             if isinstance(error.filename, str | Path):
                 files = [os.path.relpath(error.filename, self.directory)]
                 detail += f": {files[0]!r}"
@@ -122,34 +129,21 @@ class Worker:
                 raise CannotContinueError(f"{detail}; free space, and repeat the test") from None
             raise ViolationError(NO_ERRORS, detail, self.recent, files) from None
         except Exception:
-            self._end(step, failed=True, counted=counted)
+            self._end(step, file, failed=True, counted=counted)
             raise
-        self._end(step, failed=False, counted=counted)
+        self._end(step, file, failed=False, counted=counted)
 
-    def _end(self, step: Step, *, failed: bool, counted: bool) -> None:
+    def _end(self, step: Step, file: str | Path, *, failed: bool, counted: bool) -> None:
         step.ended_s = now_s()
         restarted = bool(self._restarts())
         if counted:
             self._meter.observe(step.ended_s - step.began_s, failed=failed or restarted)
         if restarted:
+            if failed:
+                self.ledger.use(excused.KILLED, step.scope(file))
             step.result = "the client was killed"
             raise InterruptedByFaultError(step, restarted=True) from None
         self.succeeded += not failed
-
-    def excuses(self, error: int, syncs_since_s: float = inf) -> bool:
-        """Whether a fault of this round can cause the errno on this mount. The error of a buffered
-        change is reported at a later call, so the fault need not last until the call. A sync
-        reports unsynced data that a power loss may have destroyed, unless the mount can write that
-        data again (docs/reference/guarantees.md)."""
-        faults = self.log.faults()
-        if error == errno.ENOSPC:
-            return any(fault.fills_disk for fault in faults)
-        if error == errno.EIO:
-            lost_power = syncs_since_s < inf and any(
-                fault.loses_power for fault in self.log.since(syncs_since_s)
-            )
-            return lost_power or any(self.mount.name in fault.isolates for fault in faults)
-        return error == errno.ENONET and self.mount.mode == "coda" and bool(faults)
 
     def _restarts(self) -> list[Fault]:
         faults = self.log.since(self._mounted_since_s)

@@ -10,7 +10,7 @@ from math import inf
 from ....fs.limits import NFS_TTL_MAX_MS
 from ..model import Fault, Mount, Step
 from . import excused
-from .excuses import ExcuseLedger
+from .excuses import Excuse, ExcuseLedger
 
 WHOLE_FILE_MODES = ("afs", "coda")
 SESSION_EXPIRY_S = 13.0
@@ -91,7 +91,31 @@ class Exposure:
             or (in_chunks and self.storage_faults(change))
         )
 
+    def cause_of_loss(self, change: Change, step: Step) -> Excuse:
+        """Why an uncertain change, which ``step`` has made, can be missing or late."""
+        if self.may_be_offline(change) and not change.failed:
+            return excused.OFFLINE
+        faults = self.client_faults(change) + self.storage_faults(change)
+        was_accepted = change.mount.mode == "strict" and not (step.error or change.failed)
+        if was_accepted and faults and all(fault.fills_disk for fault in faults):
+            return excused.NO_SPACE
+        return excused.LOST_CHANGE
+
     def excuse_loss(self, file: str, change: Change, step: Step) -> None:
         """Record that an uncertain change, which ``step`` has made, is missing or late."""
-        is_offline = self.may_be_offline(change) and not change.failed
-        self.ledger.use(excused.OFFLINE if is_offline else excused.LOST_CHANGE, step.scope(file))
+        self.ledger.use(self.cause_of_loss(change, step), step.scope(file))
+
+    def divergences(self, change: Change) -> dict[Fault, Excuse]:
+        """The faults after which replicas or caches can differ in the data of a change."""
+        return {
+            fault: excused.CACHED_LOSS if fault.loses_power else excused.FAILED_WRITE
+            for fault in self.storage_faults(change)
+        } | {
+            fault: excused.FAILED_WRITER
+            for fault in self.client_faults(change)
+            if change.mount.mode != "strict" or self._leader_fails_before_expiry(fault)
+        }
+
+    def _leader_fails_before_expiry(self, fault: Fault) -> bool:
+        period = fault.began_s, fault.began_s + SESSION_EXPIRY_S
+        return any(other.hits_leader and overlaps(other, *period) for other in self.faults)

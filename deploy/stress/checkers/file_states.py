@@ -27,19 +27,29 @@ class FileStates:
         """The changes that may have had an effect."""
         return [state for state in self.states if not state.delivery.is_void]
 
-    def possible(self, began_s: float, ended_s: float) -> list[bytes | None] | None:
+    def possible(
+        self, began_s: float, ended_s: float, *, if_intact: bool = False
+    ) -> list[bytes | None] | None:
         """The contents that the servers can have had at some instant of the period; None if the
-        file can have had any content."""
+        file can have had any content. ``if_intact``: assume that no fault has damaged a change, and
+        that a failed change has had its whole effect or none."""
         found: list[bytes | None] = [None]
         for state in self.effective():
             delivery = state.delivery
             if delivery.leaves_s > ended_s:
                 break
             has_arrived = delivery.arrived_s < began_s
-            if delivery.is_doubtful or not (has_arrived or state.is_atomic):
+            if (delivery.is_doubtful and not if_intact) or not (has_arrived or state.is_atomic):
                 return None
-            found = [state.content] if has_arrived else [*found, state.content]
+            found = (
+                [state.content] if has_arrived and delivery.is_complete else [*found, state.content]
+            )
         return found
+
+    def shows_damage(self, content: bytes | None, began_s: float, ended_s: float) -> bool:
+        """Whether only a fault can explain that the servers had this content in the period."""
+        intact = self.possible(began_s, ended_s, if_intact=True)
+        return intact is not None and content not in intact
 
     def is_doubtful(self, until_s: float = inf) -> bool:
         """Whether a fault may have damaged a change that can have left its mount by then."""
@@ -47,13 +57,13 @@ class FileStates:
         return any(one.is_doubtful and one.leaves_s <= until_s for one in deliveries)
 
     def is_stored_before(self, removal: Delivery) -> bool:
-        """Whether the servers had the latest content when the removal or replacement began."""
+        """Whether all earlier changes had arrived when the removal or replacement began."""
         earlier = [
             state.delivery
             for state in self.effective()
             if state.delivery.step.began_s < removal.step.began_s
         ]
-        return all(not one.is_doubtful and one.arrived_s <= removal.step.began_s for one in earlier)
+        return all(one.arrived_s <= removal.step.began_s for one in earlier)
 
     def steps(self, until_s: float, count: int = 6) -> list[Step]:
         """The last changes that began before a time."""

@@ -14,6 +14,7 @@ from pathlib import PurePath
 
 from ..model import Step, ViolationError
 from . import excused
+from .call_errors import NO_ERRORS
 from .delivery import Delivery
 from .excuses import ExcuseLedger
 
@@ -109,6 +110,22 @@ class Document:
                 raise self._loss(lost, end)
             excuse, cause = excused.LOST_CHANGE, causes[-1]
         self.ledger.use(excuse, cause.delivery.step.scope(self.directory / self.name))
+
+    def check_stale(self, call: Step, since_s: float) -> None:
+        """Raise ViolationError unless an edit of another mount explains that a call has failed
+        with ESTALE. ``since_s``: when the names that the caller has cached were current."""
+        scope = call.scope(self.directory / self.name)
+        actions = {
+            edit.action
+            for edit in self._effective()
+            if edit.delivery.step.mount != call.mount
+            and edit.delivery.overlaps(since_s, scope.ended_s)
+        }
+        if not actions:
+            detail = f"{call.mount} got ESTALE for {self.name}, which no other mount was changing"
+            raise ViolationError(NO_ERRORS, detail, [*self.last_steps(), call], [scope.file])
+        is_gone = actions & {Action.REMOVE, Action.RENAME}
+        self.ledger.use(excused.REMOVED_FILE if is_gone else excused.REPLACED_NAME, scope)
 
     def has_concurrent_edits(self) -> bool:
         """Whether the ordinary mount changed the document after the laptop had cached it, and

@@ -1,6 +1,6 @@
 """Checks the enforcement of one quota against bounds of the usage over time. Pure."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from math import inf
 
@@ -90,17 +90,29 @@ def check_refusals(
         near = faults_near(faults, step.began_s, ended_s)
         began_s = min([step.began_s, *(fault.began_s - REPORT_S for fault in near)])
         others = [one for one in charges if one is not charge and one.may_count(began_s, ended_s)]
-        if not any(
-            sum(_bytes_max(one) for one in [*others, charge] if quota.covers(one.user))
-            > quota.bytes_max
-            for quota in quotas
-            if quota.covers(charge.user)
-        ):
+        if not _exceeds(quotas, charge, others, _bytes_max):
             used = sum(one.write.size for one in others)
             limits = " and ".join(str(quota) for quota in quotas if quota.covers(charge.user))
             detail = f"{step.what} fits into {limits}: all other files had at most {used} bytes"
             raise ViolationError(JUSTIFIED, detail, _steps([one.write for one in others], step))
     return len(refused)
+
+
+def needs_excuse(quotas: Sequence[Quota], charges: Sequence[Charge], refused: Charge) -> bool:
+    """Whether the files that can have existed during a refused write left room for it."""
+    period = refused.write.step.began_s, refused.write.step.ended_s or inf
+    others = [one for one in charges if one is not refused and one.may_count(*period)]
+    return not _exceeds(quotas, refused, others, lambda one: one.write.size)
+
+
+def _exceeds(
+    quotas: Sequence[Quota], charge: Charge, others: list[Charge], size: Callable[[Charge], int]
+) -> bool:
+    return any(
+        sum(size(one) for one in [*others, charge] if quota.covers(one.user)) > quota.bytes_max
+        for quota in quotas
+        if quota.covers(charge.user)
+    )
 
 
 def _bytes_max(charge: Charge) -> int:

@@ -12,14 +12,16 @@ history must be linearizable (``close_to_open.py``):
 A write that a fault may have lost can take effect at any later time, or never.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
 
 from ..model import Fault, Mount, Step, ViolationError
+from . import excused
 from .close_to_open import CloseToOpenHistory
 from .counterexample import counterexample
-from .exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure, overlaps
+from .excuses import Excuse, Scope
+from .exposure import AFTERMATH_S, SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure, overlaps
 from .linearizability import Verdict, check
 from .register import UNIQUE_VALUES
 
@@ -68,13 +70,15 @@ class ReadCall:
 @dataclass
 class Register:
     """The history of a register, in which no value is written twice. ``is_data``: it is the content
-    of a file, not a name or an attribute. ``in_chunks``: the file is too large to be inline."""
+    of a file, not a name or an attribute. ``in_chunks``: the file is too large to be inline.
+    ``stale_reads``: the reads that failed with ESTALE."""
 
     name: str
     is_data: bool = False
     in_chunks: bool = False
     writes: list[WriteCall] = field(default_factory=list)
     reads: list[ReadCall] = field(default_factory=list)
+    stale_reads: list[ReadCall] = field(default_factory=list)
 
 
 def guarantee_of(register: Register, mode: str) -> str:
@@ -97,9 +101,18 @@ def _shown(steps: Iterable[Step]) -> list[Step]:
 
 class RegisterChecker:
     """The checks of one register. Each raises ViolationError, or returns how many reads it has
-    checked. Calls may still be in progress."""
+    checked. Calls may still be in progress. ``withdrawn``: the excuses that do not apply, each
+    with the name of a mount."""
 
-    def __init__(self, register: Register, mode: str, exposure: Exposure) -> None:
+    def __init__(
+        self,
+        register: Register,
+        mode: str,
+        exposure: Exposure,
+        withdrawn: Collection[tuple[Excuse, str]] = (),
+    ) -> None:
+        self._withdrawn = withdrawn
+        self._granted: dict[tuple[Excuse, str], list[Step]] = {}
         self._register = register
         self._mode = mode
         self._exposure = exposure
@@ -109,25 +122,47 @@ class RegisterChecker:
             write.value
             for write in register.writes
             if exposure.is_certain(write.change, in_chunks=register.in_chunks)
+            or not self._grants(exposure.cause_of_loss(write.change, write.step), write.step)
         }
-        divergences = [*self._divergences()]
-        self.may_still_diverge = any(rewritten_s == inf for _, rewritten_s, _ in divergences)
-        """Whether replicas or caches can differ at the end of the history."""
-        self._reads = [
-            read
-            for read in register.reads
-            if not any(self._is_excused(read, *divergence) for divergence in divergences)
-        ]
+        self.diverging: list[Change] = []
+        """The changes in which replicas or caches can still differ at the end of the history."""
+        ignored = {id(read) for read in self._reads_of_divergent_data()}
+        self._reads = [read for read in register.reads if id(read) not in ignored]
 
-    # --- the known exceptions of docs/reference/posix.md -----------------------------------------
+    # --- excuses ---------------------------------------------------------------------------------
 
-    def _divergences(self) -> Iterator[tuple[Fault, float, set[int]]]:
-        """The faults after which replicas can differ or lack committed data. With each: when the
-        data had been rewritten, and the values that a read can return until then."""
+    def count_excuses(self, checks: Callable[["RegisterChecker"], object]) -> None:
+        """Record the excuses without which ``checks``, which this checker has passed, would fail.
+        Bugs are withdrawn first, so that none is blamed for what a guarantee allows."""
+        register, needless = self._register, list[tuple[Excuse, str]]()
+        for grant in sorted(self._granted, key=lambda one: not one[0].bug_test):
+            try:
+                checks(RegisterChecker(register, self._mode, self._exposure, [*needless, grant]))
+            except ViolationError:
+                scopes = [step.scope(register.name) for step in self._granted[grant]]
+                period = min(one.began_s for one in scopes), max(one.ended_s for one in scopes)
+                self._exposure.ledger.use(grant[0], Scope(register.name, grant[1], *period))
+            else:
+                needless.append(grant)
+
+    def _grants(self, excuse: Excuse, step: Step) -> bool:
+        self._granted.setdefault((excuse, step.mount), []).append(step)
+        return (excuse, step.mount) not in self._withdrawn
+
+    def _reads_of_divergent_data(self) -> Iterator[ReadCall]:
+        """After some faults, replicas can differ or lack committed data. Until the data has been
+        rewritten, a read can then return any value since the last synced one."""
         if not self._register.in_chunks:
             return
         writes = self._register.writes
-        for fault in {fault for write in writes for fault in self._damaging(write.change)}:
+        causes = {
+            cause: write.change
+            for write in writes
+            # A publication replaces the chunks, and syncs the new ones first.
+            if write.change.mount.mode not in WHOLE_FILE_MODES
+            for cause in self._exposure.divergences(write.change).items()
+        }
+        for (fault, bug), change in causes.items():
             over_s = inf if fault.ended_s is None else fault.ended_s
             certain = [write for write in writes if write.value in self._certain]
             later = (self._period(write)[1] for write in certain if write.step.began_s > over_s)
@@ -139,20 +174,21 @@ class RegisterChecker:
                 if write.step.began_s < rewritten_s
                 and (write.value not in self._certain or self._period(write)[1] >= durable_s)
             }
-            yield fault, rewritten_s, survivors
-
-    def _damaging(self, change: Change) -> list[Fault]:
-        if change.mount.mode in WHOLE_FILE_MODES:
-            return []  # a publication replaces the chunks, and syncs the new ones first
-        faults = self._exposure.client_faults(change)
-        if change.mount.mode == "strict":
-            faults = [fault for fault in faults if self._leader_may_fail_after(fault)]
-        return faults + self._exposure.storage_faults(change)
-
-    def _leader_may_fail_after(self, fault: Fault) -> bool:
-        until_s = inf if fault.ended_s is None else fault.ended_s + SESSION_EXPIRY_S
-        others = (other for other in self._exposure.faults if other != fault)
-        return any(overlaps(other, fault.began_s, until_s) for other in others)
+            if rewritten_s == inf:
+                self.diverging.append(change)
+            reads = [
+                one
+                for one in self._register.reads
+                if self._is_excused(one, fault, rewritten_s, survivors)
+            ]
+            exposed = {write.value for write in writes if write.step.began_s <= over_s}
+            outcomes = {
+                one.values
+                for one in reads
+                if one.step.began_s > over_s and exposed.issuperset(one.values)
+            }
+            excuse = excused.LOST_CHANGE if fault.loses_power and len(outcomes) <= 1 else bug
+            yield from (read for read in reads if self._grants(excuse, read.step))
 
     def _is_excused(self, read: ReadCall, fault: Fault, until_s: float, values: set[int]) -> bool:
         since_s = read.file.opened.began_s if read.file and self._mode == "nfs" else None
@@ -165,10 +201,35 @@ class RegisterChecker:
         if write is None or not self._register.in_chunks or write.change.mount.mode != "uncached":
             return False
         period = write.step.began_s, _end(write.step)
-        faults = self._exposure.faults
+        faults = [fault for fault in self._exposure.faults if fault.hits_chunkserver]
         return read.step.began_s < period[1] and any(overlaps(one, *period) for one in faults)
 
     # --- the checks ------------------------------------------------------------------------------
+
+    def check_stale_reads(self) -> None:
+        """Check that another mount replaced the name during each read that failed with ESTALE.
+        The history must be complete."""
+        name = self._register.name
+        for read in self._register.stale_reads:
+            earlier = [one for one in self._register.writes if one.step.began_s < _end(read.step)]
+            if not any(self._may_arrive_during(write, read) for write in earlier):
+                detail = (
+                    f"{read.mount.name} got ESTALE for {name}, which no other mount was replacing"
+                )
+                steps = _shown([*(write.step for write in earlier[-3:]), read.step])
+                raise ViolationError(
+                    guarantee_of(self._register, self._mode), detail, steps, [name]
+                )
+            excuse = excused.REPLACED_NAME if read.mount.mode else excused.REMOVED_FILE
+            self._exposure.ledger.use(excuse, read.step.scope(name))
+
+    def _may_arrive_during(self, write: WriteCall, read: ReadCall) -> bool:
+        mounts, period = {write.step.mount, read.step.mount}, (read.step.began_s, _end(read.step))
+        arrived_s = _end(write.step)
+        if not self._exposure.is_certain(write.change):
+            arrived_s += SESSION_EXPIRY_S + AFTERMATH_S
+        are_connected = all(self._exposure.was_connected(mount, *period) for mount in mounts)
+        return len(mounts) > 1 and (period[0] <= arrived_s or not are_connected)
 
     def check_atomicity(self) -> int:
         """Check the reads that the mode makes atomic. In ``strict``, a read-only descriptor reads
@@ -233,10 +294,11 @@ class RegisterChecker:
             value = read.values[place]
             self._check_source(read, value)
             since, called, returned = self._read_period(read, history)
+            is_connected = self._exposure.was_connected(read.mount.name, since, returned)
             if (
                 (self._in_sessions and read.previous)
-                or not self._exposure.was_connected(read.mount.name, since, returned)
-                or self._may_be_resent(value, read)
+                or (not is_connected and self._grants(excused.OFFLINE, read.step))
+                or (self._may_be_resent(value, read) and self._grants(excused.RESENT, read.step))
             ):
                 continue
             returned = max(returned, self._optional_until(self._writes[value], last_s))

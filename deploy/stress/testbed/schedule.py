@@ -117,7 +117,8 @@ class Schedule:
                 self._may_stall &= not found.stalls
                 self._kinds.use(kind_number)
                 variants.use(number)
-                return found._replace(fault=replace(found.fault, kind=kind))
+                hits = Part.CHUNKSERVERS in found.parts
+                return found._replace(fault=replace(found.fault, kind=kind, hits_chunkserver=hits))
         return None
 
     async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:

@@ -1,20 +1,22 @@
 """What the guarantees of a mode allow, for the workloads that compare results with a model."""
 
-import errno
-import os
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
+from .. import doubts
+from ..channel import encodable
+from ..checkers.excuses import Scope, Usage
+from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES, Change, Exposure
 from ..fault_log import FaultLog
-from ..model import TAKEOVER, Plan, ViolationError
+from ..model import TAKEOVER, Plan, Setting, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
 
 RETRY_S = 1.0
+WITHHELD = "a fault can take a coda mount offline, where it withholds its changes"
+"""Why a workload omits a part if ``may_go_offline``."""
 
 
 def has_sessions(plan: Plan) -> bool:
@@ -56,15 +58,18 @@ def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
     return verify()
 
 
-def discard_contents(worker: Worker, name: str | Path) -> None:
-    """Empty a file that its workload has checked, if the file exists. This exempts it from the
-    comparison of the mounts: after a fault has hit unsynced data, caches and replicas can differ
-    until the data is rewritten (docs/reference/posix.md, "Known exceptions")."""
-    with (
-        suppress(FileNotFoundError),
-        worker.operation(f"truncate {name} to 0 bytes", [errno.ENOENT]),
-    ):
-        os.truncate(worker.directory / name, 0)
+def note_unsynced(
+    setting: Setting, worker: Worker, name: str | Path, changes: Iterable[Change]
+) -> None:
+    """Let the mounts differ in the contents of a file, if a fault has hit one of these changes in
+    a way that is known to have that effect."""
+    exposure = Exposure(worker.log.faults())
+    path = encodable(str((worker.directory / name).relative_to(worker.mount.point)))
+    for change in changes:
+        for fault, excuse in exposure.divergences(change).items():
+            scope = Scope(path, change.mount.name, fault.began_s, now_s())
+            doubts.add(setting, Usage(excuse, 1, scope))
+            return
 
 
 def after_late_error(workload: Workload, worker: Worker, action: Callable[[], None]) -> None:

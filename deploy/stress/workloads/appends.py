@@ -8,7 +8,7 @@ from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker
 from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import discard_contents
+from .allowances import note_unsynced
 from .base import Workload
 from .file_calls import write_all
 from .sharing import SharedFiles, commit
@@ -60,7 +60,7 @@ class Appends(Workload):
             handles[name] = _Handle(self._shared.open(worker, name, os.O_WRONLY | os.O_APPEND)[0])
         handle, data = handles[name], record(number, rng.randrange(PADDING_MAX_BYTES))
         change = self._shared.begin_change(worker, handle.descriptor)
-        with worker.operation(f"append record {number} to {name}") as step:
+        with worker.operation(f"append record {number} to {name}", file=name, reports=True) as step:
             append = Append(number, len(data), step, change)
             self._appends[name].append(append)
             handle.appends.append(append)
@@ -69,7 +69,7 @@ class Appends(Workload):
             commit([change], synced=False)
         handle.is_synced = rng.random() < SYNCS
         if handle.is_synced:
-            with worker.operation(f"fsync {name}", syncs_since_s=0):
+            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit([append.change for append in handle.appends], synced=True)
@@ -112,14 +112,14 @@ class Appends(Workload):
                 ]
                 found.append(checker.check(_read(worker, name), copies))
             records += min(found)
-            if any(exposure.storage_faults(append.change) for append in appends):
-                for each in (name, *self._shared.conflict_copies(self.workers[0], name)):
-                    discard_contents(self.workers[0], each)
+            changes = [one.change for one in appends if exposure.storage_faults(one.change)]
+            for each in (name, *self._shared.conflict_copies(self.workers[0], name)):
+                note_unsynced(self.setting, self.workers[0], each, changes)
         return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
 
 
 def _read(worker: Worker, name: str) -> Contents:
-    with worker.operation(f"read {name}") as step:
+    with worker.operation(f"read {name}", file=name) as step:
         data = (worker.directory / name).read_bytes()
         step.result = f"{len(data):,} bytes"
     return Contents(name, data, step)

@@ -52,14 +52,14 @@ class Counters(Workload):
         if name not in files:
             files[name], _ = self._shared.open(worker, name, os.O_RDWR)
         descriptor, change = files[name], self._shared.begin_change(worker, files[name])
-        with worker.operation(f"lock {name}") as step:
+        with worker.operation(f"lock {name}", file=name, reports=True) as step:
             self._lock(name, descriptor, release=False)
         increment = Increment(change, step)
         self._increments[name].append(increment)
         if worker.mount.mode:
             increment.token = _token(worker, name, descriptor)
             step.result = f"token {increment.token}"
-        with worker.operation(f"read {name}") as step:
+        with worker.operation(f"read {name}", file=name) as step:
             data = os.pread(descriptor, 2 * DIGITS, 0)
             value = int(data) if len(data) == DIGITS and data.isdigit() else None
             step.result = repr(data if value is None else value)
@@ -67,9 +67,11 @@ class Counters(Workload):
         if worker.rng.random() < LINGERS:
             worker.pause(LINGER_S)
         if value is not None:
-            with worker.operation(f"write {value + 1} to {name}") as increment.write:
+            with worker.operation(
+                f"write {value + 1} to {name}", file=name, reports=True
+            ) as increment.write:
                 os.pwrite(descriptor, _encoded(value + 1), 0)
-        with worker.operation(f"unlock {name}") as increment.unlock:
+        with worker.operation(f"unlock {name}", file=name, reports=True) as increment.unlock:
             self._lock(name, descriptor, release=True)
         commit([change], synced=True)  # the file is inline, and an unlock commits the writes
 
@@ -121,6 +123,9 @@ def _encoded(value: int) -> bytes:
 
 def _token(worker: Worker, name: str, descriptor: int) -> int:
     """The fencing token; 0 if the lock is already lost."""
-    with suppress(OSError), worker.operation(f"get the token of {name}", [errno.ENODATA]):
+    with (
+        suppress(OSError),
+        worker.operation(f"get the token of {name}", [errno.ENODATA], file=name),
+    ):
         return int(os.getxattr(descriptor, FENCE))
     return 0

@@ -12,7 +12,7 @@ from contextlib import suppress
 from ....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import discard_contents, has_sessions, may_go_offline, shows_writes_at_once
+from .allowances import WITHHELD, has_sessions, may_go_offline, note_unsynced, shows_writes_at_once
 from .base import Workload
 from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access
 from .data_model import FileModel
@@ -33,6 +33,8 @@ class Data(Workload):
         super().__init__(setting, workers)
         plan = setting.plan
         self._shares = len(workers) > 1 and not may_go_offline(plan)
+        if len(workers) > 1 and not self._shares:
+            self.omitted["shared files of data"] = WITHHELD
         homes = [worker.mount.name for worker in workers] * FILES_PER_MOUNT
         self._files = [FileModel(f"file-{at}", home) for at, home in enumerate(homes, 1)]
         if not has_sessions(plan):  # each open on another mount would fetch the whole file
@@ -82,6 +84,7 @@ class Data(Workload):
             access.close()
             access.verify()
             if file.writer == mount:
+                access.check_gap()
                 access.rewrite()
             access.close()
         elif len(file.contents) > SIZE_MAX_BYTES:
@@ -107,10 +110,13 @@ class Data(Workload):
             access.verify(is_settled=True)
             with suppress(InterruptedByFaultError):  # the late report of a lost change
                 _attempt(access, access.close)
-        # The comparison of the mounts would also read the long hole.
+        first = self.workers[0]
         for file in self._files:
-            if file.base or file.in_doubt:
-                discard_contents(self.workers[0], file.name)
+            if file.in_doubt:
+                note_unsynced(self.setting, first, file.name, file.at_risk(self.setting.mounts))
+            elif file.base:  # all mounts agree with the model, so they need not read the long hole
+                with first.operation(f"truncate {file.name} to 0 bytes", file=file.name):
+                    os.truncate(first.directory / file.name, 0)
         return [Check("data", READS, Verdict.PASSED, sum(access.reads for access in accesses))]
 
 

@@ -2,13 +2,17 @@
 
 import errno
 import fcntl
+import mmap
 import os
+import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 
 from ....fs.limits import CHECKSUM_BLOCK_BYTES, INLINE_MAX_BYTES
 from ....fs.linux import fallocate
+from ..checkers import excused
+from ..checkers.exposure import Exposure
 from ..model import Setting, Step, ViolationError
 from ..time_source import now_s
 from ..worker import Worker
@@ -23,6 +27,8 @@ LENGTHS = (200, 200, 5_000, 9_000, 20_000, 70_000)
 SIZE_MAX_BYTES = 250_000
 """Only an append, which is then followed by a truncation, makes a file larger."""
 UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.ENODEV, errno.ENOLCK)
+INVALIDATION_WAITS_S = (0.05, 0.5, 1.5)
+"""The waits for the kernel of a busy machine to drop the pages of a file."""
 FLAGS = {
     "O_RDONLY": os.O_RDONLY,
     "O_RDWR": os.O_RDWR,
@@ -47,6 +53,7 @@ class Access:
         self._mount = worker.mount.name
         self._rng = worker.rng
         self._path = worker.directory / file.name
+        self._mounts = setting.mounts
         self._scratch = setting.scratch
         self._has_sessions = has_sessions(setting.plan)
         self._is_coherent = shows_writes_at_once(setting.plan)
@@ -64,10 +71,10 @@ class Access:
             return
         descriptor, lock = self._open("O_RDWR"), self._rng.choice((fcntl.flock, fcntl.lockf))
         with suppress(OSError):
-            with self._operation(lock.__name__, UNSUPPORTED):
+            with self._operation(lock.__name__, UNSUPPORTED, reports=True):
                 lock(descriptor, fcntl.LOCK_EX)
             self._write("O_RDWR")
-            with self._operation("unlock"):
+            with self._operation("unlock", reports=True):
                 lock(descriptor, fcntl.LOCK_UN)
 
     def append(self) -> None:
@@ -102,9 +109,15 @@ class Access:
         self._fallocate("punch a hole of", file_calls.PUNCH_HOLE, offset, length, contents)
 
     def write_mapped(self) -> None:
-        """Write through a shared mapping."""
-        offset, length = self._prepare_mapping()
+        """Write through a shared mapping. The kernel writes whole pages back, so the pages must
+        first show the changes of other mounts."""
+        offset, length = self._inner_extent()
         if length:
+            start = offset - offset % mmap.PAGESIZE
+            end = min(offset + length + mmap.PAGESIZE, len(self.file.contents))
+            if self.file.writer != self._mount or self._mount not in self.file.informed:
+                self._check_mapping(start, end - start)
+                self.stat()
             data, descriptor = self._rng.randbytes(length), self._open("O_RDWR")
             what = f"write {self._range(offset, length)} through a mapping"
             contents = overwritten(self.file.contents, offset, data)
@@ -113,15 +126,47 @@ class Access:
 
     def read_mapped(self) -> None:
         """Read through a shared mapping."""
-        offset, length = self._prepare_mapping()
+        offset, length = self._inner_extent()
         if length:
-            descriptor = self._open("O_RDONLY")
-            what = f"read {self._range(offset, length)} through a mapping"
-            with suppress(OSError):
-                with self._operation(what, UNSUPPORTED) as step:
-                    at = self.file.base + offset
-                    found = file_calls.read_mapped(descriptor, length, at, self._scratch)
-                self._compare(step, found, offset, length)
+            self._check_mapping(offset, length)
+
+    def _check_mapping(self, offset: int, length: int) -> None:
+        """After another mount's change, the kernel can have an old size, and briefly old pages."""
+        file, excuse, first = self.file, None, None
+        waits_s = [*INVALIDATION_WAITS_S]
+        while True:
+            is_informed = self._mount in file.informed
+            step, found = self._read_mapping(offset, length, () if is_informed else [errno.EIO])
+            if step.error in UNSUPPORTED:
+                return
+            first = first or step
+            if not (
+                step.error or contradiction(self._allowed(is_settled=False), found, offset, length)
+            ):
+                break
+            step.result = step.result or "other data"
+            if not is_informed:
+                excuse = excused.OLD_SIZE
+                self.stat()
+            elif self._worker.mount.mode == "strict" and file.writer != self._mount and waits_s:
+                excuse = excused.OLD_PAGES
+                threading.Event().wait(waits_s.pop(0))
+            else:
+                break
+        self._compare(step, found, offset, length)
+        if excuse:
+            self._worker.ledger.use(excuse, first.scope(file.name))
+
+    def _read_mapping(
+        self, offset: int, length: int, expected: Collection[int]
+    ) -> tuple[Step, bytes]:
+        descriptor, found = self._open("O_RDONLY"), b""
+        what = f"read {self._range(offset, length)} through a mapping"
+        with suppress(OSError), self._operation(what, [*UNSUPPORTED, *expected]) as step:
+            found = file_calls.read_mapped(
+                descriptor, length, self.file.base + offset, self._scratch
+            )
+        return step, found
 
     def read(self) -> None:
         """Read anywhere, also beyond the end."""
@@ -141,6 +186,9 @@ class Access:
             step.result = f"{size} bytes"
         sizes = [self.file.base + len(version) for version in self._allowed(is_settled=False)]
         self._judge(step, "" if min(sizes) <= size <= max(sizes) else f"{size}, not {sizes[-1]}")
+        self.file.informed.add(self._mount)
+        if size != sizes[-1]:
+            self._excuse_loss(step)
 
     def change_attributes(self) -> None:
         """Change the permissions and times, which must not affect the contents."""
@@ -157,9 +205,25 @@ class Access:
         if self._has_written or not self._has_sessions:
             self.file.note_sync(self._mount, is_local=self._syncs_locally)
 
+    def check_gap(self) -> None:
+        """If a fault has left the file shorter than one of its versions, write beyond them all.
+        The gap must read as zeros."""
+        if self._has_sessions:
+            return
+        file, descriptor = self.file, self._open("O_RDWR")
+        with self._operation("fsync, stat", syncs=True):
+            os.fsync(descriptor)
+            size, end = os.fstat(descriptor).st_size - file.base, max(map(len, file.versions))
+        if size < end:
+            contents = overwritten(file.contents, end, b"x")
+            with self._change(f"write {self._range(end, 1)}, fsync", contents, syncs=True):
+                file_calls.write_all(descriptor, b"x", file.base + end)
+                os.fsync(descriptor)
+            if any(self._read("O_RDWR", size, end - size)):
+                self._worker.ledger.use(excused.FILLED_HOLE, file.steps[-1].scope(file.name))
+
     def rewrite(self) -> None:
-        """Overwrite every byte that the file can have, durably. The replicas are then equal, and no
-        data of a failed client remains beyond the end (posix.md, "Known exceptions")."""
+        """Overwrite every byte that the file can have, durably. The model is then exact."""
         data = self._rng.randbytes(max(1, *map(len, self.file.versions)))
         descriptor, began_s = self._open("O_RDWR"), now_s()
         with self._change(f"write {self._range(0, len(data))}, fsync", data, syncs=True):
@@ -194,7 +258,7 @@ class Access:
         return self._descriptors[kind]
 
     def _close(self, kind: str) -> None:
-        with self._operation(f"close the {kind} descriptor"):
+        with self._operation(f"close the {kind} descriptor", reports=True):
             os.close(self._descriptors.pop(kind))
         if not self._descriptors:
             self._release()
@@ -219,21 +283,19 @@ class Access:
         with suppress(OSError), self._change(what, contents, UNSUPPORTED):
             fallocate(descriptor, mode, self.file.base + offset, length)
 
-    def _prepare_mapping(self) -> tuple[int, int]:
-        """Choose a range inside the file. A mapping can briefly miss another mount's write
-        (modes.md, "Mode strict"), so only the last writer maps the file."""
+    def _inner_extent(self) -> tuple[int, int]:
         size = len(self.file.contents)
-        if not size or self.file.writer != self._mount:
+        if not size:
             return 0, 0
-        self.stat()  # the kernel refuses pages beyond the size that it has seen last
         offset = self._offset() % size
         return offset, min(self._length(), size - offset)
 
-    def _read(self, kind: str, offset: int, length: int, *, is_settled: bool = False) -> None:
+    def _read(self, kind: str, offset: int, length: int, *, is_settled: bool = False) -> bytes:
         descriptor = self._open(kind)
         with self._operation(f"read {self._range(offset, length)} with {kind}") as step:
             found = file_calls.read_all(descriptor, length, self.file.base + offset)
         self._compare(step, found, offset, length, is_settled=is_settled)
+        return found
 
     def _compare(
         self, step: Step, found: bytes, offset: int, length: int, *, is_settled: bool = False
@@ -241,6 +303,16 @@ class Access:
         step.result = f"{len(found)} bytes"
         versions = self._allowed(is_settled=is_settled)
         self._judge(step, contradiction(versions, found, offset, length, self.file.base))
+        if found != self.file.contents[offset : offset + length]:
+            self._excuse_loss(step)
+
+    def _excuse_loss(self, read: Step) -> None:
+        exposure = Exposure(self._worker.log.faults())
+        causes = {exposure.cause_of_loss(one, read) for one in self.file.at_risk(self._mounts)}
+        is_refused = any(step.error == errno.ENOSPC for step in self.file.steps)
+        is_bug = causes == {excused.NO_SPACE} and not is_refused
+        excuse = excused.NO_SPACE if is_bug else excused.LOST_CHANGE
+        self._worker.ledger.use(excuse, read.scope(self.file.name))
 
     def _allowed(self, *, is_settled: bool) -> list[bytes]:
         self.file.note_faults(self._worker.log)
@@ -255,10 +327,17 @@ class Access:
 
     @contextmanager
     def _operation(
-        self, what: str, expected: Collection[int] = (), *, syncs: bool = False
+        self,
+        what: str,
+        expected: Collection[int] = (),
+        *,
+        reports: bool = False,
+        syncs: bool = False,
     ) -> Iterator[Step]:
         what, since_s = f"{self.file.name}: {what}", 0 if syncs else inf
-        with self._worker.operation(what, expected, syncs_since_s=since_s) as step:
+        with self._worker.operation(
+            what, expected, file=self.file.name, reports=reports, syncs_since_s=since_s
+        ) as step:
             self.file.steps.append(step)
             yield step
 
@@ -268,7 +347,7 @@ class Access:
     ) -> Iterator[None]:
         self.file.change(self._mount, contents)
         try:
-            with self._operation(what, expected, syncs=syncs):
+            with self._operation(what, expected, reports=True, syncs=syncs):
                 yield
         except OSError:
             self.file.retract()

@@ -3,8 +3,9 @@
 import threading
 from collections import deque
 
+from ..checkers.exposure import Change
 from ..fault_log import FaultLog
-from ..model import Step
+from ..model import Mount, Step
 from ..time_source import now_s
 from .allowances import may_lose
 
@@ -17,7 +18,8 @@ class FileModel:
     ``base``: the offset at which the versions begin; the file is a hole before it. ``writer``: the
     mount that has changed the file last. ``holder``: the mount that has the file open, in modes
     that let only one mount use it. ``in_doubt``: a fault may have lost changes, so a read can mix
-    the versions until the file is rewritten.
+    the versions until the file is rewritten. ``informed``: the mounts that have called stat(2)
+    since the last change by another mount.
     """
 
     def __init__(self, name: str, home: str, base: int = 0) -> None:
@@ -26,6 +28,7 @@ class FileModel:
         self.writer = home
         self.holder = ""
         self.in_doubt = False
+        self.informed: set[str] = set()
         self.lock = threading.Lock()
         self.steps: deque[Step] = deque(maxlen=STEPS_SHOWN)
         self.versions = [b""]
@@ -46,7 +49,13 @@ class FileModel:
         """Record a change before the call that makes it."""
         self.versions.append(contents)
         self.writer = mount
+        self.informed &= {mount}
         self._at_risk_since_s.setdefault(mount, now_s())
+
+    def at_risk(self, mounts: list[Mount]) -> list[Change]:
+        """The oldest unsynced change of each mount that has one."""
+        since_s = self._at_risk_since_s
+        return [Change(one, since_s[one.name]) for one in mounts if one.name in since_s]
 
     def retract(self) -> None:
         """Forget the last change, which the file system does not support."""

@@ -15,14 +15,16 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ....fs.limits import INLINE_MAX_BYTES
+from ..checkers import excused, exposure
+from ..connection import Connection
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import (
-    discard_contents,
     has_sessions,
     may_go_offline,
     may_withhold,
+    note_unsynced,
     once_caches_expire,
 )
 from .base import Workload
@@ -117,9 +119,12 @@ class Durability(Workload):
         super().__init__(setting, workers)
         self._states = {worker: _WorkerState() for worker in workers}
         self._records: list[Record] = []
+        self._old_reads: list[tuple[Record, Step, ViolationError]] = []
+        self._connections = {worker.mount.name: Connection(worker) for worker in workers}
 
     def step(self, worker: Worker) -> None:
         state, rng = self._states[worker], worker.rng
+        self._connections[worker.mount.name].probe_if_due()
         while state.unread and state.unread[0].due_s <= now_s() and not worker.stopping.is_set():
             self._read_early(worker, state.unread.popleft())
         if len(state.changeable) < OPEN_TO_CHANGE:
@@ -202,7 +207,7 @@ class Durability(Workload):
     ) -> None:
         record.is_atomic = False
         with worker.operation(
-            f"{verb} {len(data)} bytes, fsync, close", syncs_since_s=now_s()
+            f"{verb} {len(data)} bytes, fsync, close", file=record.name, syncs_since_s=now_s()
         ) as step:
             record.steps.append(step)
             with opened(worker.directory / record.name, os.O_WRONLY | flags) as descriptor:
@@ -218,7 +223,7 @@ class Durability(Workload):
         what = (
             f"write {len(data)} bytes, fsync, close, rename to {record.name}, fsync the directory"
         )
-        with worker.operation(what, syncs_since_s=now_s()) as step:
+        with worker.operation(what, file=record.directory, syncs_since_s=now_s()) as step:
             record.steps.append(step)
             with opened(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL) as descriptor:
                 write_all(descriptor, data, 0)
@@ -233,10 +238,28 @@ class Durability(Workload):
         found = self._read(worker, record)
         if found is None and plan.guarantees == "nfs":
             return
-        is_withheld = may_go_offline(plan) or (
-            has_sessions(plan) and may_withhold(worker.log, record.writer, record.began_s)
-        )
-        record.judge(found, 0 if is_withheld else record.synced)
+        try:
+            record.judge(found, record.synced)
+        except ViolationError as error:
+            step = record.steps[-1]
+            if has_sessions(plan) and may_withhold(worker.log, record.writer, record.began_s):
+                worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))
+            elif may_go_offline(plan):
+                self._old_reads.append((record, step, error))
+            else:
+                raise
+            record.judge(found, 0)
+
+    def _check_old_reads(self) -> None:
+        """A read in ``coda`` may miss a version only if the writer or the reader was offline."""
+        for connection in self._connections.values():
+            connection.probe()
+        for record, step, error in self._old_reads:
+            scope = step.scope(record.name)
+            connections = self._connections[record.writer], self._connections[step.mount]
+            if all(one.was_connected(record.began_s, scope.ended_s) for one in connections):
+                raise error
+            self.workers[0].ledger.use(excused.OFFLINE, scope)
 
     def _read(self, worker: Worker, record: Record) -> bytes | None:
         record.readers.add(worker.mount.name)
@@ -244,7 +267,7 @@ class Durability(Workload):
         with (
             self._reporting_loss(record),
             suppress(FileNotFoundError),
-            worker.operation(f"read {record.name}", [errno.ENOENT]) as step,
+            worker.operation(f"read {record.name}", [errno.ENOENT], file=record.name) as step,
         ):
             record.steps.append(step)
             with opened(worker.directory / record.name, os.O_RDONLY) as descriptor:
@@ -254,6 +277,7 @@ class Durability(Workload):
         return found
 
     def check(self) -> list[Check]:
+        self._check_old_reads()
         for number, record in enumerate(self._records):
             cold = [worker for worker in self.workers if worker.mount.name not in record.readers]
             others = [worker for worker in self.workers if worker.mount.name != record.writer]
@@ -273,8 +297,13 @@ class Durability(Workload):
         else:
             record.judge(found, record.synced)
         if record.synced < len(record.versions) - 1:
+            writer = next(one.mount for one in self.workers if one.mount.name == record.writer)
+            step = record.steps[record.synced]
+            if (found or b"") not in record.versions[record.synced :]:
+                worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))
+            change = exposure.Change(writer, step.began_s)
             for name in (record.name, f"{record.name}.new"):
-                discard_contents(worker, name)
+                note_unsynced(self.setting, worker, name, [change])
 
     def _read_again(self, worker: Worker, record: Record) -> None:
         record.steps.pop()

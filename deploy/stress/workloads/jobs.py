@@ -11,6 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from ..checkers import excused
 from ..checkers.exposure import AFTERMATH_S
 from ..model import CannotContinueError, Check, Fault, Mount, Step, Verdict, ViolationError
 from ..process_group import running
@@ -104,6 +105,8 @@ class JobRunner:
                 if job.has_failed(status, output):
                     faults = worker.log.since(step.began_s - AFTERMATH_S)
                     if any(can_cause_errors(fault, worker.mount) for fault in faults):
+                        scope = step.scope(directory.relative_to(worker.directory))
+                        worker.ledger.use(excused.FAILED_PROGRAM, scope)
                         raise InterruptedByFaultError(step, restarted=False)
                     advice = "" if self.passed(job.guarantee) else job.advice(status)
                     failure = _violation(job, step, output, advice)

@@ -8,6 +8,7 @@ import errno
 import os
 from collections import defaultdict, deque
 from contextlib import suppress
+from itertools import pairwise
 
 from ..model import Check, Step, Verdict, ViolationError
 from ..time_source import now_s
@@ -60,7 +61,7 @@ class Races:
         verb = worker.rng.choice(("create_exclusive", "mkdir"))
         what = f"{verb.replace('_', ' ')} {DIRECTORY}/{name}, fsync"
         try:
-            with worker.operation(what, [errno.EEXIST]) as step:
+            with worker.operation(what, [errno.EEXIST], file=DIRECTORY, reports=True) as step:
                 self._attempts[name].append(step)
                 perform(top, Call(verb, (name,)))
                 sync_directory(top)
@@ -71,14 +72,17 @@ class Races:
             raise ViolationError(ONE_WINNER, detail, self._attempts[name], [DIRECTORY])
 
     def move_token(self, worker: Worker) -> None:
-        """Rename a token, if it has the name that the worker guesses."""
+        """Rename a token, trying its names in turn. Only a successful rename counts as checked."""
         token, top = worker.rng.randrange(TOKENS), worker.directory / DIRECTORY
-        old, new = (f"token-{token}.{place}" for place in worker.rng.sample(range(PLACES), 2))
-        what = f"rename {DIRECTORY}/{old} to {new}"
-        with suppress(OSError), worker.operation(what, [errno.ENOENT, errno.ESTALE]) as step:
-            os.rename(top / old, top / new)
-            self._renames[token].append(step)
-        self._moves[worker] += 1
+        names = [f"token-{token}.{place}" for place in worker.rng.sample(range(PLACES), PLACES)]
+        for old, new in pairwise([*names, names[0]]):
+            what = f"rename {DIRECTORY}/{old} to {new}"
+            with suppress(FileNotFoundError):
+                with worker.operation(what, [errno.ENOENT], file=DIRECTORY) as step:
+                    os.rename(top / old, top / new)
+                self._renames[token].append(step)
+                self._moves[worker] += 1
+                return
 
     def check(self) -> list[Check]:
         """Check the final listing on every mount."""

@@ -9,7 +9,7 @@ from functools import partial
 
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import may_go_offline, once_caches_expire
+from .allowances import WITHHELD, may_go_offline, once_caches_expire
 from .base import Workload
 from .file_calls import sync_directory
 from .name_races import Races
@@ -32,6 +32,8 @@ class Namespace(Workload):
         plan = setting.plan
         self._trees = {worker: PrivateTree(worker, plan) for worker in workers}
         shares = len(workers) > 1 and not may_go_offline(plan)
+        if len(workers) > 1 and not shares:
+            self.omitted["shared names of namespace"] = WITHHELD
         self._races = Races(workers) if shares else None
         self._visits = shares and plan.guarantees != "nfs"
         self._recoveries = dict.fromkeys(workers, 0)

@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 
+from ..checkers import excused
 from ..connection import Connection
 from ..model import Plan, Step, ViolationError
 from ..time_source import now_s
@@ -42,6 +43,8 @@ class PrivateTree:
         """The last durable state, and each later one."""
         self._pending: list[Tree] = []
         """The state that the current call produces."""
+        self._lossless: list[Tree] = []
+        """The candidates that have every change whose call has returned."""
         self._synced_s = now_s()
         self._connection = Connection(owner)
         self._was_killed = False
@@ -100,7 +103,7 @@ class PrivateTree:
 
     def sync(self) -> None:
         """Make the state durable."""
-        with self._operation(self.owner, f"fsync {self.name}"):
+        with self._operation(self.owner, f"fsync {self.name}", reports=True):
             sync_directory(self._top)
         del self._states[:-1]
         self._synced_s = now_s()
@@ -108,6 +111,7 @@ class PrivateTree:
     def interrupted(self, error: InterruptedByFaultError) -> None:
         """Note a fault of the owner. Only a killed client loses changes that have returned."""
         possible = self._states if error.restarted else [self.state]
+        self._lossless += [self.state, *self._pending]
         self.candidates = [*self.candidates, *possible, *self._pending]
         self._pending = []
         self._was_killed |= error.restarted
@@ -128,9 +132,11 @@ class PrivateTree:
         if not matching:
             nearest = min(reversed(self.candidates), key=lambda one: len(one.differences(found)))
             raise self._violation(PREFIX, self.owner, nearest, found)
+        if not any(state in matching for state in self._lossless):
+            self.owner.ledger.use(excused.LOST_CHANGE, self._steps[-1].scope(self.name))
         # A state that predicts fewer times is implied by the others.
         self._states.append(min(matching, key=_predicted_times))
-        self.candidates, self._was_killed = [], False
+        self.candidates, self._lossless, self._was_killed = [], [], False
         self.sync()
         return True
 
@@ -148,6 +154,7 @@ class PrivateTree:
         except ViolationError:
             if not may_withhold(worker.log, self.owner.mount.name, self._synced_s):
                 raise
+            worker.ledger.use(excused.LOST_CHANGE, self._steps[-1].scope(self.name))
 
     @property
     def _has_xattrs(self) -> bool:
@@ -175,10 +182,10 @@ class PrivateTree:
 
     @contextmanager
     def _operation(
-        self, worker: Worker, what: str, expected: Collection[int] = ()
+        self, worker: Worker, what: str, expected: Collection[int] = (), *, reports: bool = False
     ) -> Iterator[Step]:
         try:
-            with worker.operation(what, expected) as step:
+            with worker.operation(what, expected, file=self.name, reports=reports) as step:
                 self._steps.append(step)
                 yield step
         except ViolationError as error:

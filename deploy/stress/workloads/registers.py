@@ -7,8 +7,8 @@ import errno
 import os
 from collections import Counter
 from collections.abc import Collection
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import count, groupby
 
 from ....fs.limits import INLINE_MAX_BYTES
@@ -26,7 +26,7 @@ from ..checkers.shared_register import (
 from ..model import Check, Setting, Verdict
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import discard_contents
+from .allowances import note_unsynced
 from .base import Workload
 from .sharing import SharedFiles, commit
 
@@ -165,7 +165,7 @@ class Registers(Workload):
 
     def _read(self, worker: Worker, name: str, handle: _Handle) -> None:
         size, file = FILES[name][0], handle.file
-        with worker.operation(f"read {name}") as step:
+        with worker.operation(f"read {name}", file=name) as step:
             data = os.pread(handle.descriptor, size + 1, 0)
             values = decoded(data, size)
             step.result = _described(values, data)
@@ -176,7 +176,7 @@ class Registers(Workload):
         value, file, mode = next(self._values), handle.file, worker.mount.mode
         change = self._shared.begin_change(worker, handle.descriptor)
         handle.changes.append(change)
-        with worker.operation(f"write {value} to {name}") as step:
+        with worker.operation(f"write {value} to {name}", file=name, reports=True) as step:
             file.latest = WriteCall(value, step, change, file)
             self._registers[name].writes.append(file.latest)
             os.pwrite(handle.descriptor, encoded(value, FILES[name][0]), 0)
@@ -184,7 +184,7 @@ class Registers(Workload):
             commit([change], synced=False)
         handle.is_synced = worker.rng.random() < SYNCS
         if handle.is_synced:
-            with worker.operation(f"fsync {name}", syncs_since_s=0):
+            with worker.operation(f"fsync {name}", file=name, syncs_since_s=0):
                 os.fsync(handle.descriptor)
             if mode not in WHOLE_FILE_MODES:
                 commit(handle.changes, synced=True)
@@ -212,7 +212,7 @@ class Registers(Workload):
                 else:
                     new.write_bytes(data)
         what = f"write {value} to {name}" + " by a rename" * (name != XATTR)
-        with worker.operation(what, expected) as step:
+        with worker.operation(what, expected, file=name) as step:
             self._registers[name].writes.append(WriteCall(value, step, change))
             if name == XATTR:
                 os.setxattr(path, ATTRIBUTE, data)
@@ -225,15 +225,19 @@ class Registers(Workload):
 
     def _read_name(self, worker: Worker, name: str) -> None:
         path = worker.directory / name
-        # ESTALE: another mount has replaced the inode between the lookup and the read.
-        with suppress(OSError):
-            with worker.operation(f"read {name}", [] if name == XATTR else [errno.ESTALE]) as step:
+        try:
+            with worker.operation(
+                f"read {name}", [] if name == XATTR else [errno.ESTALE], file=name
+            ) as step:
                 if name == SYMLINK:
                     data = os.fsencode(path.readlink()).zfill(WORD_BYTES - 1) + b"\n"
                 else:
                     data = os.getxattr(path, ATTRIBUTE) if name == XATTR else path.read_bytes()
                 values = decoded(data, WORD_BYTES)
                 step.result = _described(values, data)
+        except OSError:
+            self._registers[name].stale_reads.append(ReadCall((), step, worker.mount))
+        else:
             self._registers[name].reads.append(ReadCall(values, step, worker.mount))
 
     def _sync_names(self, worker: Worker) -> None:
@@ -249,7 +253,7 @@ class Registers(Workload):
         self._began_s = self._began_s or now_s()
         if now_s() - self._began_s >= self._review_after_s:
             self._review_after_s *= 2
-            self._checks()
+            self._checks(is_final=False)
 
     def check(self) -> list[Check]:
         """Read every register on every mount, and check the histories."""
@@ -261,32 +265,34 @@ class Registers(Workload):
                 else:
                     self._read_name(worker, name)
         self._shared.probe_connections()
-        checks, plan = self._checks(), self.setting.plan
-        for name in FILES:
-            register = self._registers[name]
-            if RegisterChecker(
-                register, plan.guarantees, self._shared.exposure()
-            ).may_still_diverge:
-                discard_contents(self.workers[0], name)
-        return checks
+        return self._checks(is_final=True)
 
-    def _checks(self) -> list[Check]:
+    def _apply(self, register: Register, checker: RegisterChecker) -> dict[str, int | None]:
+        """The number of checked reads for each guarantee; None if the search has given up."""
+        plan, counts = self.setting.plan, dict[str, int | None]()
+        in_sessions = plan.guarantees in WHOLE_FILE_MODES
+        if register.is_data and in_sessions:
+            counts[UNCHANGING] = checker.check_open_files()
+        # ext4 and tmpfs do not lock a file for a read, so a read can overlap a write.
+        if register.is_data and (in_sessions or not (plan.paths or plan.guarantees == "nfs")):
+            counts[UNTORN] = checker.check_atomicity()
+        return counts | {guarantee_of(register, plan.guarantees): checker.check_order()}
+
+    def _checks(self, *, is_final: bool) -> list[Check]:
         plan, counts, undecided = self.setting.plan, Counter[str](), {}
         for growing in self._registers.values():
             # In this order, the copy has the write of each read, and the log has each fault.
             reads = [*growing.reads]
             register = replace(growing, reads=reads, writes=[*growing.writes])
             checker = RegisterChecker(register, plan.guarantees, self._shared.exposure())
-            in_sessions = plan.guarantees in WHOLE_FILE_MODES
-            if register.is_data and in_sessions:
-                counts[UNCHANGING] += checker.check_open_files()
-            # ext4 and tmpfs do not lock a file for a read, so a read can overlap a write.
-            if register.is_data and (in_sessions or not (plan.paths or plan.guarantees == "nfs")):
-                counts[UNTORN] += checker.check_atomicity()
-            guarantee, checked = guarantee_of(register, plan.guarantees), checker.check_order()
-            counts[guarantee] += checked or 0
-            if checked is None:
-                undecided[guarantee] = f"too many calls on {register.name} overlap"
+            for guarantee, checked in self._apply(register, checker).items():
+                counts[guarantee] += checked or 0
+                if checked is None:
+                    undecided[guarantee] = f"too many calls on {register.name} overlap"
+            if is_final:
+                checker.check_stale_reads()
+                checker.count_excuses(partial(self._apply, register))
+                note_unsynced(self.setting, self.workers[0], register.name, checker.diverging)
         return [
             Check(NAME, guarantee, Verdict.UNKNOWN, number, undecided[guarantee])
             if guarantee in undecided

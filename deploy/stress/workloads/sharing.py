@@ -66,14 +66,14 @@ class SharedFiles:
 
     def open(self, worker: Worker, name: str, flags: int) -> tuple[int, Step]:
         """Open a file in the workload's directory, and return the descriptor."""
-        with worker.operation(f"open {name}") as step:
+        with worker.operation(f"open {name}", file=name) as step:
             descriptor = os.open(worker.directory / name, flags, 0o644)
             self._descriptors[worker][descriptor] = step
         return descriptor, step
 
     def close(self, worker: Worker, name: str, descriptor: int) -> Step:
         """Close a descriptor from ``open``."""
-        with worker.operation(f"close {name}") as step:
+        with worker.operation(f"close {name}", file=name, reports=True) as step:
             del self._descriptors[worker][descriptor]
             os.close(descriptor)
         return step
@@ -90,7 +90,7 @@ class SharedFiles:
     def sync_directory(self, worker: Worker) -> None:
         """Commit the mount's changes of names, and in ``afs`` and ``coda`` the files that it has
         closed."""
-        with worker.operation("fsync the directory"):
+        with worker.operation("fsync the directory", reports=True):
             sync_directory(worker.directory)
 
     def conflict_copies(self, worker: Worker, name: str) -> list[str]:

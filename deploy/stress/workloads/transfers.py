@@ -3,10 +3,9 @@
 The database has a rollback journal. WAL mode needs shared memory, and so works on no network file
 system (docs/reference/offline.md).
 
-A lost lock fences the database file, but not its journal, which is not locked. A writer that
-resumes after its session has expired can therefore damage the journal of the next writer, and
-through it the database. Only after such a transaction is damage excused, and the workers move to a
-spare database.
+Two known bugs can damage the database after a fault has interrupted a transaction: a lost lock does
+not fence the journal, and ``nfs`` can miss the journal. Such damage is counted, and the workers
+move to a spare database. The excuse ends once the database has been found intact.
 """
 
 import errno
@@ -19,11 +18,21 @@ from itertools import count
 from math import inf
 from pathlib import Path
 
-from ..checkers.exposure import SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure
-from ..model import Check, Setting, Step, Verdict, ViolationError
+from ..checkers import excused
+from ..checkers.call_errors import Call
+from ..checkers.excuses import Excuse
+from ..checkers.exposure import (
+    RECOVERY_S,
+    SESSION_EXPIRY_S,
+    STALE_MAX_S,
+    WHOLE_FILE_MODES,
+    Change,
+    Exposure,
+)
+from ..model import Check, Mount, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error, discard_contents
+from .allowances import after_late_error, note_unsynced
 from .base import Workload
 from .sharing import SharedFiles, commit
 
@@ -65,11 +74,13 @@ class _Transfer:
 
 @dataclass
 class _Database:
-    """``is_retired``: a writer that had lost its lock may have damaged the database."""
+    """``is_retired``: a known bug has damaged the database. ``intact_s``: when the last
+    successful inspection began."""
 
     name: str
     transfers: list[_Transfer] = field(default_factory=list)
     is_retired: bool = False
+    intact_s: float = -inf
 
 
 class Transfers(Workload):
@@ -112,6 +123,10 @@ class Transfers(Workload):
         if database is None:
             return
         with self._excusing_damage(database), suppress(BlockingIOError):
+            began_s = now_s()
+            if any(until_s < began_s for _, _, until_s in self._dangers(database)):
+                self._inspect(worker, database.name, self._committed(database), is_final=False)
+                database.intact_s = began_s
             if writes:
                 self._transfer(worker, database)
             else:
@@ -159,8 +174,8 @@ class Transfers(Workload):
         uri = f"{(worker.directory / name).absolute().as_uri()}?mode=rw"
         try:
             with (
-                worker.operation(what, expected, syncs_since_s=now_s()) as step,
-                _as_os_errors(worker, step),
+                worker.operation(what, expected, file=name, syncs_since_s=now_s()) as step,
+                _as_os_errors(worker, name, step),
             ):
                 opened = sqlite3.connect(uri, timeout_s, isolation_level=None, uri=True)
                 with closing(opened) as connection:
@@ -178,39 +193,57 @@ class Transfers(Workload):
         try:
             yield
         except ViolationError as error:
-            if error.guarantee not in (BALANCED, INTACT, DURABLE) or not self._lost_lock(database):
+            danger = next(self._dangers(database), None)
+            if error.guarantee not in (BALANCED, INTACT, DURABLE) or danger is None:
                 raise
+            self.workers[0].ledger.use(danger[0], danger[1].scope(database.name))
             database.is_retired = True
 
-    def _lost_lock(self, database: _Database) -> bool:
-        """Whether a transaction can have continued to use the journal without its lock."""
-        exposure = self._shared.exposure()
-        for transfer in [*database.transfers]:
-            mount, began_s = transfer.change.mount, transfer.change.began_s
-            ended_s = transfer.step.ended_s or inf
-            # A coda mount completes the transaction offline, where other modes report an error.
-            if transfer.change.committed_s < inf and mount.mode != "coda":
+    def _dangers(self, database: _Database) -> Iterator[tuple[Excuse, Step, float]]:
+        """The transactions through which a known bug can have damaged the database since it was
+        last intact, each with the time until which it can do so."""
+        exposure, transfers = self._shared.exposure(), [*database.transfers]
+        for transfer in transfers:
+            change, step, mount = transfer.change, transfer.step, transfer.change.mount
+            ended_s = step.ended_s or inf
+            # A coda mount completes the transaction offline, and sends the journal at any time.
+            if change.committed_s < inf and mount.mode != "coda":
                 continue
-            isolations = exposure.isolations(mount, began_s, ended_s)
-            if any(began_s < fault.began_s + SESSION_EXPIRY_S for fault in isolations):
-                return True
-        return False
+            until_s = inf if mount.mode == "coda" else ended_s + RECOVERY_S
+            successors = (one.change.began_s for one in transfers if one.change.mount != mount)
+            if (
+                database.intact_s <= until_s
+                and _may_lose_lock(exposure, mount, change.began_s, ended_s)
+                and any(change.began_s < began_s < until_s for began_s in successors)
+            ):
+                yield excused.UNFENCED_JOURNAL, step, until_s
+            # SQLite looks at the name and size of a journal, but always reads a persistent one.
+            if mount.mode == "nfs" and self._journal != "persist" and step.error != errno.EAGAIN:
+                period, until_s = (
+                    Change(mount, change.began_s, ended_s, ended_s),
+                    ended_s + STALE_MAX_S,
+                )
+                if database.intact_s <= until_s and not exposure.is_certain(period, in_chunks=True):
+                    yield excused.MISSED_JOURNAL, step, until_s
+
+    def _committed(self, database: _Database) -> list[_Transfer]:
+        exposure = self._shared.exposure()
+        return [
+            transfer
+            for transfer in database.transfers
+            if transfer.change.committed_s < inf and not exposure.may_be_offline(transfer.change)
+        ]
 
     def check(self) -> list[Check]:
         """Transfer once more on every mount. Check each used database, and its conflict copies."""
         for worker in self.workers:
             after_late_error(self, worker, partial(self._transact, worker, writes=True))
         self._shared.probe_connections()
-        exposure, intact, durable = self._shared.exposure(), 0, 0
+        intact = durable = 0
         for database in self._databases:
             if database.is_retired or (not database.transfers and intact):
                 continue
-            committed = [
-                transfer
-                for transfer in database.transfers
-                if transfer.change.committed_s < inf
-                and not exposure.may_be_offline(transfer.change)
-            ]
+            committed = self._committed(database)
             with self._excusing_damage(database):
                 for worker in self.workers:
                     self._inspect(worker, database.name, committed)
@@ -218,19 +251,24 @@ class Transfers(Workload):
                     self._inspect(self.workers[0], name, [])
                 intact, durable = intact + len(self.workers), durable + len(committed)
         for database in self._databases:
-            self._discard_doubtful(database, exposure)
+            self._note_unsynced(database)
         counts = {BALANCED: len(self._audits), INTACT: intact, DURABLE: durable}
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
 
-    def _discard_doubtful(self, database: _Database, exposure: Exposure) -> None:
+    def _note_unsynced(self, database: _Database) -> None:
         """A rollback rewrites the pages of an interrupted transaction, but not its journal."""
-        if database.is_retired:
-            discard_contents(self.workers[0], database.name)
-        if not all(exposure.is_certain(one.change, in_chunks=True) for one in database.transfers):
-            discard_contents(self.workers[0], f"{database.name}-journal")
+        changes = [transfer.change for transfer in database.transfers]
+        for name in (f"{database.name}-journal", *[database.name] * database.is_retired):
+            note_unsynced(self.setting, self.workers[0], name, changes)
 
-    def _inspect(self, worker: Worker, name: str, committed: list[_Transfer]) -> None:
-        with self._connected(worker, name, f"check {name}", is_final=True) as (connection, step):
+    def _inspect(
+        self, worker: Worker, name: str, committed: list[_Transfer], *, is_final: bool = True
+    ) -> None:
+        with self._connected(worker, name, f"check {name}", is_final=is_final) as (
+            connection,
+            step,
+        ):
+            connection.execute("begin")
             (step.result,) = connection.execute("pragma integrity_check(1)").fetchone()
             balances = dict(connection.execute("select id, balance from accounts"))
             rows = connection.execute("select * from transfers").fetchall()
@@ -252,18 +290,20 @@ class Transfers(Workload):
                 raise ViolationError(DURABLE, detail, [transfer.step, step], [name])
 
 
+def _may_lose_lock(exposure: Exposure, mount: Mount, began_s: float, ended_s: float) -> bool:
+    """Whether a transaction began in a session that an isolation of its mount can have ended."""
+    isolations = exposure.isolations(mount, began_s, ended_s)
+    return any(began_s < fault.began_s + SESSION_EXPIRY_S for fault in isolations)
+
+
 def _journal_mode(setting: Setting) -> str:
-    """SQLite detects an interrupted transaction by the name and size of the journal, which ``nfs``
-    caches. Only a persistent journal is always opened and read."""
     modes = {setting.plan.mode, setting.plan.guarantees}
-    if "nfs" in modes:
-        return "persist"
     choices = ["delete"] if modes & set(WHOLE_FILE_MODES) else ["delete", "truncate", "persist"]
     return choices[(setting.plan.seed + setting.number) % len(choices)]
 
 
 @contextmanager
-def _as_os_errors(worker: Worker, step: Step) -> Iterator[None]:
+def _as_os_errors(worker: Worker, name: str, step: Step) -> Iterator[None]:
     """Translate the I/O errors of SQLite, which hide the errno. Any other error indicates damage,
     and remains a DatabaseError."""
     try:
@@ -273,11 +313,19 @@ def _as_os_errors(worker: Worker, step: Step) -> Iterator[None]:
         if code == sqlite3.SQLITE_BUSY:
             raise BlockingIOError(errno.EAGAIN, str(error)) from None
         # SQLite can report EIO from a read as damage (SQLITE_IOERR_CORRUPTFS).
-        is_isolated = Exposure(worker.log.faults()).isolations(worker.mount, step.began_s, inf)
-        if code not in IO_ERRORS and not (code == sqlite3.SQLITE_CORRUPT and is_isolated):
+        faults = worker.log.faults()
+        if code == sqlite3.SQLITE_CORRUPT and _may_lose_lock(
+            Exposure(faults), worker.mount, step.began_s, inf
+        ):
+            worker.ledger.use(excused.FAILED_READ, step.scope(name))
+        elif code not in IO_ERRORS:
             raise
         step.what += f" ({error})"
         if code == sqlite3.SQLITE_FULL:
             raise OSError(errno.ENOSPC, str(error)) from None
-        causes = filter(worker.excuses, (errno.ENOSPC, errno.EIO, errno.ENONET))
+        call, errors = (
+            Call(name, step.began_s, reports=True),
+            (errno.ENONET, errno.EIO, errno.ENOSPC),
+        )
+        causes = (one for one in errors if worker.errors.explains(one, call, faults))
         raise OSError(next(causes, errno.EIO), str(error)) from None

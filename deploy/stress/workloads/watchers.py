@@ -18,6 +18,8 @@ from pathlib import Path
 from threading import Event
 from typing import Any, NamedTuple
 
+from ..checkers import excused
+from ..checkers.excuses import Scope
 from ..connection import STATS
 from ..model import CannotContinueError, Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
@@ -58,6 +60,7 @@ class _Watcher:
     inotify: Inotify
     began_s: float
     ready_s: float = inf
+    ended_s: float = inf
     trouble: str = ""
     seen: Counter[tuple[str, str]] = field(default_factory=Counter)
 
@@ -99,7 +102,7 @@ class Watchers(Workload):
             what, effects = f"rename {old} to {new}", [(old, _DISAPPEARS), (new, _APPEARS)]
         else:
             what, effects, new = f"remove {old}", [(old, _DISAPPEARS)], ""
-        with worker.operation(f"{what}, fsync") as step:
+        with worker.operation(f"{what}, fsync", reports=True) as step:
             if not old:
                 (top / new).touch(exist_ok=False)
             elif new:
@@ -118,6 +121,7 @@ class Watchers(Workload):
         if watcher and any(worker.mount.name in fault.restarts for fault in faults):
             watcher.drain()
             watcher.inotify.close()
+            watcher.ended_s = now_s()
             self._ended.append(self._watchers.pop(worker))
             watcher = None
         if watcher is None:
@@ -191,9 +195,14 @@ class Watchers(Workload):
         due = [change for change in changes if change.step.began_s > watcher.ready_s]
         if self._watchers[watcher.worker] is watcher:
             return due
-        while due and not all(watcher.seen[effect] for effect in due[-1].effects):
-            due.pop()
-        return [] if watcher.worker.mount.mode == "coda" else due
+        seen = [change for change in due if all(watcher.seen[one] for one in change.effects)]
+        required = seen
+        if seen and watcher.worker.mount.mode != "coda":
+            required = due[: due.index(seen[-1]) + 1]
+        if len(required) < len(due):
+            scope = Scope(".", watcher.worker.mount.name, watcher.ended_s, watcher.ended_s)
+            watcher.worker.ledger.use(excused.KILLED, scope)
+        return required
 
 
 def _check(watcher: _Watcher, change: _Change) -> str:

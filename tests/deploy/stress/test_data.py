@@ -2,6 +2,7 @@
 
 import errno
 import os
+from contextlib import nullcontext
 
 import pytest
 from tidefs.deploy.stress.model import ViolationError
@@ -34,6 +35,7 @@ def test_a_local_disk_passes(tmp_path, guarantees):
         round_.fault(restarts=("m1",))
         round_.run(100)
         assert round_.check()[READS] > 100
+        assert round_.excuses() == set()
 
 
 @pytest.mark.parametrize(
@@ -84,7 +86,55 @@ def test_a_fault_excuses_only_unsynced_writes_of_its_mount(tmp_path, fault, sync
             assert not is_excused
         else:
             assert is_excused
+            assert round_.excuses() == {"lost-change"}
         reader.close()
+
+
+@pytest.mark.parametrize(
+    ("results", "excuse"),
+    [
+        ([None], "old-size-in-kernel"),
+        ([None, None], None),
+        ([b""] * 2, "old-pages-in-kernel"),
+        ([b""] * 99, None),
+    ],
+)
+def test_a_mapping_must_catch_up_with_another_mount(tmp_path, monkeypatch, results, excuse):
+    read_mapped, results = file_calls.read_mapped, [*results]
+
+    def stale(*arguments):
+        if not results:
+            return read_mapped(*arguments)
+        if (found := results.pop()) is None:
+            raise OSError(errno.EIO, "no page")
+        return found
+
+    monkeypatch.setattr(file_calls, "read_mapped", stale)
+    monkeypatch.setattr(data_access, "INVALIDATION_WAITS_S", (0, 0))
+    with local_round("data", tmp_path, mode="strict") as round_:
+        file, setting = FileModel("file-1", "m1"), round_.workload.setting
+        writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        writer.append()
+        writer.close()
+        with nullcontext() if excuse else pytest.raises(ViolationError):
+            reader.read_mapped()
+        reader.close()
+        assert round_.excuses() == {excuse} - {None}
+
+
+@pytest.mark.parametrize("reappears", [False, True])
+def test_lost_data_that_reappears_in_a_hole_is_counted(tmp_path, monkeypatch, reappears):
+    with local_round("data", tmp_path) as round_:
+        file, path = FileModel("file-1", "m1"), round_.top / "file-1"
+        access = Access(round_.workers[0], file, round_.workload.setting, syncs_locally=False)
+        access.append()
+        round_.fault(isolates=("m1",))
+        os.truncate(path, 0)
+        if reappears:
+            monkeypatch.setattr(file_calls, "write_all", lambda *_: path.write_bytes(file.contents))
+        access.check_gap()
+        access.close()
+        assert ("data-in-hole" in round_.excuses()) == reappears
 
 
 def test_data_that_was_synced_locally_may_be_invisible_but_not_lost():

@@ -6,7 +6,13 @@ import pytest
 from tidefs.deploy.stress.checkers.delivery import Delivery
 from tidefs.deploy.stress.checkers.file_states import FileStates, State
 from tidefs.deploy.stress.checkers.offline_edits import Action, Document, Edit
-from tidefs.deploy.stress.checkers.quota_usage import Charge, Quota, check_limits, check_refusals
+from tidefs.deploy.stress.checkers.quota_usage import (
+    Charge,
+    Quota,
+    check_limits,
+    check_refusals,
+    needs_excuse,
+)
 from tidefs.deploy.stress.model import Fault, Step, ViolationError
 from tidefs.deploy.stress.workloads.mixed.own_files import OwnFile
 from tidefs.deploy.stress.workloads.mixed.workload import doubtful_paths
@@ -164,6 +170,7 @@ def test_a_refusal_needs_a_used_quota(user, size, removed_s, faults, is_allowed)
     ]
     if is_allowed:
         assert check_refusals(QUOTAS, charges, faults) == 1
+        assert needs_excuse(QUOTAS, charges, charges[1]) == bool(faults)
     else:
         with pytest.raises(ViolationError):
             check_refusals(QUOTAS, charges, faults)
@@ -179,7 +186,7 @@ def test_an_interrupted_removal_may_have_freed_the_space():
     assert check_limits(QUOTAS, [first, second]) == 2
 
 
-def test_only_the_files_of_doubtful_changes_are_not_compared():
+def test_only_the_files_of_doubtful_changes_may_differ():
     document, damaged = edited(12), direct(10)
     document.name = "doc-1"
     document.edits[-1].delivery.is_doubtful = damaged.is_doubtful = True
@@ -189,5 +196,14 @@ def test_only_the_files_of_doubtful_changes_are_not_compared():
     ]
     doubtful = ["documents/doc-1", "documents/doc-1 (conflict 2).7", "shared/file-2.new"]
     paths = [*doubtful, "documents/doc-12", "shared/file-21"]
-    assert doubtful_paths(paths, [document], files) == doubtful
+    assert [*doubtful_paths(paths, [document], files)] == doubtful
     assert not files[0].history.is_doubtful(9)
+
+
+def test_estale_needs_a_concurrent_edit_of_another_mount():
+    document = edited(12, theirs=Action.REPLACE)
+    for at_s in (12, 30):
+        with pytest.raises(ViolationError, match="ESTALE"):
+            document.check_stale(Step("m1", "read", at_s, at_s + 1), at_s)
+    document.check_stale(Step("m1", "read", 21, 22), 21)
+    assert [one.excuse.name for one in document.ledger.usages()] == ["stale-replaced-name"]

@@ -1,5 +1,6 @@
 """The workload ``namespace`` predicts a local disk, and accepts only a prefix after a crash."""
 
+import errno
 import json
 import os
 
@@ -111,3 +112,18 @@ def test_a_duplicated_token_is_detected(tmp_path):
         with pytest.raises(ViolationError, match="token-1 has 2 names") as caught:
             round_.check()
     assert caught.value.guarantee == CONSERVED
+
+
+def test_a_failed_rename_is_no_checked_result(tmp_path, monkeypatch):
+    def rename(old, new):
+        raise OSError(error, "")
+
+    with local_round("namespace", tmp_path) as round_:
+        races, error = Races(round_.workers), errno.ENOENT
+        races.move_token(round_.workers[0])
+        monkeypatch.setattr(os, "rename", rename)
+        races.move_token(round_.workers[0])
+        assert races.check()[1].count == 1
+        error = errno.ESTALE
+        with pytest.raises(ViolationError, match="Stale"):
+            races.move_token(round_.workers[0])

@@ -180,11 +180,10 @@ def test_stress_ng_accepts_the_options_of_every_stressor(tmp_path):
 
 
 @pytest.mark.parametrize("loses_power", [False, True])
-def test_large_shared_files_are_not_compared_after_a_power_loss(tmp_path, loses_power):
+def test_large_shared_files_may_differ_after_a_power_loss(tmp_path, loses_power):
     line = 'cd "$TIDEFS_STRESS_SHARED" && seq 10 > small && seq 10000 > large'
     with commands(tmp_path, line) as round_:
         round_.run(1)
         round_.fault(loses_power=loses_power)
         round_.check()
-    assert (round_.top / "shared/small").exists()
-    assert (round_.top / "shared/large").exists() != loses_power
+    assert round_.doubtful() == ({"large"} if loses_power else set())

@@ -68,6 +68,15 @@ class History:
             return [step.what for step in error.steps]
         return None
 
+    def excuses(self):
+        """The names of the excuses that a valid history needs."""
+        exposure = Exposure(self.faults)
+        checker = RegisterChecker(self.register, self.mode, exposure)
+        checker.check_order()
+        checker.check_stale_reads()
+        checker.count_excuses(RegisterChecker.check_order)
+        return [usage.excuse.name for usage in exposure.ledger.usages()]
+
 
 def test_a_stale_read_through_an_open_file_violates_only_linearizability():
     history = History("strict")
@@ -209,6 +218,53 @@ def test_a_power_loss_undoes_unsynced_data_in_chunks(in_chunks, synced, rewritte
         history.write("a", 3, 5)
     history.read("b", 1, 6)
     assert (history.violation() is None) is is_valid
+
+
+def test_only_a_failure_of_the_leader_lets_the_replicas_of_a_strict_writer_differ():
+    history = History("strict", in_chunks=True)
+    history.write("a", 2, 1)
+    history.fault(3, 4, restarts=("a",))
+    for at, value in enumerate((2, 1, 2), 20):
+        history.read("b", value, at)
+    history.fault(5, 6)
+    history.fault(17, 18, hits_leader=True)
+    assert history.violation()
+    history.fault(7, 8, hits_leader=True)
+    assert history.excuses() == ["replicas-of-failed-writer"]
+
+
+@pytest.mark.parametrize(
+    ("values", "excuses"),
+    [((2, 2), []), ((1, 1), ["lost-change"]), ((2, 1), ["cache-of-lost-data"])],
+)
+def test_an_excuse_is_counted_only_if_a_read_needs_it(values, excuses):
+    history = History("strict", in_chunks=True)
+    history.write("a", 2, 1)
+    history.fault(3, 4, loses_power=True)
+    for at, value in enumerate(values, 5):
+        history.read("b", value, at)
+    assert history.excuses() == excuses
+
+
+def test_only_a_failure_of_a_chunkserver_lets_a_write_apply_twice():
+    history = History("uncached", in_chunks=True)
+    history.write("a", 2, 1)
+    history.register.writes[-1].step.ended_s = 9
+    history.read("b", 2, 2)
+    history.write("b", 3, 3)
+    history.read("b", 2, 10)
+    history.fault(1, 8)
+    assert history.violation()
+    history.fault(1, 8, hits_chunkserver=True)
+    assert history.excuses() == ["resent-write"]
+
+
+def test_estale_during_a_rename_counts_as_a_bug():
+    history = History("strict", is_data=False)
+    history.write("a", 2, 1)
+    history.read("b", 2, 1.05)
+    history.register.stale_reads.append(history.register.reads.pop())
+    assert history.excuses() == ["stale-replaced-name"]
 
 
 def random_history(rng, length):

@@ -5,6 +5,8 @@ import json
 import os
 import sqlite3
 from contextlib import closing, nullcontext
+from functools import partial
+from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
@@ -34,6 +36,7 @@ def test_a_local_disk_passes(tmp_path, name, guarantees, mounts):
         round_.fault(restarts=("m1",))
         round_.run(5)
         assert all(round_.check().values())
+        assert not round_.excuses()
 
 
 def test_a_local_disk_has_no_session_semantics(tmp_path):
@@ -84,6 +87,7 @@ def test_a_fault_excuses_only_the_unsynced_appends_of_its_victim(tmp_path, monke
         assert violated(round_.check) == appended.COMPLETE
         round_.fault(isolates=("m2",))
         assert round_.check()[appended.COMPLETE]
+        assert round_.excuses() == {"lost-change"}
 
 
 def test_a_lost_increment_is_detected(tmp_path):
@@ -105,6 +109,9 @@ def test_only_a_lost_session_ends_a_lock():
     assert violated(lambda: check_counter("c", history, Exposure())) == locked_counter.EXCLUSIVE
     paused = Exposure([Fault("pause", "", 0.5, 19, isolates=("a",))])
     assert check_counter("c", history, paused) == history
+    assert [(one.excuse.name, one.first.mount) for one in paused.ledger.usages()] == [
+        ("lost-lock", "a")
+    ]
 
 
 def test_a_descriptor_that_was_open_offline_may_lock_a_conflict_copy():
@@ -136,6 +143,70 @@ def test_a_damaged_database_is_detected(tmp_path, script, guarantee):
         with closing(sqlite3.connect(round_.top / "bank-1.db")) as database:
             database.executescript(script)
         assert violated(round_.check) == guarantee
+
+
+def interrupt_a_transfer(round_, **effects):
+    """Make a fault hit the commit of m1."""
+
+    class Interrupted(sqlite3.Connection):
+        def execute(self, statement, *values):
+            if statement == "commit":
+                round_.fault(**effects)
+                raise OSError(errno.EIO, "lost")
+            return super().execute(statement, *values)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sqlite3, "connect", partial(sqlite3.connect, factory=Interrupted))
+        with pytest.raises(InterruptedByFaultError):
+            round_.workload.step(round_.workers[0])
+    round_.workers[0].wait_until_mounted()
+
+
+@pytest.mark.parametrize(
+    ("mode", "effect", "mounts", "was_intact", "excuse"),
+    [
+        ("strict", "isolates", 2, False, "unfenced-journal"),
+        ("strict", "isolates", 2, True, None),
+        ("strict", "isolates", 1, False, None),
+        ("strict", "restarts", 2, False, None),
+        ("nfs", "restarts", 2, False, "missed-journal"),
+    ],
+)
+def test_only_a_known_bug_excuses_a_damaged_database(
+    tmp_path, monkeypatch, mode, effect, mounts, was_intact, excuse
+):
+    monkeypatch.setattr(transfers, "WRITES", 1)
+    monkeypatch.setattr(transfers, "RECOVERY_S", 1000)
+    with local_round("sqlite", tmp_path, mode, mounts, seed=2, mode=mode) as round_:
+        interrupt_a_transfer(round_, **{effect: ("m1",)})
+        round_.run(1)
+        if was_intact:
+            monkeypatch.setattr(transfers, "now_s", lambda: now_s() + 2000)
+            round_.run(1)
+        with closing(sqlite3.connect(round_.top / "bank-1.db")) as database:
+            database.executescript("update accounts set balance = 0")
+        if excuse:
+            round_.check()
+            assert excuse in round_.excuses()
+        else:
+            assert violated(round_.check) == transfers.BALANCED
+
+
+def test_damage_is_no_failed_read_once_the_session_has_expired(tmp_path):
+    with local_round("sqlite", tmp_path, mounts=1) as round_:
+        os.truncate(round_.top / "bank-1.db", 4096)
+        round_.log.begin(Fault("test", "", now_s() - SESSION_EXPIRY_S, isolates=("m1",)))
+        assert violated(lambda: round_.run(1)) == transfers.INTACT
+
+
+def test_estale_without_a_concurrent_rename_is_detected(tmp_path, monkeypatch):
+    def stale(path):
+        raise OSError(errno.ESTALE, "stale")
+
+    with local_round("registers", tmp_path) as round_:
+        round_.run(20)
+        monkeypatch.setattr(Path, "read_bytes", stale)
+        assert violated(round_.check) == shared_register.LATEST_NAME
 
 
 def test_an_error_of_sqlite_needs_a_fault(tmp_path):
@@ -173,7 +244,7 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
     [("registers", registers, {"large-1", "large-2"}), ("appends", appends, {"log-1", "log-2"})],
 )
 @pytest.mark.parametrize("syncs", [0, 1])
-def test_only_files_with_unsynced_data_at_a_power_loss_are_not_compared(
+def test_only_files_with_unsynced_data_at_a_power_loss_may_differ(
     tmp_path, monkeypatch, name, module, doubtful, syncs
 ):
     monkeypatch.setattr(module, "SYNCS", syncs)
@@ -181,8 +252,7 @@ def test_only_files_with_unsynced_data_at_a_power_loss_are_not_compared(
         round_.run(60)
         round_.fault(loses_power=True)
         round_.check()
-        emptied = {path.name for path in round_.top.iterdir() if not path.lstat().st_size}
-    assert emptied - {registers.XATTR} == (set() if syncs else doubtful)
+    assert round_.doubtful() == (set() if syncs else doubtful)
 
 
 def test_a_full_disk_endangers_writes_until_the_leader_learns_of_the_space():

@@ -5,6 +5,8 @@ import threading
 from math import inf
 
 import pytest
+from tidefs.deploy.stress.checkers import excused
+from tidefs.deploy.stress.checkers.call_errors import Call, CallErrors
 from tidefs.deploy.stress.fault_log import FaultLog
 from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting, ViolationError
 from tidefs.deploy.stress.time_source import now_s
@@ -28,14 +30,46 @@ def test_an_unexplained_error_names_its_path(worker):
 
 def test_a_power_loss_excuses_eio_only_from_a_sync_of_earlier_writes(worker):
     log = worker.log
+    with worker.operation("write"):
+        pass
     written_s, fault = now_s(), Fault("power-loss", "", now_s(), loses_power=True)
     log.begin(fault)
     log.end(fault)
     outcomes = {
-        written_s: InterruptedByFaultError,
         now_s() + 1: ViolationError,
         inf: ViolationError,
+        written_s: InterruptedByFaultError,
+        0: ViolationError,  # the loss is reported once
     }
     for since_s, outcome in outcomes.items():
         with pytest.raises(outcome), worker.operation("fsync", syncs_since_s=since_s):
             raise OSError(errno.EIO, "lost")
+    assert [(one.excuse, one.count) for one in worker.ledger.usages()] == [(excused.LATE_ERROR, 1)]
+
+
+@pytest.mark.parametrize(
+    ("error", "effects", "excuse"),
+    [
+        (errno.EIO, {"isolates": ("m",)}, excused.EXPIRED),
+        (errno.ENOSPC, {"fills_disk": True}, excused.FULL_DISK),
+    ],
+)
+def test_a_repaired_fault_excuses_one_report_by_each_file_that_was_in_use(error, effects, excuse):
+    errors, faults = CallErrors(Mount("m", "", "strict")), [Fault("test", "", 10, 15, **effects)]
+    for call, expected in [
+        (Call("old", 11), excuse),
+        (Call("other", 12), excuse),
+        (Call("old", 60), None),
+        (Call("new", 60, reports=True), None),
+        (Call("old", 60, reports=True), excused.LATE_ERROR),
+        (Call("old", 61, reports=True), None),
+        (Call("other", 62, reports=True), excused.LATE_ERROR),
+    ]:
+        errors.note_use(call)
+        assert errors.accept(error, call, faults) == expected, call
+
+
+def test_an_old_fault_does_not_explain_that_a_mount_is_offline():
+    errors, faults = CallErrors(Mount("m", "", "coda")), [Fault("test", "", 10, 15)]
+    assert errors.accept(errno.ENONET, Call("file", 16), faults) == excused.NOT_CACHED
+    assert errors.accept(errno.ENONET, Call("file", 60), faults) is None

@@ -11,12 +11,13 @@ from pathlib import Path
 from .....client.coda.disconnected.connectivity import Order
 from .....fs.limits import INLINE_MAX_BYTES
 from .....fs.messages.mount import FlushLog
+from ...checkers import excused
 from ...checkers.delivery import Delivery
 from ...checkers.exposure import WHOLE_FILE_MODES
 from ...model import Step
 from ...time_source import now_s
 from ...worker import Worker
-from ..file_calls import write_all
+from .. import file_calls
 from . import control
 from .users import acting_as
 
@@ -62,7 +63,7 @@ class Directory:
         descriptor = os.open(name, flags, mode or 0, dir_fd=self.descriptor)
         self.has_changed = True
         try:
-            write_all(descriptor, content, None)
+            file_calls.write_all(descriptor, content, None)
             if mode is None:
                 os.ftruncate(descriptor, len(content))
             if syncs:
@@ -120,15 +121,19 @@ class Actor:
     ) -> Iterator[Directory]:
         """One operation of the worker in ``directory``, which is relative to the workload's. The
         laptop also expects ENONET."""
-        with self.worker.operation(
-            what, [*expected, *[errno.ENONET] * self.is_laptop], syncs_since_s=syncs_since_s
-        ):
-            descriptor = os.open(self.worker.directory / directory, os.O_DIRECTORY)
-            try:
-                with acting_as(user):
-                    yield Directory(descriptor)
-            finally:
-                os.close(descriptor)
+        errors = [*expected, *[errno.ENONET] * self.is_laptop]
+        file = os.path.relpath(self.worker.directory / directory, self.worker.directory)
+        try:
+            with (
+                self.worker.operation(what, errors, file=file, syncs_since_s=syncs_since_s) as step,
+                file_calls.opened(self.worker.directory / directory, os.O_DIRECTORY) as descriptor,
+                acting_as(user),
+            ):
+                yield Directory(descriptor)
+        except OSError as error:
+            if error.errno == errno.ENONET:
+                self.worker.ledger.use(excused.NOT_CACHED, step.scope(file))
+            raise
 
     def plan(self, what: str, size: int = 0) -> Delivery:
         """Return the record of a change that ``change`` is about to make."""

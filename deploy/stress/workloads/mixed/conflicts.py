@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from .....client.coda.disconnected.conflicts import Kind
 from .....fs.messages.mount import ConflictEntry
+from ...checkers import excused
 from ...checkers.offline_edits import HAS_CAUSE, Document
 from ...model import Setting, Step, ViolationError
 from ..catalogue import MIXED
@@ -46,16 +47,17 @@ def check_cause(conflict: Listed, documents: dict[str, Document]) -> None:
     """Raise ViolationError if neither another mount's change, a quota nor a fault explains the
     conflict."""
     actor, entry = conflict.actor, conflict.entry
-    faults = actor.worker.log.faults()
     document = documents.get(document_in(conflict.path))
     if entry.kind == Kind.REFUSED:
-        is_limited = conflict.path.startswith(f"{LIMITED}/")
-        has_cause = is_limited or any(fault.fills_disk for fault in faults)
+        has_cause = conflict.path.startswith(f"{LIMITED}/")
     else:
         has_cause = document is not None and document.has_concurrent_edits()
     name = document.name if document else Path(conflict.path).name.partition(".")[0]
     own = [one for one in actor.deliveries if name in re.split(r"[ /,]", one.step.what)]
-    if has_cause or any(one.is_doubtful for one in own):
+    if has_cause:
+        return
+    if doubtful := [one for one in own if one.is_doubtful]:
+        actor.worker.ledger.use(excused.LOST_CHANGE, doubtful[-1].step.scope(conflict.path))
         return
     conflict.step.result = f"{entry.kind}: {entry.detail}"
     detail = f"{actor.name} lists a conflict for {conflict.path}, which nothing else had changed"

@@ -3,11 +3,14 @@
 import errno
 import os
 import re
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from itertools import count
 
+from ...checkers.delivery import faults_near
 from ...checkers.exposure import STALE_MAX_S
 from ...checkers.offline_edits import Action, Document, Edit
+from ...model import Step
 from ...time_source import now_s
 from .actor import Actor, Directory, any_size, content_of, label_of
 from .layout import DOCUMENTS, FILES
@@ -34,6 +37,7 @@ class Documents:
 
     def __init__(self, owners: list[Actor]) -> None:
         self.all: list[Document] = []
+        self._stale: list[tuple[Document, Step, float]] = []
         self._numbers = count(1)
         self._versions = count(1)
         self._owners = [owners[at % len(owners)] for at in range(max(ACTIVE, len(owners)))]
@@ -69,10 +73,30 @@ class Documents:
             document = self._active[slot] = self._new(actor)
         self._edit(actor, document)
 
+    def check_errors(self) -> None:
+        """Check the calls that have failed with ESTALE, once all edits have arrived."""
+        for document, step, since_s in self._stale:
+            document.check_stale(step, since_s)
+
+    @contextmanager
+    def _noting_estale(self, actor: Actor, document: Document) -> Iterator[None]:
+        try:
+            yield
+        except OSError as error:
+            if error.errno == errno.ESTALE:
+                worker, step = actor.worker, actor.worker.recent[-1]
+                since_s = actor.cached_s if actor.is_laptop else step.began_s
+                if worker.mount.mode == "coda":  # a fault can have taken the mount offline
+                    near = faults_near(worker.log.faults(), step.began_s, now_s())
+                    since_s = min([since_s, *(fault.began_s for fault in near)])
+                self._stale.append((document, step, since_s))
+            raise
+
     def _read(self, actor: Actor, document: Document) -> bytes | None:
         content = None
         with (
             suppress(FileNotFoundError),
+            self._noting_estale(actor, document),
             actor.calls(f"read {document.name}", PLACE, None, RACES) as directory,
         ):
             content = directory.read(document.name)
@@ -98,7 +122,10 @@ class Documents:
         delivery = actor.plan(what, len(content or b""))
         cached_s = actor.cached_s if actor.is_laptop else None
         document.edits.append(Edit(action, delivery, read_s, seen, content, cached_s))
-        with actor.change(delivery, PLACE, None, RACES, read_s) as directory:
+        with (
+            self._noting_estale(actor, document),
+            actor.change(delivery, PLACE, None, RACES, read_s) as directory,
+        ):
             _apply(directory, action, document.name, f"{document.name}.{number}", content or b"")
 
 

@@ -8,8 +8,16 @@ from itertools import count
 
 from ....admin import quotas, volumes
 from ....admin.session import Session
+from ...checkers import excused
 from ...checkers.offline_edits import SURVIVES
-from ...checkers.quota_usage import JUSTIFIED, WITHIN, Charge, check_limits, check_refusals
+from ...checkers.quota_usage import (
+    JUSTIFIED,
+    WITHIN,
+    Charge,
+    check_limits,
+    check_refusals,
+    needs_excuse,
+)
 from ...model import Check, Verdict, ViolationError
 from ...time_source import now_s
 from ..catalogue import MIXED
@@ -32,7 +40,7 @@ class LimitedFiles:
 
     def __init__(self, actors: list[Actor], layout: Layout) -> None:
         self._layout = layout
-        self._charges: list[Charge] = []
+        self.charges: list[Charge] = []
         self._live: dict[Actor, list[Charge]] = {actor: [] for actor in actors}
         self._numbers = count(1)
         self._rest_until_s = 0.0
@@ -58,7 +66,7 @@ class LimitedFiles:
         delivery = actor.plan(f"write {size} bytes to {LIMITED}/{name} as user {user}", size)
         delivery.syncs_data = False
         charge = Charge(name, user, delivery)
-        self._charges.append(charge)
+        self.charges.append(charge)
         self._live[actor].append(charge)
         try:
             with actor.change(delivery, LIMITED, user, [errno.EDQUOT]) as directory:
@@ -81,31 +89,28 @@ class LimitedFiles:
     def check(self, reader: Actor, kept: Collection[bytes]) -> list[Check]:
         """Check the history and the final usage. ``kept``: the data of refused changes."""
         limits, faults = self._layout.quotas, reader.worker.log.faults()
-        checks = [
-            Check(MIXED, WITHIN, Verdict.PASSED, check_limits(limits, self._charges)),
-            Check(MIXED, JUSTIFIED, Verdict.PASSED, check_refusals(limits, self._charges, faults)),
+        refusals = check_refusals(limits, self.charges, faults)
+        for charge in self.charges:
+            if charge.refused and needs_excuse(limits, self.charges, charge):
+                scope = charge.write.step.scope(LIMITED / charge.name)
+                reader.worker.ledger.use(excused.HELD_QUOTA, scope)
+        return [
+            Check(MIXED, WITHIN, Verdict.PASSED, check_limits(limits, self.charges)),
+            Check(MIXED, JUSTIFIED, Verdict.PASSED, refusals),
             Check(MIXED, SURVIVES, Verdict.PASSED, self._check_survival(reader, kept)),
             Check(MIXED, ACCOUNTED, Verdict.PASSED, self._check_usage(reader)),
         ]
-        # Mounts may have cached data that the servers have lost (posix.md, "Known exceptions").
-        for charge in self._charges:
-            if charge.write.is_doubtful:
-                with (
-                    suppress(FileNotFoundError),
-                    reader.calls(
-                        f"remove {charge.name}", LIMITED, None, [errno.ENOENT]
-                    ) as directory,
-                ):
-                    directory.unlink(charge.name)
-        return checks
 
     def _check_survival(self, reader: Actor, kept: Collection[bytes]) -> int:
         files = reader.read_tree(LIMITED)
-        saved = [one for one in self._charges if one.write.is_complete and one.removal is None]
-        saved = [one for one in saved if not one.write.is_doubtful]
+        saved = [one for one in self.charges if one.write.is_complete and one.removal is None]
         for charge in saved:
             content = content_of(charge.name, charge.write.size)
             if files.get(charge.name) != content and content not in kept:
+                if charge.write.is_doubtful:
+                    scope = charge.write.step.scope(LIMITED / charge.name)
+                    reader.worker.ledger.use(excused.LOST_CHANGE, scope)
+                    continue
                 end = reader.worker.recent[-1]
                 end.result = f"{charge.name}: {label_of(files.get(charge.name))}"
                 detail = f"{LIMITED}/{charge.name} is neither stored nor listed as a refused change"

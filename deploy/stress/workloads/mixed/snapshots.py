@@ -13,10 +13,12 @@ from .....fs.messages.own_snapshots import NONCE_BYTES, CreateOwnSnapshot, Remov
 from .....fs.permissions import SUPERUSER
 from ....admin import snapshot_relay
 from ....exits import Failure
+from ...checkers import excused
+from ...checkers.call_errors import NO_ERRORS
 from ...checkers.delivery import UNSYNCED_S, faults_near
 from ...model import Check, Step, Verdict, ViolationError
 from ...time_source import now_s
-from ...worker import NO_ERRORS, InterruptedByFaultError
+from ...worker import InterruptedByFaultError
 from ..catalogue import MIXED
 from .actor import Actor, label_of
 from .layout import FILES
@@ -121,18 +123,23 @@ class Snapshots:
             snapshot.readings.append(Reading(reader.worker.recent[-1], contents))
         decided = compared = 0
         for snapshot in self._all:
-            decided += sum(self._check_contents(snapshot, one) for one in snapshot.readings)
+            decided += sum(self._check_contents(snapshot, one, reader) for one in snapshot.readings)
             compared += self._check_constancy(snapshot, reader)
         return [
             Check(MIXED, HOLDS, Verdict.PASSED, decided),
             Check(MIXED, CONSTANT, Verdict.PASSED, compared),
         ]
 
-    def _check_contents(self, snapshot: Snapshot, reading: Reading) -> int:
+    def _check_contents(self, snapshot: Snapshot, reading: Reading, reader: Actor) -> int:
         creation, decided = snapshot.creation, 0
         for file in self._files.all:
-            possible = file.history.possible(creation.began_s, creation.ended_s or now_s())
-            if possible is None or file.path not in reading.contents:
+            if file.path not in reading.contents:
+                continue
+            period = creation.began_s, creation.ended_s or now_s()
+            if (possible := file.history.possible(*period)) is None:
+                if file.history.shows_damage(reading.contents[file.path], *period):
+                    scope = creation.scope(snapshot.top / file.path)
+                    reader.worker.ledger.use(excused.LOST_CHANGE, scope)
                 continue
             decided += 1
             if (content := reading.contents[file.path]) not in possible:
@@ -154,6 +161,11 @@ class Snapshots:
         ended_s = creation.ended_s or now_s()
         faults = faults_near(reader.worker.log.faults(), creation.began_s, ended_s + UNSYNCED_S)
         has_crashed = any(fault.loses_power or fault.restarts for fault in faults)
+        excuse = (
+            excused.FAILED_WRITE if any(one.fills_disk for one in faults) else excused.FAILED_WRITER
+        )
+        if any(fault.loses_power for fault in faults):
+            excuse = excused.LOST_CHANGE
         synced = {
             file.path
             for file in self._files.all
@@ -163,11 +175,12 @@ class Snapshots:
         first: dict[str, Reading] = {}
         for reading in snapshot.readings:
             for path, content in reading.contents.items():
-                if path in doubtful or (has_crashed and path not in synced):
-                    continue
                 earlier = first.setdefault(path, reading)
                 compared += earlier is not reading
                 if earlier.contents[path] != content:
+                    if path in doubtful or (has_crashed and path not in synced):
+                        reader.worker.ledger.use(excuse, reading.step.scope(snapshot.top / path))
+                        continue
                     reads = [_read_step(snapshot, one, path) for one in (earlier, reading)]
                     detail = f"{path} in {snapshot.name} differs between two reads"
                     raise ViolationError(CONSTANT, detail, [creation, *reads], [FILES / path])
@@ -198,6 +211,7 @@ def _relay(actor: Actor, what: str, request: Request[Any]) -> Step:
     except TideError as error:
         step.result = str(error)
         if faults_near(worker.log.faults(), step.began_s, now_s()):
+            worker.ledger.use(excused.FAILED_PROGRAM, step.scope(FILES))
             raise InterruptedByFaultError(step, restarted=False) from None
         raise
     return step

@@ -9,7 +9,9 @@ from pathlib import Path
 
 from ....admin.trash import search
 from ....exits import Failure
-from ...checkers.exposure import AFTERMATH_S
+from ...checkers import excused
+from ...checkers.excuses import Excuse
+from ...checkers.exposure import AFTERMATH_S, overlaps
 from ...model import Check, Fault, Step, Verdict, ViolationError
 from ..catalogue import MIXED
 from .actor import Actor, label_of
@@ -71,18 +73,22 @@ class Trash:
         that the trash is purged without a fault."""
         deletions = [one for some in self._files.deletions.values() for one in some]
         faults = reader.worker.log.faults()
-        required = [one for one in deletions if _is_required(one, faults)]
-        required.sort(key=lambda one: one.delivery.arrived_s)
+        expected = sorted(filter(_is_expected, deletions), key=lambda one: one.delivery.arrived_s)
+        required = [one for one in expected if not _excuse_for(one, faults)]
         errors = _purge_errors(reader)
         listed: dict[str, list[Path]] = {}
         with suppress(OSError):
             listed = self._search(reader, FILES, errors)
-        for deletion in required:
+        for deletion in expected:
             contents = []
             what = f"look for {deletion.file.path} in the trash"
             with suppress(OSError), reader.calls(what, FILES, None, errors):
                 contents += [path.read_bytes() for path in listed.get(deletion.file.path, [])]
             if deletion.content not in contents:
+                if excuse := _excuse_for(deletion, faults):
+                    scope = deletion.delivery.step.scope(FILES / deletion.file.path)
+                    reader.worker.ledger.use(excuse, scope)
+                    continue
                 if may_be_full and deletion is required[0]:
                     detail = "the oldest deletion is missing: a lack of space may have purged it"
                     return [Check(MIXED, RETAINS, Verdict.UNKNOWN, 0, detail)]
@@ -111,18 +117,21 @@ def _purge_errors(actor: Actor) -> tuple[int, ...]:
     return errno.ENOENT, errno.ESTALE, *[errno.EIO] * was_full
 
 
-def _is_required(deletion: Deletion, faults: Sequence[Fault]) -> bool:
-    delivery = deletion.delivery
-    purged_until_s = max(
-        ((fault.ended_s or inf) + AFTERMATH_S for fault in faults if _purges(fault)), default=-inf
-    )
+def _is_expected(deletion: Deletion) -> bool:
     return (
-        delivery.is_complete
-        and not delivery.is_doubtful
-        and delivery.leaves_s > purged_until_s
+        deletion.delivery.is_complete
         and (deletion.restore is None or deletion.restore.is_void)
-        and deletion.file.history.is_stored_before(delivery)
+        and deletion.file.history.is_stored_before(deletion.delivery)
     )
+
+
+def _excuse_for(deletion: Deletion, faults: Sequence[Fault]) -> Excuse | None:
+    delivery = deletion.delivery
+    if any(_purges(one) and overlaps(one, delivery.leaves_s - AFTERMATH_S, inf) for one in faults):
+        return excused.PURGED
+    states = deletion.file.history.states
+    earlier = (one.delivery for one in states if one.delivery.step.began_s <= delivery.step.began_s)
+    return excused.LOST_CHANGE if any(one.is_doubtful for one in earlier) else None
 
 
 def _missing(deletion: Deletion, contents: list[bytes], look: Step) -> ViolationError:

@@ -5,13 +5,16 @@ import re
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from .....fs.errors import TideError
+from ...checkers import excused
+from ...checkers.delivery import Delivery
 from ...checkers.offline_edits import HAS_CAUSE, SURVIVES, Document
 from ...model import Check, Mount, Setting, Verdict, ViolationError
 from ...time_source import now_s
 from ...worker import InterruptedByFaultError, Worker
-from ..allowances import discard_contents
+from ..allowances import note_unsynced
 from ..base import Workload
 from ..catalogue import MIXED
 from . import conflicts, layout
@@ -151,6 +154,7 @@ class Mixed(Workload):
     def check(self) -> list[Check]:
         for actor in self._actors.values():
             actor.assess()
+        self._documents.check_errors()
         first = self._ordinary[0]
         reader = self._laptop if first.worker.mount.mode == "nfs" else first  # with current names
         listed = [
@@ -174,9 +178,16 @@ class Mixed(Workload):
             checks += self._snapshots.check(reader)
         if self._layout.quotas:
             checks += self._limited.check(reader, kept)
-        for path in doubtful_paths(tree, self._documents.all, self._files.all):
-            discard_contents(reader.worker, FILES / path)
+        for path, deliveries in doubtful_paths(tree, self._documents.all, self._files.all).items():
+            self._note_unsynced(FILES / path, deliveries)
+        for charge in self._limited.charges:
+            if charge.write.is_doubtful:
+                self._note_unsynced(LIMITED / charge.name, [charge.write])
         return checks
+
+    def _note_unsynced(self, path: Path, deliveries: list[Delivery]) -> None:
+        changes = [delivery.as_change(self.mounts(self.setting)) for delivery in deliveries]
+        note_unsynced(self.setting, self.workers[0], path, changes)
 
     def _check_survival(self, reader: Actor, tree: dict[str, bytes], kept: set[bytes]) -> int:
         end, count = reader.worker.recent[-1], 0
@@ -197,6 +208,8 @@ class Mixed(Workload):
                 raise ViolationError(
                     SURVIVES, detail, [*file.history.steps(now_s()), end], [FILES / file.path]
                 )
+            if file.history.shows_damage(tree.get(file.path), now_s(), now_s()):
+                reader.worker.ledger.use(excused.LOST_CHANGE, end.scope(FILES / file.path))
             count += possible is not None
         end.result = ""
         return count
@@ -204,9 +217,14 @@ class Mixed(Workload):
 
 def doubtful_paths(
     paths: Iterable[str], documents: Iterable[Document], files: Iterable[OwnFile]
-) -> list[str]:
+) -> dict[str, list[Delivery]]:
     """The paths of the files that a fault may have damaged, including their temporary files and
-    conflict copies."""
-    names = {document.name for document in documents if document.is_doubtful()}
-    names |= {file.place[1] for file in files if file.history.is_doubtful()}
-    return [path for path in paths if names.intersection(_NAME.findall(os.path.basename(path)))]
+    conflict copies, with the doubtful changes."""
+    changes = {one.name: [edit.delivery for edit in one.edits] for one in documents}
+    changes |= {one.place[1]: [state.delivery for state in one.history.states] for one in files}
+    return {
+        path: doubtful
+        for path in paths
+        for name in _NAME.findall(os.path.basename(path))
+        if (doubtful := [one for one in changes.get(name, []) if one.is_doubtful])
+    }
