@@ -29,6 +29,7 @@ from ..stress.report.page import page
 from ..stress.report.text import lines
 from ..stress.testbed import faults
 from ..stress.workloads import catalogue
+from ..stress.workloads.reference import syntax
 
 ALL, NONE = "all", "none"
 MOUNTS = 3
@@ -97,6 +98,14 @@ def _listing(title: str, summaries: dict[str, str]) -> str:
     " Repeat the option for several commands.",
 )
 @click.option(
+    "--call",
+    "calls",
+    multiple=True,
+    metavar="CALL",
+    help="Run the workload reference with these calls instead of random ones, as in the script that"
+    " it prints. Repeat the option for each call. Other workloads and faults default to none.",
+)
+@click.option(
     "--mounts",
     type=click.IntRange(1, MOUNTS_MAX),
     help=f"The number of mounts. Default: {MOUNTS}.",
@@ -136,6 +145,7 @@ def stress(
     workloads: tuple[str, ...],
     kinds: tuple[str, ...],
     commands: tuple[str, ...],
+    calls: tuple[str, ...],
     mounts: int | None,
     paths: tuple[str, ...],
     seed: int | None,
@@ -151,6 +161,7 @@ def stress(
             " selects the guarantees",
         )
     _check_texts(source, commands, paths)
+    _check_calls(calls, mode)
     plan = Plan(
         source=source or "",
         paths=[*paths],
@@ -163,6 +174,7 @@ def stress(
         duration_s=_seconds(duration),
         seed=RealRandomness().below(SEEDS) if seed is None else seed,
         origin=_working_directory() if commands else "",
+        calls=calls,
     )
     plan, omitted = _completed(plan, workloads, kinds)
     _check_temporary_directory()
@@ -186,6 +198,17 @@ def _check_texts(source: str | None, commands: Collection[str], paths: Collectio
     for text in (source or "", *commands, *paths, tempfile.gettempdir()):
         if os.fsencode(text).decode(errors="replace") != text:
             raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
+
+
+def _check_calls(calls: Collection[str], mode: str | None) -> None:
+    for call in calls:
+        try:
+            if call not in syntax.EVENTS:
+                syntax.parse(call)
+            elif not MODES[mode or DEFAULT_MODE].disconnects:
+                raise ValueError("this event needs --mode coda")
+        except ValueError as error:
+            raise Failure(Exit.USAGE, f"--call {call!r}: {error}") from None
 
 
 def _check_temporary_directory() -> None:
@@ -224,11 +247,15 @@ def _completed(
     plan: Plan, workloads: Collection[str], kinds: Collection[str]
 ) -> tuple[Plan, dict[str, str]]:
     """Return the plan with its workloads and faults, and the reason for each omitted one."""
+    named = _names([*workloads, *[catalogue.REFERENCE] * bool(plan.calls)])
     chosen, omitted = _select(
         "workload",
-        workloads or [NONE if plan.commands else ALL],
+        named or {NONE if plan.commands else ALL},
         catalogue.WORKLOADS,
-        lambda name: catalogue.obstacle(name, plan),
+        lambda name: (
+            catalogue.obstacle(name, plan)
+            or ("" if name in named else catalogue.exclusion(name, plan))
+        ),
         {},
     )
     chosen += [catalogue.RUN] * bool(plan.commands)
@@ -236,7 +263,7 @@ def _completed(
         raise Failure(Exit.USAGE, "there is nothing to run: give --workload or --run")
     injected, impossible = _select(
         "fault",
-        kinds or [ALL if plan.is_temporary else NONE],
+        _names(kinds) or {ALL if plan.is_temporary and not plan.calls else NONE},
         faults.FAULTS,
         lambda name: faults.obstacle(name, plan),
         faults.GROUPS,
@@ -244,16 +271,19 @@ def _completed(
     return replace(plan, workloads=chosen, faults=injected), omitted | impossible
 
 
+def _names(words: Collection[str]) -> set[str]:
+    return {name.strip() for word in words for name in word.split(",")}
+
+
 def _select(
     noun: str,
-    words: Collection[str],
+    names: set[str],
     known: Collection[str],
     obstacle: Callable[[str], str],
     groups: dict[str, list[str]],
 ) -> tuple[list[str], dict[str, str]]:
     """Return the selected names, and why ``all`` or a group omits the others. Failure if a name
     that the user has given is unknown or unusable."""
-    names = {name.strip() for word in words for name in word.split(",")}
     for name in sorted(names - {ALL, NONE}):
         if name not in known and name not in groups:
             choices = ", ".join([*known, *groups, ALL, NONE])
@@ -263,7 +293,7 @@ def _select(
             raise Failure(Exit.MISSING_PREREQUISITE, f"--{noun} {name}: {obstacles[0]}")
     if NONE in names and len(names) > 1:
         raise Failure(Exit.USAGE, f"--{noun} {NONE} excludes other values")
-    names.update(*(members for group, members in groups.items() if group in names))
+    names = names.union(*(members for group, members in groups.items() if group in names))
     reasons = {name: obstacle(name) for name in known if names & {ALL, name}}
     selected = [name for name, reason in reasons.items() if not reason]
     return selected, {f"{noun} {name}": reason for name, reason in reasons.items() if reason}

@@ -22,7 +22,8 @@ class Plan(Struct, frozen=True):
     ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
     empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply. ``origin``:
     the working directory of the user.
-    ``logs``: the directory that receives the logs of servers and clients; empty: none.
+    ``logs``: the directory that receives the logs of servers and clients; empty: none. ``calls``:
+    the only program of the workload ``reference``; empty for random programs.
     """
 
     source: str
@@ -37,6 +38,7 @@ class Plan(Struct, frozen=True):
     seed: int
     origin: str = ""
     logs: str = ""
+    calls: tuple[str, ...] = ()
 
     @property
     def is_temporary(self) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from ....fs.process.quantities import DURATION_UNITS_MS
 from ..outcome import Outcome
 from ..testbed.faults import FAULTS
-from ..workloads.catalogue import RUN, WORKLOADS
+from ..workloads.catalogue import RUN, WORKLOADS, exclusion
 
 
 def command_line(outcome: Outcome) -> str:
@@ -18,12 +18,15 @@ def command_line(outcome: Outcome) -> str:
     if plan.guarantees != plan.mode:
         words += ["--as-if", plan.guarantees]
     workloads = _selection("workload", plan.workloads, WORKLOADS, outcome.omitted)
-    if workloads != ("none" if plan.commands else "all"):
+    if workloads == "all":
+        workloads = ",".join(["all", *(name for name in plan.workloads if exclusion(name, plan))])
+    if workloads != ("none" if plan.commands or plan.calls else "all"):
         words += ["--workload", workloads]
     faults = _selection("fault", plan.faults, FAULTS, outcome.omitted)
-    if faults != ("all" if plan.is_temporary else "none"):
+    if faults != ("all" if plan.is_temporary and not plan.calls else "none"):
         words += ["--fault", faults]
     words += [word for command in plan.commands for word in ("--run", command)]
+    words += [word for call in plan.calls for word in ("--call", call)]
     words += ["--duration", _duration(plan.duration_s), "--seed", str(plan.seed)]
     if plan.source:
         words = [*words, "--", plan.source] if plan.source[0] == "-" else [plan.source, *words]

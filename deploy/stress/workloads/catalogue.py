@@ -15,6 +15,9 @@ HOLE_BYTES = {"data": CHUNK_BYTES}
 MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
 WATCHERS = "watchers"
+REFERENCE = "reference"
+LIKE_A_LOCAL_DISK = ("strict",)
+"""The modes in which REFERENCE passes (`tests/known_bugs/test_local_disk.py` has the others)."""
 
 
 class Entry(NamedTuple):
@@ -43,6 +46,9 @@ WORKLOADS = {
     MIXED: Entry(
         "users, volumes, quotas, snapshots, the trash and offline periods", "mixed.workload:Mixed"
     ),
+    REFERENCE: Entry(
+        "random system calls, compared with a local disk", "reference.workload:Reference"
+    ),
     "fio": Entry("fio with verification, if installed", "programs:Fio", "fio"),
     "stress-ng": Entry(
         "the file system stressors of stress-ng, if installed", "programs:StressNg", "stress-ng"
@@ -59,6 +65,14 @@ def obstacle(name: str, plan: Plan) -> str:
     if name in (MIXED, WATCHERS) and plan.paths:
         return "it needs TideFS mounts of its own, not --path"
     return ""
+
+
+def exclusion(name: str, plan: Plan) -> str:
+    """Why the workload runs only if the user names it; empty if it is among ``all``."""
+    if name != REFERENCE or plan.mode in LIKE_A_LOCAL_DISK:
+        return ""
+    reason = "other file systems can differ" if plan.paths else f"bugs make mode {plan.mode} differ"
+    return f"{reason} from a local disk; --workload {name} shows how"
 
 
 def load(name: str) -> type[Workload]:

@@ -145,8 +145,9 @@ def remove(setting: Setting) -> None:
         if mount.mode == control.OFFLINE_MODE:
             with suppress(OSError):
                 _drain(mount)
+    own = {volume_name(setting, directory) for directory in (FILES, LIMITED)}
     try:
-        if not on_leader(setting, lambda session: _remove_volumes(session, setting)):
+        if not on_leader(setting, lambda session: remove_volumes(session, own)):
             _remove_snapshots(Path(setting.mounts[0].point, setting.directory, MIXED, FILES))
     except (TideError, Failure) as error:
         names = f"the volumes and snapshots in {setting.directory}"
@@ -164,9 +165,8 @@ def _drain(mount: Mount) -> None:
             Path(conflict.file).unlink(missing_ok=True)
 
 
-async def _remove_volumes(session: Session, setting: Setting) -> bool:
-    """Return whether there were any."""
-    names = {volume_name(setting, directory) for directory in (FILES, LIMITED)}
+async def remove_volumes(session: Session, names: set[str]) -> bool:
+    """Remove these volumes with their snapshots. Return whether there were any."""
     found = [one for one in (await session.call(ListVolumes())).volumes if one.name in names]
     for volume in found:
         if not volume.removed:

@@ -182,7 +182,12 @@ class Calls:
     def rename(self, name: Name, new: Name, flags: int = 0) -> None:
         paths = self._top / name, self._top / new
         changes_parent = paths[0].parent != paths[1].parent
-        if self._is_oracle and self._is_shared and changes_parent and any(map(os.path.isdir, paths)):
+        if (
+            self._is_oracle
+            and self._is_shared
+            and changes_parent
+            and any(map(os.path.isdir, paths))
+        ):
             raise LeftOutError(Omission.MOVED_DIRECTORY)
         if flags not in _RENAMES:
             raise LeftOutError

@@ -173,7 +173,7 @@ class Comparer:
             run.compare(step, tree, self._call(site, servers, run, TREE))
 
     def _call(self, site: Site, view: View, run: _Run, line: str) -> Result:
-        is_oracle, process = view is self._local, line.split()[0]
+        is_oracle, process = view is self._local, line.split(maxsplit=1)[0]
         is_foreign = is_oracle or site.is_foreign
         if is_foreign and any("times " in one for one in run.program):
             _wait_for_tick(run.returned_ns or time.time_ns())
@@ -192,7 +192,7 @@ class Comparer:
 
 
 def _make_directory(path: Path) -> None:
-    """Create a directory for all users, without the set-group-id bit of its parent."""
+    """Create a directory for all users."""
     path.mkdir()
     path.chmod(0o777)
     path.touch()  # ctime equals mtime, whether or not a tick has passed

@@ -57,9 +57,14 @@ _VALUES = {
     "LOCK": "F_RDLCK F_WRLCK F_UNLCK",
     "START": "0 1 2",
 }
-_MAPPED = ["MAP_SHARED PROT_READ|PROT_WRITE"] * 3 + ["MAP_SHARED PROT_READ", "MAP_PRIVATE PROT_READ"]
+_MAPPED = ["MAP_SHARED PROT_READ|PROT_WRITE"] * 3 + [
+    "MAP_SHARED PROT_READ",
+    "MAP_PRIVATE PROT_READ",
+]
 _COMMON_FLAGS = "O_CREAT", "O_TRUNC", "O_APPEND"
-_RARE_FLAGS = "O_EXCL O_SYNC O_DSYNC O_DIRECT O_NOATIME O_NOFOLLOW O_NONBLOCK O_NOCTTY O_ASYNC O_PATH"
+_RARE_FLAGS = (
+    "O_EXCL O_SYNC O_DSYNC O_DIRECT O_NOATIME O_NOFOLLOW O_NONBLOCK O_NOCTTY O_ASYNC O_PATH"
+)
 _SMALL = 1, 2, 3, 7
 _LARGE = 4095, 4096, 5000, 16_384, 16_385, 70_000, 300_000
 """Around a page, the limit of inline data, and a block."""
@@ -120,7 +125,9 @@ class _Generator:
     def lines(self) -> list[str]:
         templates = ["mkdir d"] * self._has_directories + ["put a DATA"]
         for name in self._values["NAME"][1:]:
-            templates.append(self._rng.choice([f"put {name} DATA", f"link a {name}", f"get {name}"]))
+            templates.append(
+                self._rng.choice([f"put {name} DATA", f"link a {name}", f"get {name}"])
+            )
         templates += self._rng.choices(self._templates, k=CALLS)
         return [self._line(template) for template in templates]
 
@@ -135,7 +142,9 @@ class _Generator:
             if method in ("close", "munmap"):
                 slots.remove((process, slot))
             template = template.replace(subject, slot, 1)
-        return f"{process} " + re.sub("[A-Z_]+", lambda word: self._word(word[0], process), template)
+        return f"{process} " + re.sub(
+            "[A-Z_]+", lambda word: self._word(word[0], process), template
+        )
 
     def _word(self, word: str, process: str) -> str:
         rng = self._rng

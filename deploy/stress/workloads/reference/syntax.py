@@ -10,6 +10,7 @@ import os
 import re
 from collections.abc import Callable
 from functools import lru_cache, reduce
+from itertools import chain
 from operator import or_
 from typing import NamedTuple, TypeAlias
 
@@ -57,10 +58,19 @@ def events_of(program: Program) -> Program:
     return tuple(line for line in program if line in EVENTS)
 
 
+def names_in(program: Program) -> list[str]:
+    """The paths that a program uses."""
+    calls = [parse(line) for line in program if line not in EVENTS]
+    pairs = (zip(_PARAMETERS[call.method], call.arguments, strict=False) for call in calls)
+    return sorted({str(value) for one, value in chain(*pairs) if one.annotation is Name})
+
+
 @lru_cache(maxsize=64)
 def parse(line: str) -> Call:
     """Parse a call. ValueError, with the expected form."""
-    process, method, *words = [*line.split(), *["", ""][len(line.split()) :]]
+    process, method, *words = line.split() if " " in line.strip() else [line.strip(), ""]
+    if not line.isascii():
+        raise ValueError("use only ASCII characters")
     if process not in PROCESSES:
         raise ValueError(f"begin with {', '.join(PROCESSES)}, or give one of {', '.join(EVENTS)}")
     if method not in _PARAMETERS:
@@ -95,4 +105,9 @@ def _data(word: str) -> bytes:
     return word[0].encode() * _number(word[2:])
 
 
-_PARSERS: dict[object, Callable[[str], object]] = {Name: _name, Slot: str, int: _number, bytes: _data}
+_PARSERS: dict[object, Callable[[str], object]] = {
+    Name: _name,
+    Slot: str,
+    int: _number,
+    bytes: _data,
+}
