@@ -149,8 +149,8 @@ KERNEL_UNCACHED_LOOKUPS_MIN = 32
 """The number of lookups in a directory, after its entries were invalidated, before the kernel may
 cache them again."""
 KERNEL_PAGE_INVALIDATION_TIMEOUT_MS = 10
-"""The longest time for which a client waits for the kernel to invalidate the cached pages of a
-file, for example during a recall."""
+"""How long a client waits for the kernel to invalidate the cached pages of a file that has an
+unanswered request, for example during a recall."""
 KERNEL_REPLY_POLL_US = 500
 """The interval at which a client checks whether a calling thread has processed its FUSE reply."""
 KERNEL_BARRIER_TIMEOUT_MS = 20

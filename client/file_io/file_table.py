@@ -103,9 +103,9 @@ class FileTable:
                 self._idle[new] = None
         return file
 
-    def paged(self) -> list[File]:
-        """The files of which the kernel may cache pages."""
-        return [file for file in self._files.values() if file.paged]
+    def all_open(self) -> list[File]:
+        """The files that are open."""
+        return [file for file in self._files.values() if file.openings]
 
     def in_use(self) -> list[int]:
         """The inodes of files that are open, or have changes."""

@@ -121,7 +121,7 @@ class KernelCoherence:
         self.sizes = FileSizes(kernel, self.cached)
         self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
-        """Whether the kernel may hold a directory because a request is unanswered."""
+        """Whether the kernel may hold a directory or a page because a request is unanswered."""
         self.nursery: trio.Nursery
         """Set while there are requests."""
         self._barriers: dict[int, _Barrier] = {}
@@ -292,7 +292,7 @@ class KernelCoherence:
         late, emptied = [], []
         for inode in inodes:
             record = self._inodes.get(inode) or KernelInode()
-            if record.pages is not None:
+            if record.pages is not None or inode in self._dropping:
                 self.invalidate_pages(inode)
                 emptied.append(inode)
             if record.names:
@@ -358,24 +358,29 @@ class KernelCoherence:
         return is_known or not self.cached.may_have(inode)
 
     async def _invalidate_late(self, inodes: list[int], emptied: list[int]) -> None:
-        """Finish the invalidations that have to wait.
-
-        Pages matter only to accesses that skip the attribute check: mappings and splice(2). A
-        thread that reads pages may be waiting for a new lease, which in turn waits for this
-        invalidation, so the wait is bounded.
-        """
-        with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / MS_PER_S):
-            for inode in emptied:
-                await self.wait_pages_invalidated(inode)
-                if self._inodes.get(inode, NOTHING).pages is not None:
-                    # sent during an earlier invalidation, which may have passed them
-                    self.invalidate_pages(inode)
-                    await self.wait_pages_invalidated(inode)
+        """Finish the invalidations that have to wait."""
+        with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
+            await self._wait_until_emptied(emptied)
         with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
             for inode in inodes:
                 await self.created_files.wait_processed(inode)
                 while not self._send_invalidation(inode):  # noqa: ASYNC110 - the kernel does not tell
                     await trio.sleep(KERNEL_LATE_REPLY_MS / MS_PER_S)
+
+    async def _wait_until_emptied(self, inodes: list[int]) -> None:
+        """Pages matter only to accesses that skip the attribute check: mappings and splice(2). An
+        unanswered request for a page may be waiting for a new lease, which in turn waits for this
+        invalidation. Without such a request, the invalidation merely lacks CPU time."""
+        while inodes:
+            with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / MS_PER_S):
+                for inode in inodes:
+                    await self.wait_pages_invalidated(inode)
+                    if self._inodes.get(inode, NOTHING).pages is not None:
+                        # sent during an earlier invalidation, which may have passed them
+                        self.invalidate_pages(inode)
+                        await self.wait_pages_invalidated(inode)
+                return
+            inodes = [inode for inode in inodes if not self.is_busy(inode)]
 
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
         """Handle FORGET, which gives the number of lookups that the kernel has dropped for each

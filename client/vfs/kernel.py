@@ -18,6 +18,9 @@ class Kernel:
         self.caches: KernelCaches | None = None
         self.leased: LeasedCaches | None = None
         """The kernel's caches, if they are used under leases."""
+        self.read_unpaged: set[int] = set()
+        """Open files that were read with direct I/O. If a read was for a mapping, its data is in
+        the page cache nevertheless."""
         self._leases = leases
 
     def attach(self, caches: KernelCaches | None) -> None:
@@ -57,20 +60,31 @@ class Kernel:
         await self.invalidate_inode(file.inode)
         return length
 
+    def suspect_pages(self, inodes: Iterable[int]) -> None:
+        """Mark the version of a file's pages as unknown if it had direct reads, which may have
+        filled the page cache for a mapping."""
+        for inode in inodes:
+            if inode in self.read_unpaged:
+                self.read_unpaged.remove(inode)
+                if self.leased is not None:
+                    self.leased.note_pages(inode, MIXED)
+
     def invalidate(self, inodes: Iterable[int]) -> Awaitable[None] | None:
         """Invalidate what the kernel has cached for these inodes. If an awaitable is returned, the
         invalidation is complete only after it has been awaited."""
         leased = self.leased
         return None if leased is None else leased.forget(inodes)
 
-    def invalidate_all(self, paged: Iterable[File]) -> None:
-        """Invalidate the caches of all inodes, without waiting. ``paged`` are the open files whose
-        pages the kernel may have: splice(2) reads those without checking attributes."""
+    def invalidate_all(self, opened: Iterable[File]) -> None:
+        """Invalidate the caches of all inodes, without waiting. Mappings and splice(2) use the
+        pages of the ``opened`` files without checking attributes."""
         leased = self.leased
         if leased is not None:
             leased.forget_all()
-            for file in paged:
-                leased.invalidate_pages(file.inode)
+            self.suspect_pages([*self.read_unpaged])
+            for file in opened:
+                if file.paged or leased.pages_version(file.inode) is not None:
+                    leased.invalidate_pages(file.inode)
 
 
 class KernelPages:
@@ -79,9 +93,7 @@ class KernelPages:
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
-        self._read_unpaged: set[int] = set()
-        """Open files that were read with direct I/O. If a read was for a mapping, its data is in
-        the page cache nevertheless."""
+        self._read_unpaged = kernel.read_unpaged
 
     def are_current(self, file: File) -> bool:
         """Whether the kernel has pages of a file that is being opened, all of the current
@@ -107,13 +119,9 @@ class KernelPages:
         self._read_unpaged.add(file.inode)
 
     def closed(self, file: File) -> None:
-        """Mark the version of a file's pages as unknown if it had direct reads, which may have
-        filled the page cache for a mapping."""
+        """Record that the pages of a mapping can outlive its open file."""
         if file.inode in self._read_unpaged:
-            self._read_unpaged.remove(file.inode)
-            leased = self._kernel.leased
-            if leased is not None:
-                leased.note_pages(file.inode, MIXED)
+            self._kernel.suspect_pages((file.inode,))
 
     def invalidate_old(self, file: File) -> bool:
         """Invalidate pages of another version. Returns whether there are any."""

@@ -75,10 +75,14 @@ class Recalls:
                 busy.append(file)
             elif file is not None:
                 file.data.stop_fetching()
-        forgotten = self._kernel.invalidate(inodes)
+        forgotten = self._invalidate_kernel(inodes)
         if busy or has_unsent:
             return self._return_leases(busy, inodes, forgotten)
         return forgotten
+
+    def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
+        self._kernel.suspect_pages(inodes)
+        return self._kernel.invalidate(inodes)
 
     def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
         """Whether one of the inodes may be a directory above a deletion in the write-back log. The
@@ -103,7 +107,7 @@ class Recalls:
                 except TideError as error:
                     log.warning("inode %d, which is recalled: %s", file.inode, error)
             self._leases.unanswered.discard(file.inode)
-        cached_meanwhile = self._kernel.invalidate(inodes)
+        cached_meanwhile = self._invalidate_kernel(inodes)
         for one in (forgotten, cached_meanwhile):
             if one is not None:
                 await one
@@ -146,7 +150,7 @@ class Recalls:
 
     def _keep_only(self, inodes: Iterable[int]) -> None:
         self._attributes.recall_all(inodes)
-        self._kernel.invalidate_all(self._files.paged())
+        self._kernel.invalidate_all(self._files.all_open())
 
     def recall_all(self, *, resumed: bool) -> None:
         """End all leases on a new connection or session, except those reclaimed when the session

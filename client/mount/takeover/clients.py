@@ -108,7 +108,7 @@ class InheritedClient(NamedTuple):
     def start(self) -> None:
         """Resume the session, which ends its leases. The driver must be able to invalidate."""
         core = self.client.vfs.core
-        core.kernel.invalidate_all(core.files.paged())
+        core.kernel.invalidate_all(core.files.all_open())
         self.deferred.start_in(self.client.tasks)
 
 

@@ -329,6 +329,20 @@ async def test_a_recall_invalidates_pages_that_were_sent_during_an_earlier_inval
     assert leases.pages_version(FILE) is None
 
 
+async def test_a_recall_awaits_an_invalidation_that_is_merely_slow(
+    kernel, leases, autojump_clock, nursery
+):
+    async def get_the_processor():
+        await trio.sleep(0.3)
+        kernel.free.set()
+
+    leases.note_pages(FILE, 5)
+    kernel.free = trio.Event()
+    nursery.start_soon(get_the_processor)
+    await leases.forget([FILE])
+    assert leases.pages_version(FILE) is None
+
+
 async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
     kernel, leases, autojump_clock
 ):
@@ -336,6 +350,7 @@ async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
     assert leases.may_cache_attributes(FILE, 5)
     assert not leases.may_cache_attributes(FILE, 6)
     kernel.free = trio.Event()
+    leases.is_busy = lambda inode: inode == FILE  # the READ that blocks the invalidation
     began_s = trio.current_time()
     await leases.forget([FILE])
     assert trio.current_time() - began_s < 1, "a recall does not wait for who waits for it"
