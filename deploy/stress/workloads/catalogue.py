@@ -16,7 +16,7 @@ MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
 WATCHERS = "watchers"
 REFERENCE = "reference"
-LIKE_A_LOCAL_DISK = ("strict",)
+LIKE_A_LOCAL_DISK: tuple[str, ...] = ()
 """The modes in which REFERENCE passes (`tests/known_bugs/test_local_disk.py` has the others)."""
 
 

@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class Omission(Enum):
-    """The value is the rule, as in docs/reference/stress-results.md."""
+    """The value is the rule, as in docs/reference/local-disk.md."""
 
     ATIME = "atime is not compared, because the kernel does not report cached reads"
     SPACE = "Block counts, the positions of holes, and the size and link count of a directory vary among local file systems"  # noqa: E501

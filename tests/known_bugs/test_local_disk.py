@@ -1,0 +1,75 @@
+"""Results that differ from a local disk. The workload ``reference`` has found each program."""
+
+import pytest
+from tidefs.client.modes import MODES
+from tidefs.deploy.stress.workloads.catalogue import LIKE_A_LOCAL_DISK
+from tidefs.tests.deploy.stress.reference_sites import (
+    DiffersError,
+    all_sequences,
+    open_sites,
+    program,
+    random_programs,
+)
+
+pytestmark = [pytest.mark.mount, pytest.mark.smoke]
+
+
+def bug(reason):
+    return pytest.mark.xfail(strict=True, raises=DiffersError, reason=reason)
+
+
+several_copies = bug("one file has several local copies on one mount")
+
+
+@pytest.fixture(scope="module")
+def sites(_clean_machine):
+    with open_sites() as opened:
+        yield opened
+
+
+@bug("mtime is the time of the write, and ctime that of its commit")
+@pytest.mark.parametrize("mode", MODES)
+def test_a_write_sets_mtime_and_ctime_to_one_instant(sites, mode):
+    sites.check(mode, [program("p0 put a A*3; p0 append a B*70000; p0 get a; p0 times a")])
+
+
+@bug("nothing invalidates the pages of a mount without leases")
+def test_an_uncached_mapping_follows_the_writes_of_another_mount(sites):
+    text = """p0 put a A*7; p0 open f a O_RDWR; p0 map f m MAP_SHARED PROT_READ; p0 load m;
+        p1 put a B*7; p0 load m"""
+    sites.check("uncached+uncached", [program(text)])
+
+
+@several_copies
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+@pytest.mark.parametrize("call", ["read f 9", "write f C*1"])
+def test_an_open_file_follows_a_rewrite(sites, mode, call):
+    sites.check(mode, [program(f"p0 put a A*8; p0 open f a O_RDWR; p0 put a B*3; p0 {call}")])
+
+
+@several_copies
+@pytest.mark.parametrize("call", ["append a B*3", "truncate a 3"])
+def test_a_write_retains_a_change_through_the_name(sites, call):
+    sites.check("afs", [program(f"p0 put a A*7; p0 open f a O_RDWR; p0 {call}; p0 write f C*1")])
+
+
+@several_copies
+def test_an_offline_append_retains_a_rewrite(sites):
+    text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
+    sites.check("traveller", [program(text)])
+
+
+@several_copies
+@pytest.mark.full
+@pytest.mark.parametrize("site", ["afs", "coda", "traveller"])
+def test_all_sequences_of_four_calls(sites, site):
+    sites.check(site, all_sequences(["disconnect"] * (site == "traveller")))
+
+
+@bug("the bugs above; a mode that passes belongs in LIKE_A_LOCAL_DISK")
+@pytest.mark.full
+@pytest.mark.parametrize("mode", [mode for mode in MODES if mode not in LIKE_A_LOCAL_DISK])
+def test_random_programs(sites, mode):
+    sites.check(mode, random_programs(500))
+    if mode in ("strict", "uncached"):
+        sites.check(f"{mode}+{mode}", random_programs(500))
