@@ -126,7 +126,7 @@ def excuse_sentences(outcome: Outcome) -> list[str]:
     """What each of those excuses accepts."""
     excuses = [usage.excuse for usage in outcome.excuses]
     sentences = [f"{one.name}: {one.allows} (docs/{one.source})." for one in excuses]
-    return sentences or ["No result needed an excuse."]
+    return sentences or ["No excuse was counted."]
 
 
 def events_heading(check: Check) -> str:

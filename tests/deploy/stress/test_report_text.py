@@ -157,7 +157,7 @@ def test_json_has_times_since_the_start():
 
 def test_all_reports_show_the_excuses_of_all_rounds():
     outcome = healthy(10)
-    assert "No result needed an excuse." in lines(outcome)
+    assert "No excuse was counted." in lines(outcome)
     for at in (1, 5):
         usage = Usage(BUG, 2, Scope(f"file-{at}", "mount-1", START_S + at, START_S + at + 1))
         outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=(usage,))])

@@ -1,16 +1,20 @@
 """A worker accepts only the errors that a fault explains."""
 
 import errno
+import json
+import os
 import threading
 from math import inf
 
 import pytest
 from tidefs.deploy.stress.checkers import excused
 from tidefs.deploy.stress.checkers.call_errors import Call, CallErrors
+from tidefs.deploy.stress.connection import STATS
 from tidefs.deploy.stress.fault_log import FaultLog
 from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting, ViolationError
 from tidefs.deploy.stress.time_source import now_s
 from tidefs.deploy.stress.worker import InterruptedByFaultError, Meter, Worker
+from tidefs.deploy.stress.workloads.mixed.actor import Actor
 
 
 @pytest.fixture
@@ -73,3 +77,14 @@ def test_an_old_fault_does_not_explain_that_a_mount_is_offline():
     errors, faults = CallErrors(Mount("m", "", "coda")), [Fault("test", "", 10, 15)]
     assert errors.accept(errno.ENONET, Call("file", 16), faults) == excused.NOT_CACHED
     assert errors.accept(errno.ENONET, Call("file", 60), faults) is None
+
+
+@pytest.mark.parametrize(
+    ("state", "outcome"), [("connected", ViolationError), ("disconnected", OSError)]
+)
+def test_a_connected_laptop_has_no_excuse_for_a_cache_miss(worker, tmp_path, state, outcome):
+    worker.mount = Mount("laptop", str(tmp_path), "coda")
+    status = {"connection": {"state": state, "state_ms": 10**6}}
+    os.setxattr(tmp_path, STATS, json.dumps(status).encode())
+    with pytest.raises(outcome), Actor(worker, is_laptop=True).calls("read", tmp_path):
+        raise OSError(errno.ENONET, "not cached")

@@ -12,9 +12,11 @@ from .....client.coda.disconnected.connectivity import Order
 from .....fs.limits import INLINE_MAX_BYTES
 from .....fs.messages.mount import FlushLog
 from ...checkers import excused
-from ...checkers.delivery import Delivery
+from ...checkers.call_errors import NO_ERRORS
+from ...checkers.delivery import Delivery, faults_near
 from ...checkers.exposure import WHOLE_FILE_MODES
-from ...model import Step
+from ...connection import Connection
+from ...model import Step, ViolationError
 from ...time_source import now_s
 from ...worker import Worker
 from .. import file_calls
@@ -132,8 +134,19 @@ class Actor:
                 yield Directory(descriptor)
         except OSError as error:
             if error.errno == errno.ENONET:
-                self.worker.ledger.use(excused.NOT_CACHED, step.scope(file))
+                self._check_disconnection(step, file)
             raise
+
+    def _check_disconnection(self, step: Step, file: str) -> None:
+        """ENONET needs a mount that was not connected, or a fault."""
+        worker, scope = self.worker, step.scope(file)
+        period, connection = (scope.began_s, scope.ended_s), Connection(worker)
+        if not (self.is_offline or faults_near(worker.log.faults(), *period)):
+            connection.probe()
+            if connection.was_connected(*period):
+                detail = f"{step.what} failed with ENONET while {self.name} was connected"
+                raise ViolationError(NO_ERRORS, detail, worker.recent, [file])
+        worker.ledger.use(excused.NOT_CACHED, scope)
 
     def plan(self, what: str, size: int = 0) -> Delivery:
         """Return the record of a change that ``change`` is about to make."""
