@@ -17,7 +17,7 @@ KINDS = [
     *("delay", "bitflip", "disk-full", "power-loss"),
 ]
 PLAN = Plan("", [], "strict", "strict", 3, [*WORKLOADS], KINDS, [], 60.0, 7)
-BUG = Excuse("old-data", "a read is stale", "page.md#part", "tests/test_a.py::test_b")
+BUG = Excuse("old-data", "a read is stale", "index.md#part", "tests/test_a.py::test_b")
 MARKUP = """<script>document.title = "ran"</script><img src="missing.png">"'&amp;"""
 CONTROLS = "\x1b[2J\r\x07\N{RIGHT-TO-LEFT OVERRIDE}"
 

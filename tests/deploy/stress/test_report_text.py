@@ -163,12 +163,12 @@ def test_all_reports_show_the_excuses_of_all_rounds():
         outcome.add([Check("data", "holds", Verdict.PASSED, 1, excuses=(usage,))])
     assert "old-data known bug 4 1.00 mount-1 file-1" in words(outcome)
     assert lines(outcome)[-1].endswith(", apart from 1 known bug.")
-    assert "old-data: a read is stale (docs/page.md#part)." in page(outcome)
+    assert "old-data: a read is stale (docs/index.md#part)." in page(outcome)
     assert as_json(outcome)["excuses"] == [
         {
             "name": "old-data",
             "allows": "a read is stale",
-            "source": "page.md#part",
+            "source": "index.md#part",
             "bug": True,
             "count": 4,
             "first": {"file": "file-1", "mount": "mount-1", "began_s": 1, "ended_s": 2},
