@@ -16,6 +16,7 @@ from ..fs.discovery.leader_watch import Leader
 from ..fs.discovery.members import Members
 from ..fs.discovery.members_file import MembersFile
 from ..fs.errors import Code, TideError
+from ..fs.internal_errors import internal_errors
 from ..fs.limits import REPORT_CHUNKS_PER_MESSAGE
 from ..fs.messages.chunk import Heartbeat, Register, ReportChunks
 from ..fs.messages.disks import ReportDisks
@@ -202,7 +203,7 @@ class Reporter:
         total_bytes, free_bytes = store.space()
         wall_ns = self._ports.clock.wall_ns() if self._sends_time else 0
         try:
-            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns=wall_ns))
+            await peer.call(Heartbeat(total_bytes, free_bytes, wall_ns, internal_errors()))
         except TideError as error:
             if error.code is Code.MALFORMED and self._sends_time:
                 self._sends_time = False  # release 0.1 rejects unknown fields

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
-from ..fs.log import set_up
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
@@ -22,6 +21,7 @@ from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
     raise_file_limit,
+    set_up_diagnostics,
     stop_at_signal,
     tune_memory,
     write_ready_file,
@@ -53,7 +53,7 @@ async def _run_server(config_path: str) -> None:
     """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
-    set_up(config.log_level)
+    set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()
     config = _with_table_file(config, config_path)

@@ -100,6 +100,15 @@ GROUPS = (
                 " readdress` on that machine. Otherwise check the firewall and the routes",
             ),
             Check(
+                "INTERNAL_ERROR",
+                WARNING,
+                "A running metaserver, chunkserver or mount has logged a traceback, which shows a"
+                " bug in TideFS. A mount without a connection appears only in `tidefs status` on"
+                " its own machine",
+                "Report the bug with the log that the finding names. The finding ends with the"
+                " process: restart the server, or run `tidefs mount --takeover`",
+            ),
+            Check(
                 "TOO_FEW_CHUNKSERVERS",
                 WARNING,
                 "The number of chunkservers that are up is below the replica count of a volume",

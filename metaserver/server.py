@@ -19,6 +19,7 @@ from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
     raise_file_limit,
+    set_up_diagnostics,
     stop_at_signal,
     tune_memory,
     write_ready_file,
@@ -92,7 +93,7 @@ async def _run_server(config_path: str) -> None:
     """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, MetaserverConfig)
     config.check(config_path)
-    set_up(config.log_level)
+    set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()
     directory = config.data

@@ -62,7 +62,7 @@ class Device:
         TideFS."""
         head = reply if isinstance(reply, bytes) else reply[0]
         _, _, unique = OUT_HEADER.unpack_from(head)
-        log.error("the kernel rejected the reply to request %d: %s", unique, error)
+        log.error("the kernel rejected the reply to request %d", unique, exc_info=error)
         try:
             os.write(self.descriptor, replies.failed(unique, errno.EIO))
         except OSError:

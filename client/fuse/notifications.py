@@ -147,8 +147,11 @@ class KernelNotifier:
         self._sending.add(sent)
 
         def send_all() -> None:
-            for notification in wanted:
-                send(notification)
+            try:
+                for notification in wanted:
+                    send(notification)
+            except Exception:  # nothing receives the outcome of this thread
+                log.exception("sending notifications to the kernel has failed")
 
         trio.lowlevel.start_thread_soon(send_all, lambda _: token.run_sync_soon(self._ended, sent))
         await sent.wait()

@@ -4,6 +4,7 @@ import logging
 
 import trio
 
+from ...fs.internal_errors import internal_errors
 from . import sd_notify
 from .caches import describe_backlog
 from .clients import Clients
@@ -44,6 +45,8 @@ class Progress:
                 )
                 if self._clients.own.meta.counters.inotify.trouble:
                     self.status_file.set_missed_events()
+                if errors := internal_errors():
+                    self.status_file.set_internal_errors(errors)
             if self._ending:
                 polls += 1
                 if polls % LOG_EACH == 0:

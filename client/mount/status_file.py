@@ -20,6 +20,7 @@ import msgspec
 
 from ...fs import linux
 from ...fs.errors import Code, TideError
+from ...fs.messages.health import InternalErrors
 from ...fs.process.quantities import format_size
 from ..fuse.mountinfo import Mount
 
@@ -62,6 +63,7 @@ class Status(msgspec.Struct, frozen=True):
     """The name of the socket for a successor. Release 0.2 has none."""
     is_replaced: bool = False
     """On exit: whether a successor serves the mount."""
+    internal_errors: InternalErrors | None = None
 
 
 class StatusFile:
@@ -97,6 +99,10 @@ class StatusFile:
         """Record that inotify has missed changes."""
         self._change(has_missed_events=True)
 
+    def set_internal_errors(self, errors: InternalErrors) -> None:
+        """Record the internal errors of this process."""
+        self._change(internal_errors=errors)
+
     def set_ending(self) -> None:
         """Record that the mount is about to be unmounted."""
         self._change(ending=True)
@@ -124,7 +130,7 @@ class StatusFile:
             pass
         os.close(self._file)
 
-    def _change(self, **changes: int | str) -> None:
+    def _change(self, **changes: int | str | InternalErrors) -> None:
         status = msgspec.structs.replace(self._status, **changes)
         if status != self._status:
             self._status = status

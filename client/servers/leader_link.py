@@ -18,6 +18,7 @@ from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
+from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
@@ -366,9 +367,8 @@ class LinkKeeper:
 
     async def renew(self, link: Link, timeout_ms: int = CALL_TIMEOUT_MS) -> None:
         """Renew the session lease of a link. Raises SESSION_EXPIRED, or any error of a request."""
-        await self._alive(
-            link.session, link.peer.call(KeepAlive(link.session.id), timeout_ms=timeout_ms)
-        )
+        request = KeepAlive(link.session.id, internal_errors())
+        await self._alive(link.session, link.peer.call(request, timeout_ms=timeout_ms))
 
     async def _alive(self, session: Session, answer: Awaitable[Alive]) -> None:
         """Await the reply to a request that is being sent, and record the session lease in it."""

@@ -1,5 +1,6 @@
 """Builds the report of ``tidefs status`` from the leader's status and the local processes."""
 
+import socket
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -238,8 +239,9 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
                 report.mounts.append(Mount(mount.point, note.pid, note.driver, _connection(mount)))
 
 
-def add_missed_events(report: Report) -> None:
-    """Add a note for each mount of the report on which inotify has missed changes."""
+def add_mount_findings(report: Report) -> None:
+    """Add what the status files of the report's mounts say: changes that inotify has missed, and
+    internal errors of which the leader does not know."""
     for point in (one.mount_point for one in report.mounts):
         mount = mountinfo.mount_at(point)
         status = None if mount is None else status_file.status_of(mount)
@@ -248,6 +250,10 @@ def add_missed_events(report: Report) -> None:
                 f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
                 " says why"
             )
+        if status is not None and status.internal_errors:
+            alert = status.internal_errors.alert_of_client(socket.gethostname(), status.pid)
+            if all(alert.remedy != known.remedy for known in report.alerts):
+                report.add(alert)
 
 
 def membership_alert(cluster: Cluster, member: Member, view: GroupView) -> Alert | None:

@@ -8,7 +8,7 @@ from ..local_cluster.mount_refs import live_refs
 from .cluster_report import (
     add_full_disks,
     add_local,
-    add_missed_events,
+    add_mount_findings,
     add_mounts,
     report_of,
     report_without_leader,
@@ -48,5 +48,5 @@ def _status(target: Target, answer: meta.Status | TideError, view: GroupView) ->
     else:
         add_mounts(report, target.addresses)
     name_servers(report, target)
-    add_missed_events(report)
+    add_mount_findings(report)
     return report.status()

@@ -25,7 +25,7 @@ from ...client.mount.request import MountRequest
 from ...client.options import MountOptions, help_text, parse_options, split_words
 from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.errors import TideError
-from ...fs.log import set_up
+from ...fs.process.process import set_up_diagnostics
 from ..admin.connection_format import describe_backlog, unresolved
 from ..admin.joining import join, split_token
 from ..admin.mount_client import connection_of
@@ -289,5 +289,5 @@ def _serve(request: MountRequest, options: MountOptions, ready_descriptor: int |
                 os.write(ready_descriptor, b"mounted\n")
             os.close(ready_descriptor)
 
-    set_up()
+    set_up_diagnostics()
     trio.run(run_mount, request, on_ready)

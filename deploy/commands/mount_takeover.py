@@ -10,7 +10,7 @@ from ...client.mount.request import TakenOver, Takeover
 from ...client.mount.takeover.successor import own_mount_on
 from ...client.options import MountOptions, given_fields
 from ...fs.errors import TideError
-from ...fs.log import set_up
+from ...fs.process.process import set_up_diagnostics
 from ..admin.sources import Source
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster.cluster_directory import os_failures
@@ -37,7 +37,7 @@ def take_over(
     try:
         with servers_of(source, point) as (addresses, name, identity):
             request = request_for(source, addresses, point, name, options, identity)
-            set_up()
+            set_up_diagnostics()
             trio.run(
                 run_mount,
                 request._replace(takeover=takeover, words=words),

@@ -13,6 +13,7 @@ with NO_CAPABILITY.
 """
 
 from .base import Done, Message, Request, method
+from .health import InternalErrors
 from .locations import ServerAddress
 
 
@@ -387,6 +388,7 @@ class Heartbeat(Request[Done]):
     total_bytes: int
     free_bytes: int
     wall_ns: int = 0
+    internal_errors: InternalErrors | None = None
 
 
 @method(0x0243)

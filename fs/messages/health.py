@@ -3,6 +3,7 @@
 from .base import Message
 
 ERROR, WARNING, NOTICE = "error", "warning", "notice"
+SHOWN_MAX = 1_000
 
 
 class Alert(Message):
@@ -21,6 +22,34 @@ class Alert(Message):
     def sentence(self) -> str:
         """Cause and remedy in one line."""
         return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
+
+
+class InternalErrors(Message):
+    """How many internal errors a process has logged since its start. ``log``: the path of its log;
+    empty if that is no file."""
+
+    count: int
+    log: str
+
+    def alert(self, server: str) -> Alert:
+        """The finding about a server."""
+        return self._alert(server, "restart the server")
+
+    def alert_of_client(self, host: str, pid: int) -> Alert:
+        """The finding about the client of a mount. Its remedy is unique to the process."""
+        cure = f"replace process {pid} with `tidefs mount --takeover`, or mount again"
+        return self._alert(f"a mount on {_shown(host)}", cure)
+
+    def _alert(self, who: str, cure: str) -> Alert:
+        what = "an internal error" if self.count == 1 else f"{self.count} internal errors"
+        log = _shown(self.log) or "its standard error output (under systemd, the journal)"
+        remedy = f"report this bug with the traceback in {log}; then {cure}"
+        return Alert("INTERNAL_ERROR", WARNING, f"{who} has had {what}", remedy)
+
+
+def _shown(text: str) -> str:
+    """Make a text from another machine safe for a terminal."""
+    return (text if text.isprintable() else ascii(text))[:SHOWN_MAX]
 
 
 def from_sentence(name: str, severity: str, sentence: str, *, separator: str = ": ") -> Alert:

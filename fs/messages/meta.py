@@ -14,7 +14,7 @@ import msgspec
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
 from .base import Done, Message, Request, method
-from .health import Alert
+from .health import Alert, InternalErrors
 from .locations import ChunkLocation
 
 R = TypeVar("R", bound=Message)
@@ -445,6 +445,7 @@ class KeepAlive(Request[Alive]):
     """Renew the session lease."""
 
     session: int
+    internal_errors: InternalErrors | None = None
 
 
 @method(0x0123)

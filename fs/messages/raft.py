@@ -8,6 +8,7 @@ here.
 from typing import TypeAlias
 
 from .base import Done, Message, Notice, Request, method
+from .health import InternalErrors
 from .locations import ServerAddress
 
 
@@ -112,6 +113,7 @@ class HeartbeatReply(Notice):
     last_index: int
     vote_timeout_ms: int = 0
     wall_ns: int = 0
+    internal_errors: InternalErrors | None = None
 
 
 @method(0x0407)

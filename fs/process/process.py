@@ -17,6 +17,8 @@ from pathlib import Path
 import trio
 
 from ..errors import Code, TideError
+from ..internal_errors import count_internal_errors
+from ..log import set_up
 from .identity import LOCK
 
 log = logging.getLogger(__name__)
@@ -31,6 +33,12 @@ COLLECT_AFTER = (50_000, 20, 100)
 """The thresholds for gc.set_threshold. With the defaults (700, 10, 10) the collector repeatedly
 scanned a cache of many small long-lived objects; that took a quarter of the client's CPU when it
 created files."""
+
+
+def set_up_diagnostics(log_level: str = "info") -> None:
+    """Set up the log of a server or a mount, and count its internal errors."""
+    set_up(log_level)
+    count_internal_errors()
 
 
 @contextmanager

@@ -194,7 +194,10 @@ class ChunkManager:
         self.servers.heartbeat(
             server, request.total_bytes, request.free_bytes, self._clock.now_ns()
         )
-        if request.wall_ns and (found := self.servers.get(server)) is not None:
+        if (found := self.servers.get(server)) is None:
+            return
+        found.internal_errors = request.internal_errors
+        if request.wall_ns:
             found.clock_error_ns = request.wall_ns - self._driver.group_clock.wall_ns()
 
     def report(self, server: int, reports: Iterable[ChunkReport], *, last: bool) -> None:

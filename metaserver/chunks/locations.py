@@ -11,6 +11,7 @@ from ...fs.labels import value_of
 from ...fs.limits import CHUNK_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.chunk import ChunkReport
 from ...fs.messages.disks import FAILED, OK, DiskStatus
+from ...fs.messages.health import InternalErrors
 from ...fs.messages.locations import ServerAddress
 from .domains import Site
 from .handle_sets import HandleSet
@@ -49,6 +50,7 @@ class Chunkserver:
         """The bytes of unfinished moves to this server, minus those of moves from it."""
         self.clock_error_ns = 0
         """How far its wall clock is ahead of the metaservers'; 0 if it does not report its time."""
+        self.internal_errors: InternalErrors | None = None
         self.connected = False
         self.heard_ns = 0
         self.down_since_ns = 0
@@ -166,6 +168,7 @@ class Chunkservers:
         server.forgotten = False
         server.pid = pid
         server.clock_error_ns = 0
+        server.internal_errors = None
         server.connected = True
         server.damaged.clear()
         server.has_reported_disks = False

@@ -74,6 +74,7 @@ class Driver:
         self.deliver = self._loop.deliver
         self.drop_log_before = self._loop.drop_log_before
         self.leads = self._loop.leads
+        self.member_errors = self._loop.member_errors
         self.until = self._loop.conditions.until
         """Wait for a condition that only the loop can make true."""
 

@@ -11,10 +11,14 @@ import logging
 from collections.abc import Callable, Sequence
 
 import trio
+from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.ids import ServerId, server_name
+from ...fs.internal_errors import internal_errors
 from ...fs.log import WarningLimiter
+from ...fs.messages.health import InternalErrors
+from ...fs.messages.raft import HeartbeatReply
 from ...fs.ports.clock import Clock, elapsed_ns
 from ...fs.rpc.wakeups import WakeupEvent
 from ..raft.contract import Core, Envelope, HardState, Ready, Record, Role
@@ -85,6 +89,8 @@ class ReadyLoop:
         """See ``Driver.effects_to``."""
         self._log_needed_from = 0
         self._preparing_log = False
+        self.member_errors: dict[int, InternalErrors | None] = {}
+        """By member, the internal errors in its last reply to a heartbeat."""
         self._once = WarningLimiter(log)
 
     # --- inputs ------------------------------------------------------------------------------
@@ -203,6 +209,8 @@ class ReadyLoop:
             )
         else:
             self._group_clock.observe(envelope, now_ns)
+            if isinstance(envelope.message, HeartbeatReply):
+                self.member_errors[envelope.sender] = envelope.message.internal_errors
 
     def _propose_waiting(self, now_ns: int) -> None:
         """Move waiting proposals into the core, as many as fit in one batch."""
@@ -260,6 +268,8 @@ class ReadyLoop:
     def _post(self, envelopes: Sequence[Envelope]) -> None:
         if self.applier.state.totals.version >= WALL_TIMES:  # older members may not know the field
             envelopes = self._group_clock.stamp(envelopes)
+            if errors := internal_errors():
+                envelopes = [_with_errors(envelope, errors) for envelope in envelopes]
         self._appends.post(envelopes)
 
     async def _store_hard_state(self, state: HardState) -> None:
@@ -369,3 +379,9 @@ class ReadyLoop:
 def ignore_effects(effects: Sequence[Effect]) -> None:
     """Discard effects while this member does not lead: a new leader builds its tables from the
     state."""
+
+
+def _with_errors(envelope: Envelope, errors: InternalErrors) -> Envelope:
+    if not isinstance(envelope.message, HeartbeatReply):
+        return envelope
+    return envelope._replace(message=replace(envelope.message, internal_errors=errors))

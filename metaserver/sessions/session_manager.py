@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.messages.health import InternalErrors
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import DoubtChunks, EndSession, SetSessionLease
@@ -44,6 +45,8 @@ class SessionManager:
         self.open_files = OpenFiles(self.grace_period)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
+        self.internal_errors: dict[int, InternalErrors | None] = {}
+        """By session, what its last KeepAlive has reported."""
         self._leases_changed = trio.Event()
 
     async def begin(self) -> None:
@@ -87,6 +90,7 @@ class SessionManager:
     def end(self, session: int) -> None:
         """Clean up a session that was removed from the state. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
+        self.internal_errors.pop(session, None)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.end(session))
         self.orphans.sweep()

@@ -23,6 +23,7 @@ from tidefs.tests.tidy.packages import ROOT
 SOURCES = [
     *(ROOT / "metaserver/service/health").glob("*.py"),
     ROOT / "metaserver/service/group_status.py",
+    ROOT / "fs/messages/health.py",
     ROOT / "deploy/admin/cluster_report.py",
     ROOT / "deploy/local_cluster/supervisor_state.py",
     ROOT / "fs/messages/recovery.py",
