@@ -20,6 +20,7 @@ from ..fs.process.process import (
     locked,
     raise_file_limit,
     set_up_diagnostics,
+    start_flight_recorder,
     stop_at_signal,
     tune_memory,
     write_ready_file,
@@ -96,6 +97,7 @@ async def _run_server(config_path: str) -> None:
     set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()
+    start_flight_recorder(RealClock())
     directory = config.data
     with locked(directory, METASERVER):
         disk = RealDisk(directory)

@@ -11,6 +11,7 @@ from itertools import islice
 import msgspec
 
 from ...fs.attributes import Attributes, Kind
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.ids import ROOT
 from ...fs.limits import ATTRIBUTES_CACHED_MAX
 from ...fs.messages.leases import Scope
@@ -100,6 +101,16 @@ class AttributesCache:
         ``leased``.
         """
         entry = self._entries.get(attributes.inode)
+        if recorder.is_on:
+            recorder.record(
+                attributes.inode,
+                "attributes seen",
+                version=attributes.data_version,
+                size=attributes.size,
+                change=attributes.change,
+                own=int(own),
+                leased=leased,
+            )
         if entry is None:
             entry = self._entries[attributes.inode] = Cached(attributes)
             if len(self._entries) > self._capacity:
@@ -238,6 +249,8 @@ class AttributesCache:
             if not entry.exclusive or entry.lease != self.connection:
                 self._write_leases += 1
                 entry.write_lease = self._write_leases
+                if recorder.is_on:
+                    recorder.record(inode, "write lease received")
             entry.exclusive = entry.lease == self.connection
             entry.limited = limited
             entry.scope = scope or ROOT_SCOPE
@@ -254,14 +267,17 @@ class AttributesCache:
         for inode, entry in self._entries.items():
             if entry.exclusive and inode not in retained:
                 entry.exclusive = False
+                recorder.record(inode, "write lease downgraded")
 
     def recall_all(self, retained: Iterable[int] = ()) -> None:
         """End all leases for a new connection, except the write leases in ``retained``."""
         self.connection += 1
+        recorder.record(NO_INODE, "all leases ended")
         for inode in retained:
             entry = self._entries.get(inode)
             if entry is not None and entry.exclusive and entry.lease == self.connection - 1:
                 entry.lease = self.connection
+                recorder.record(inode, "write lease retained")
 
     def begin_change(self, inodes: Iterable[int]) -> Callable[[], None]:
         """Mark a change by this client as in flight: other clients may see it before the reply

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import recorder
 from ...fs.limits import CALL_TIMEOUT_MS, CHUNK_BYTES, INLINE_MAX_BYTES
 from ...fs.messages.meta import Commit, GetContent, GetSpace, NewChunk, Node, Patch
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
@@ -237,4 +238,5 @@ def _begin(file: File) -> _Attempt:
     written = file.writes.begin_commit()
     fresh = [index for index in written if index in file.writes.reserved]
     ranges = IntervalSet(file.writes.changes.committing)
+    recorder.record(file.inode, "commit began", base=file.version, size=file.size)
     return _Attempt(written, fresh, ranges, file.writes.mtime_ns, file.version)

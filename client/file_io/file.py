@@ -20,6 +20,7 @@ import msgspec
 from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
+from ...fs.flight_recorder import recorder
 from ...fs.limits import CACHE_BLOCK_BYTES, INLINE_MAX_BYTES
 from ..cache.blocks import BlockCache
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
@@ -210,6 +211,8 @@ class File:
         self.seen_change = attributes.change
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
+            if recorder.is_on:
+                recorder.record(self.inode, "cached data dropped", version=self.version)
             self.version = attributes.data_version
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
@@ -231,6 +234,10 @@ class File:
         If that was the only change, the clean data remains valid for the new version.
         """
         if attributes.data_version <= base + 1 and attributes.change >= self.seen_change:
+            if recorder.is_on:
+                recorder.record(
+                    self.inode, "cached data retained", base=base, version=attributes.data_version
+                )
             if self.kernel_version == base:
                 self.kernel_version = attributes.data_version
             self.version = attributes.data_version

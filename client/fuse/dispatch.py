@@ -18,6 +18,7 @@ import msgspec
 import trio
 
 from ...fs.errors import TideError
+from ...fs.flight_recorder import recorder
 from ...fs.limits import INTERRUPT_CHECK_MS, INTERRUPT_TIMEOUT_MS
 from ..servers.counters import Counters
 from ..servers.future import Future
@@ -38,6 +39,7 @@ from .protocol.requests import (
     MalformedRequestError,
     decode_header,
 )
+from .recording import record_reply, record_request
 
 log = logging.getLogger(__name__)
 
@@ -116,7 +118,7 @@ class Dispatcher:
         """The threads with unanswered requests, and the one that has sent the last rename."""
         return {self._renaming_thread, *(one.header[PID] for one in self.waiting.values())} - {0}
 
-    def handle(self, buffer: memoryview, length: int) -> bool:
+    def handle(self, buffer: memoryview, length: int) -> bool:  # noqa: C901, PLR0912 - the hot path
         """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
         try:
             header = decode_header(buffer, length)
@@ -143,6 +145,8 @@ class Dispatcher:
         self._counted[name] += 1
         try:
             arguments = DECODERS[header[OPCODE]](buffer, length)
+            if recorder.is_on:
+                record_request(header, arguments)
             answer = operation.call(header, arguments)
         except Exception as error:  # the caller needs a reply in every case
             self._fail(header, operation, error)
@@ -207,6 +211,8 @@ class Dispatcher:
         if isinstance(answer, Exception):
             self._fail(header, operation, answer)
             return
+        if recorder.is_on:
+            record_reply(header, answer)
         try:
             if operation.encode is None or self._device.send(
                 operation.encode(header[UNIQUE], answer)
@@ -281,6 +287,8 @@ class Dispatcher:
 
     def _fail(self, header: Header, operation: Operation, error: Exception) -> None:
         """Reply with the errno of a TideError; a bug becomes EIO with a traceback in the log."""
+        if recorder.is_on:
+            record_reply(header, error)
         if isinstance(error, TideError):
             number = error.errno
             if number == errno.ENOSYS:  # ENOSYS would disable the operation permanently

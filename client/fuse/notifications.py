@@ -16,11 +16,13 @@ from functools import partial
 
 import trio
 
+from ...fs.flight_recorder import recorder
 from ...fs.ids import ROOT
 from ..modes import MODES
 from ..vfs.interface import LeasedCaches
 from .nodeids import OTHER_MODES, Nodes, in_mode
 from .protocol import notify
+from .recording import record_notification
 
 log = logging.getLogger(__name__)
 
@@ -178,15 +180,17 @@ class KernelNotifier:
     def _write(self, notification: bytes, data: memoryview | None = None) -> bool:
         if self._closed:
             return True
+        is_known = True
         try:
             if data is None:
                 os.write(self._device, notification)
             else:
                 os.writev(self._device, [notification, data])
         except OSError as error:
-            if error.errno == errno.ENOENT:
-                return False
+            is_known = error.errno != errno.ENOENT
             is_intended = error.errno == errno.EFAULT and data is _UNREADABLE
-            if error.errno not in UNMOUNTED and not is_intended:
+            if is_known and error.errno not in UNMOUNTED and not is_intended:
                 log.warning("the kernel rejected a notification: %s", error)
-        return True
+        if recorder.is_on:
+            record_notification(notification, is_known=is_known)
+        return is_known

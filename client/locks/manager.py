@@ -20,6 +20,7 @@ from typing import NamedTuple
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import recorder
 from ...fs.limits import LOCK_END, LOCK_POLL_MS
 from ...fs.messages.locks import (
     GetSessionLocks,
@@ -180,6 +181,7 @@ class LockManager:
             wanted.holder, piece, wanted.handle
         ):
             return False
+        _record("lock acquired locally", wanted.holder, wanted.start)
         self._on_change(wanted.holder.inode)
         return True
 
@@ -193,6 +195,7 @@ class LockManager:
             return False
         if not self.cached.unlock(holder, start, end):
             return False
+        _record("lock released locally", holder, start)
         self._on_change(inode)
         if not self.released:
             self._nursery.start_soon(self._report_soon)
@@ -240,6 +243,7 @@ class LockManager:
         Raises WOULD_BLOCK or DEADLOCK, but never INTERRUPTED: a cancelled caller does not hold the
         lock.
         """
+        _record("lock requested", wanted.holder, wanted.start, exclusive=wanted.exclusive)
         attempt = _Attempt(wanted, prepare)
         if self.inherited and wanted in self.inherited:
             self._continue_inherited(attempt)
@@ -540,6 +544,7 @@ class LockManager:
         attempt.before = self.held.pieces(wanted.holder, wanted.start, wanted.end)
         piece = Piece(wanted.start, wanted.end, wanted.exclusive)
         self.session = attempt.session
+        _record("lock acquired", wanted.holder, wanted.start, token=answer.token)
         self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
         write_lease = 0 if attempt.waited else self._write_lease(wanted.holder.inode)
         if write_lease != attempt.write_lease:
@@ -590,6 +595,7 @@ class LockManager:
     async def _unlock_remotely(self, holder: Holder, start: int, end: int) -> None:
         """Release a lock on the servers. Retry while their disks are full: otherwise the lock would
         stay held, unused, until the session ends."""
+        _record("lock release began", holder, start)
         session, is_full = self.session, True
         while is_full:
             is_full = False
@@ -642,3 +648,8 @@ class LockManager:
                 is_same = attempt.session == session and self._tickets.get(ticket) is attempt
                 if is_same and ticket not in held.waiting:
                     attempt.wakeup.set()
+
+
+def _record(kind: str, holder: Holder, start: int, **details: int) -> None:
+    if recorder.is_on:
+        recorder.record(holder.inode, kind, type=holder.kind.name, start=start, **details)

@@ -23,7 +23,7 @@ from ...fs.ports.clock import RealClock
 from ...fs.ports.disk_real import RealDisk
 from ...fs.ports.network_real import RealNetwork
 from ...fs.ports.randomness import RealRandomness
-from ...fs.process.process import raise_file_limit, tune_memory
+from ...fs.process.process import raise_file_limit, start_flight_recorder, tune_memory
 from ..client import Client, Identity, open_client
 from ..coda.disconnected.connectivity import Order
 from ..fuse.logged_device import AccessSink
@@ -58,6 +58,7 @@ async def run_mount(request: MountRequest, on_ready: Callable[[], None]) -> None
         request = request._replace(point=await free_point(request.point))
     tune_memory()
     raise_file_limit()
+    start_flight_recorder(RealClock())
     failures: list[TideError] = []
     try:
         with trio.CancelScope() as abort, ExitStack() as closing:

@@ -18,11 +18,12 @@ from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
 from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.internal_errors import internal_errors
 from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
-from ...fs.messages.leases import Downgrade, Downgraded
+from ...fs.messages.leases import Downgrade, Downgraded, Recall
 from ...fs.messages.meta import Alive, CloseSession, KeepAlive, OpenSession
 from ...fs.messages.monitoring import GetTransfers, Transfers
 from ...fs.ports import Ports
@@ -191,6 +192,7 @@ class LinkKeeper:
     def set_offline(self, offline: bool) -> None:
         """Take this client offline or online. Going offline abandons the requests in flight: the
         client applies them locally, so the servers must not apply them later."""
+        recorder.record(NO_INODE, "offline" if offline else "online")
         self._offline = offline
         if offline and self.session is not None and self.session.is_busy:
             self.session.is_over = True
@@ -246,6 +248,7 @@ class LinkKeeper:
         while True:
             link = await self._find_link(search, peer)
             log.info("session %d is open at %s", link.session.id, link.peer.name)
+            recorder.record(NO_INODE, "session connected", session=link.session.id)
             self._ever_linked = True
             self._refused_since_ns, self._final_error = 0, None
             self._link = link
@@ -254,6 +257,7 @@ class LinkKeeper:
             self._waiters.unpark_all()
             self._events.linked(link.session.id)
             await self._keep_alive(link)
+            recorder.record(NO_INODE, "session disconnected", session=link.session.id)
             peer = None if link.peer.closed else link.peer
             if self._ports.clock.monotonic_ns() - began_ns < SHORT_MS * 10**6:
                 await trio.sleep(pace.next_ms() / 1000)
@@ -267,6 +271,7 @@ class LinkKeeper:
         if isinstance(incoming.request, GetTransfers):
             incoming.reply(self._events.transfers())
             return None
+        _record_recall("recall received", incoming)
         received = incoming.peer, incoming.request.METHOD, pack(incoming.request)
         answering = self._answering.get(received)
         if answering is not None:
@@ -274,6 +279,7 @@ class LinkKeeper:
             return self._reply_after(incoming, answering.done)
         work = self._events.received(incoming.request)
         if work is None:
+            _record_recall("recall answered", incoming)
             incoming.reply(Done())
             return None
         assert self._nursery is not None, "connections live in it"
@@ -301,8 +307,10 @@ class LinkKeeper:
         request."""
         with trio.move_on_after(RECALL_TIMEOUT_MS / 1000):
             await done.wait()
+            _record_recall("recall answered", incoming)
             incoming.reply(Done())
             return
+        _record_recall("recall delayed", incoming)
         incoming.fail(TideError(Code.BUSY, "changed data cannot be committed yet"))
 
     async def _find_link(self, search: LeaderSearch, peer: Peer | None) -> Link:
@@ -358,6 +366,7 @@ class LinkKeeper:
         session."""
         if self.session is session:
             log.warning("session %d has expired", session.id)
+            recorder.record(NO_INODE, "session expired", session=session.id)
             self.session = None
             self.lease_end_ns = 0
             self._answering.clear()
@@ -471,6 +480,12 @@ class LinkKeeper:
             str(error) if address in error.detail else f"{address}: {error}"
             for address, error in self._search.errors.items()
         )
+
+
+def _record_recall(kind: str, incoming: Incoming) -> None:
+    if recorder.is_on and isinstance(incoming.request, Recall):
+        for inode in incoming.request.inodes:
+            recorder.record(inode, kind)
 
 
 async def _end_with_peer(link: Link) -> None:

@@ -12,6 +12,7 @@ import logging
 from collections.abc import Awaitable, Iterable, Sequence
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import recorder
 from ...fs.messages.locks import LockAnswer, SetLock
 from ..file_io.backend import Backend
 from ..file_io.deferred import DeferredWrites
@@ -123,6 +124,7 @@ class SessionLocks:
         for opened in self._open_files.handles.all():
             opened.lost = opened.lost or opened.file.inode in locked
         for inode in locked | append_locked:
+            recorder.record(inode, "lock lost")
             error = TideError(
                 Code.DEVICE_ERROR, f"inode {inode}: this mount's session expired with its locks"
             )

@@ -7,6 +7,7 @@ import fcntl
 import gc
 import json
 import logging
+import mmap
 import os
 import resource
 import signal
@@ -17,8 +18,10 @@ from pathlib import Path
 import trio
 
 from ..errors import Code, TideError
+from ..flight_recorder import DIRECTORY_VARIABLE, RING_BYTES, RING_SUFFIX, recorder
 from ..internal_errors import count_internal_errors
 from ..log import set_up
+from ..ports.clock import Clock
 from .identity import LOCK
 
 log = logging.getLogger(__name__)
@@ -39,6 +42,18 @@ def set_up_diagnostics(log_level: str = "info") -> None:
     """Set up the log of a server or a mount, and count its internal errors."""
     set_up(log_level)
     count_internal_errors()
+
+
+def start_flight_recorder(clock: Clock) -> None:
+    """Start the flight recorder, if the environment names a directory for it."""
+    if directory := os.environ.get(DIRECTORY_VARIABLE):
+        path = os.path.join(directory, f"{os.getpid()}{RING_SUFFIX}")
+        try:
+            with open(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600), "rb") as file:
+                os.posix_fallocate(file.fileno(), 0, RING_BYTES)  # a full disk would cause SIGBUS
+                recorder.start(mmap.mmap(file.fileno(), RING_BYTES), clock.monotonic_ns)
+        except OSError as error:
+            log.warning("the flight recorder is off: cannot create %s (%s)", path, error.strerror)
 
 
 @contextmanager

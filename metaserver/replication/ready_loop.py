@@ -14,6 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import recorder
 from ...fs.ids import ServerId, server_name
 from ...fs.internal_errors import internal_errors
 from ...fs.log import WarningLimiter
@@ -316,7 +317,9 @@ class ReadyLoop:
     async def _apply(self) -> None:
         """Apply a slice of the committed entries, and yield to other tasks if more remain."""
         before = self.applier.applied_index
+        recorder.set_paused(self._core.role is not Role.LEADER)  # it would repeat the leader
         await self.applier.apply_slice()
+        recorder.set_paused(False)
         applied_index = self.applier.applied_index
         self._read_index.applied(applied_index)
         if applied_index > before:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 
 import trio
 
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages import locks
 from ...fs.ports import Ports
 from ..chunks.capabilities import Capabilities
@@ -189,6 +190,7 @@ class Leader:
 
     def _end_session(self, session: int, *, expired: bool) -> None:
         """Remove a session from all tables. Changes that wait for it are woken last."""
+        recorder.record(NO_INODE, "session ended", session=session, expired=expired)
         if expired:
             log.info("session %d has expired", session)
         self.chunks.end_session(session, expired=expired)

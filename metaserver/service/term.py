@@ -9,6 +9,7 @@ from typing import TypeVar
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports import Ports
 from ..config import MetaserverConfig
@@ -34,6 +35,7 @@ class Term:
         view: MemberView,
         number: int,
     ) -> None:
+        recorder.record(NO_INODE, "leadership began", term=number)
         self.number = number
         self._driver = driver
         self._leader = Leader(config, ports, driver, driver.state, number, view.recalls, view)
@@ -61,6 +63,7 @@ class Term:
                 raise others from None
         finally:
             self._over = True
+            recorder.record(NO_INODE, "leadership ended", term=self.number)
             for scope in self._requests:
                 scope.cancel()
 

@@ -25,6 +25,7 @@ from typing import Any, TypeAlias
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.limits import WRITE_LEASE_TIMEOUT_MS
 from ...fs.messages.base import Request
 from ...fs.messages.locks import LockKind
@@ -125,12 +126,14 @@ class Coherence:
     async def block_write_leases(self) -> AsyncIterator[None]:
         """Within this context, grant no write leases, except on inodes that a client has created
         under an existing one. Most unused write leases are downgraded to shared leases first."""
+        recorder.record(NO_INODE, "write leases blocked")
         self._barriers += 1
         try:
             await self._recalls.downgrade()
             yield
         finally:
             self._barriers -= 1
+            recorder.record(NO_INODE, "write leases unblocked")
             self._one_finished()
 
     # --- changes -----------------------------------------------------------------------------

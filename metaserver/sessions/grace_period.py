@@ -10,6 +10,7 @@ continuously, nor on an inode created in this term. So work on those inodes can 
 
 from collections.abc import Collection, Iterable
 
+from ...fs.flight_recorder import NO_INODE, recorder
 from ..state.records import SessionRecord
 from .leases import Leases
 
@@ -32,9 +33,13 @@ class GracePeriod:
         self._with_logs = self._all.intersection(with_logs)
         self._leases = leases or Leases()
         self._next_inode = next_inode
+        if self._all:
+            recorder.record(NO_INODE, "grace period began", missing=len(self._all))
 
     def reclaimed(self, session: int) -> None:
         """Record that a session has reported what it holds, or has ended."""
+        if self._all == {session}:
+            recorder.record(NO_INODE, "grace period ended")
         self._all.discard(session)
         self._with_leases.discard(session)
         self._with_logs.discard(session)

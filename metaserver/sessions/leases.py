@@ -10,6 +10,7 @@ import heapq
 from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 
+from ...fs.flight_recorder import recorder
 from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
 from .counted_marks import NO_SESSION, CountedMarks
 
@@ -91,6 +92,7 @@ class Leases:
         assert not self.changing.by_others(session, inode), inode
         assert not self.conflicts(session, (inode,)), inode
         self._hold(session, inode)
+        recorder.record(inode, "write lease granted", session=session)
         self._exclusive[inode] = session
 
     def reclaim(self, session: int, inode: int) -> bool:
@@ -99,6 +101,7 @@ class Leases:
         if self.conflicts(session, (inode,)):
             return False
         self._hold(session, inode)
+        recorder.record(inode, "write lease reclaimed or implied", session=session)
         self._exclusive[inode] = session
         return True
 
@@ -115,6 +118,8 @@ class Leases:
         if inode in held:
             return
         held[inode] = self._generation
+        if recorder.is_on:
+            recorder.record(inode, "lease granted", session=session)
         self.count += 1
         self._granted += 1
         if self._granted % GENERATION == 0:
@@ -152,6 +157,7 @@ class Leases:
         for inode in inodes:
             if self._exclusive.get(inode) == session:
                 del self._exclusive[inode]
+                recorder.record(inode, "write lease downgraded", session=session)
 
     def held_among(self, inodes: range) -> list[int]:
         """The inodes in the range on which any session holds a lease. This scans all leases."""
@@ -276,6 +282,7 @@ class Leases:
         self._pending_exclusive -= bool(recall.exclusive)
         for inode in recall.inodes:
             _discard(self._pending, inode, recall)
+            recorder.record(inode, "recall complete", session=recall.session)
         recall.finish()
 
     def end(self, session: int) -> None:
@@ -294,6 +301,8 @@ class Leases:
     def _drop(self, session: int, inode: int) -> None:
         held = self._inodes[session]
         del held[inode]
+        if recorder.is_on:
+            recorder.record(inode, "lease ended", session=session)
         if not held:
             del self._inodes[session]
         self.count -= 1

@@ -14,6 +14,7 @@ import msgspec
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.limits import (
     DOWNGRADE_LEASES_MIN,
     LEASE_BATCH_MAX,
@@ -194,6 +195,8 @@ class Recalls:
                 self._leases.complete(recall)
 
         self._statistics.sent += 1
+        for inode in recall.inodes if recorder.is_on else ():
+            recorder.record(inode, "recall sent", session=recall.session)
         peer.post(
             Recall(list(recall.inodes)),
             timeout_ms=self._sessions.session_leases.lease_ms,
@@ -228,6 +231,7 @@ class Recalls:
             waited_ms,
         )
         self._statistics.sessions_ended += 1
+        recorder.record(NO_INODE, "session revoked", session=recall.session)
         self._sessions.session_leases.revoke(recall.session)
         peer.close("its session is revoked: it did not answer a Recall within its session lease")
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages.health import InternalErrors
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
@@ -70,6 +71,7 @@ class SessionManager:
 
     def started(self, session: int) -> None:
         """Start the session lease of a session that was just added to the state."""
+        recorder.record(NO_INODE, "session started", session=session)
         self.renew(session)
         self._leases_changed.set()
 
@@ -82,6 +84,7 @@ class SessionManager:
 
     def resume(self, session: int, open_inodes: Iterable[int]) -> None:
         """Resume a session that has exactly these files open."""
+        recorder.record(NO_INODE, "session resumed", session=session)
         self.renew(session)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.resume(session, open_inodes))

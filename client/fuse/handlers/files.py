@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
+from ....fs.flight_recorder import recorder
 from ....fs.limits import LOCK_END
 from ...servers.future import settled
 from ...servers.maybe_awaitable import MaybeAwaitable
@@ -81,6 +82,8 @@ class FileHandlers:
     ) -> tuple[Known, Opened]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
+        if recorder.is_on:
+            recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
             known = self._coherence.created(thread, header[NODEID], name, known, is_open=True)
         if flags & os.O_ACCMODE == os.O_RDWR:

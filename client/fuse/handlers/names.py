@@ -11,6 +11,7 @@ import trio
 
 from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
+from ....fs.flight_recorder import recorder
 from ....fs.limits import KERNEL_MOVE_TIMEOUT_MS
 from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
@@ -46,6 +47,8 @@ class NameHandlers:
         return after(found, self._found, header, arguments)
 
     def _found(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
+        if recorder.is_on:
+            recorder.record_name(known.attributes.inode, header[NODEID], arguments[0])
         if self._has_moved(header[NODEID], arguments[0], known):
             return self._lookup_moved(header, arguments, known)
         return self._entry(header, arguments, known)
@@ -134,6 +137,8 @@ class NameHandlers:
         return after(created, self._created, header, name)
 
     def _created(self, header: Header, name: bytes, known: Known) -> Known:
+        if recorder.is_on:
+            recorder.record_name(known.attributes.inode, header[NODEID], name)
         self._has_moved(header[NODEID], name, known)
         if self._coherence is not None:
             known = self._coherence.created(header[PID], header[NODEID], name, known)

@@ -19,6 +19,7 @@ size.
 from collections.abc import Iterable, Iterator
 
 from ....fs.codec import pack, unpack
+from ....fs.flight_recorder import recorder
 from ....fs.messages.locks import LockKind
 from .. import keys
 from ..kv import KeyValue
@@ -144,8 +145,10 @@ class Locks:
         """Replace one owner's locks of one inode and kind."""
         old, new = {*before}, {*after}
         for lock in old - new:
+            _record("lock removed", lock)
             self._kv.delete(_held_key(lock))
         for lock in new - old:
+            _record("lock granted", lock)
             self._kv.put(
                 _held_key(lock),
                 pack((lock.end, lock.pid, lock.token, lock.ticket, lock.after_loss)),
@@ -156,6 +159,7 @@ class Locks:
 
     def add_wait(self, lock: LockRecord) -> None:
         """Add a waiting lock, under ``lock.ticket``."""
+        _record("lock queued", lock)
         self._kv.put(
             keys.paired(keys.WAITING, lock.inode, lock.ticket),
             pack(
@@ -242,6 +246,19 @@ class Locks:
         for prefix in (keys.WAITS_OF, keys.LOCKED_BY, keys.LOCK_COUNT, keys.HELD_COUNT):
             for key, packed in self._kv.scan(prefix):
                 yield key, int(unpack(packed))
+
+
+def _record(kind: str, lock: LockRecord) -> None:
+    if recorder.is_on:
+        recorder.record(
+            lock.inode,
+            kind,
+            session=lock.session,
+            type=lock.kind.name,
+            start=lock.start,
+            exclusive=lock.exclusive,
+            token=lock.token,
+        )
 
 
 def _held_key(lock: LockRecord) -> bytes:

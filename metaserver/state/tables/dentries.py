@@ -15,6 +15,7 @@ from typing import NamedTuple
 from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
+from ....fs.flight_recorder import recorder
 from ....fs.messages.names import FoundName, FoundNames
 from .. import keys
 from ..kv import KeyValue
@@ -146,6 +147,8 @@ class Names:
         if inode.kind is Kind.DIRECTORY:
             directory.links += 1
             inode.parent = directory.number
+        if recorder.is_on:
+            recorder.record_name(inode.number, directory.number, name)
         dentry = Dentry(inode.number, inode.kind, cookie)
         self._kv.put(keys.named(keys.DENTRY, directory.number, name), pack(dentry))
         listing_key = keys.paired(keys.LISTING, directory.number, cookie)

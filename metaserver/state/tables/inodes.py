@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from ....fs.attributes import Kind
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
+from ....fs.flight_recorder import recorder
 from ....fs.ids import ROOT
 from ....fs.snapshot_inodes import FIRST, is_in_snapshot
 from .. import keys
@@ -95,6 +96,15 @@ class Inodes:
 
     def put(self, inode: Inode) -> None:
         """Write an inode."""
+        if recorder.is_on:
+            recorder.record(
+                inode.number,
+                "inode stored",
+                version=inode.data_version,
+                size=inode.size,
+                change=inode.change,
+                links=inode.links,
+            )
         self._usage.inode_changes(inode.number, inode)
         self._kv.put(keys.numbered(keys.INODE, inode.number), pack(inode))
 

@@ -1,0 +1,82 @@
+"""The flight recorder: a ring of the recent lease, lock, version and kernel events of a process.
+
+The ring is a shared mapping of a file, so it survives SIGKILL, and reading it needs no request.
+Each event is a line of JSON. Recording makes no system call, never waits and returns nothing, so
+pure modules may record too. Frequent callers first test ``recorder.is_on``.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from mmap import mmap
+from typing import NamedTuple, TypeAlias
+
+import msgspec
+
+DIRECTORY_VARIABLE = "TIDEFS_FLIGHT_RECORDER"
+"""Names the directory in which each client and metaserver creates its ring, ``PID.ring``."""
+RING_SUFFIX = ".ring"
+RING_BYTES = 16 << 20
+"""Enough for about 150,000 events."""
+NO_INODE = 0
+"""In place of the inode, for events that concern all inodes."""
+NAMED = "named"
+"""The kind of event that gives the ``parent`` and a ``name`` of an inode."""
+
+Detail: TypeAlias = int | str
+
+
+class Event(NamedTuple):
+    """One event. ``at_ns``: the monotonic clock, which the processes of a machine share."""
+
+    at_ns: int
+    inode: int
+    kind: str
+    details: dict[str, Detail]
+
+
+class Recorder:
+    """Writes events to a ring, from any thread. It is off until ``start``."""
+
+    def __init__(self) -> None:
+        self.is_on = False
+        self._ring: mmap | None = None
+
+    def start(self, ring: mmap, now_ns: Callable[[], int]) -> None:
+        """Record into ``ring``, which contains zeros."""
+        self.is_on, self._ring, self._now_ns = True, ring, now_ns
+
+    def set_paused(self, is_paused: bool) -> None:
+        """Drop events, or record them again."""
+        self.is_on = self._ring is not None and not is_paused
+
+    def record(self, inode: int, kind: str, /, **details: Detail) -> None:
+        """Record an event. In a full ring, it replaces the oldest ones."""
+        if not self.is_on or (ring := self._ring) is None:
+            return
+        line = msgspec.json.encode((self._now_ns(), inode, kind, details)) + b"\n"
+        try:
+            ring.write(line)
+        except ValueError:  # the line does not fit before the end
+            ring.seek(0)
+            ring.write(line)
+
+    def record_name(self, inode: int, parent: int, name: bytes) -> None:
+        """Record a name, by which a report finds the inode."""
+        self.record(inode, NAMED, parent=parent, name=name_as_text(name))
+
+
+def name_as_text(name: bytes) -> str:
+    """A file name as events contain it: in printable ASCII."""
+    return repr(name)[2:-1]
+
+
+def events_in(ring: bytes) -> Iterator[Event]:
+    """The events in the contents of a ring, unsorted, without those that are partly overwritten."""
+    decoder = msgspec.json.Decoder(Event)
+    for line in ring.partition(b"\0")[0].split(b"\n"):
+        with suppress(msgspec.DecodeError):
+            yield decoder.decode(line)
+
+
+recorder = Recorder()
+"""The recorder of this process."""
