@@ -1,7 +1,6 @@
 """Fixtures for real clusters and mounts, which are cleaned up even after a killed run."""
 
 import contextlib
-import fcntl
 import gc
 import json
 import logging
@@ -9,7 +8,6 @@ import os
 import signal
 import subprocess
 import sys
-import tempfile
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -21,7 +19,7 @@ from tidefs.deploy.admin.target import Target
 from tidefs.deploy.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
-from tidefs.tests import patient_clock, tiers, waiting
+from tidefs.tests import isolation, patient_clock, tiers, waiting
 from tidefs.tests.depth import DEPTH
 from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
 from trio._core import _run as trio_loop
@@ -29,7 +27,6 @@ from trio._core import _run as trio_loop
 TIDEFS = [sys.executable, "-m", "tidefs.deploy"]
 BUSY = 3
 """The factor by which test timeouts are extended, to allow for a busy machine."""
-ANSWER_S = 5
 COMMAND_TIMEOUT_S = 100
 UMOUNT_TIMEOUT_S = 20
 
@@ -47,42 +44,14 @@ settings.load_profile("tidefs")
 
 
 class Stage:
-    """A directory for clusters and mounts, with guaranteed cleanup.
-
-    While the directory is in use, a record file in ``RECORDS`` names it and is locked by the owning
-    process. An unlocked record belongs to a killed run, and the next run cleans up its directory.
-    """
-
-    RECORDS = Path(tempfile.gettempdir()) / f"tidefs-tests-{os.getuid()}"
+    """A directory for clusters and mounts."""
 
     def __init__(self, directory):
         self.directory = directory
-        self.RECORDS.mkdir(mode=0o700, exist_ok=True)
-        self.path = self.RECORDS / uuid.uuid4().hex
-        self.record = self.path.open("w")
-        fcntl.flock(self.record, fcntl.LOCK_EX)
-        json.dump(str(directory), self.record)
-        self.record.flush()
 
     def close(self):
         """Unmount and stop everything below the directory."""
         clear(self.directory)
-        self.path.unlink()
-        self.record.close()
-
-    @classmethod
-    def clear_abandoned(cls):
-        """Clean up after killed runs."""
-        for path in list(cls.RECORDS.glob("*")):
-            with contextlib.suppress(FileNotFoundError), path.open() as record:
-                try:
-                    fcntl.flock(record, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    directory = Path(json.load(record))
-                except (BlockingIOError, ValueError):
-                    continue
-                if os.fstat(record.fileno()).st_nlink:  # otherwise its owner has just cleaned up
-                    clear(directory)
-                    path.unlink()
 
 
 def clear(directory):
@@ -244,33 +213,7 @@ def _same_logging():
 
 @pytest.fixture(scope="session")
 def _clean_machine():
-    Stage.clear_abandoned()
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _no_mounts_of_killed_runs():
-    """Remove the dead mounts of killed test runs. Only the first worker does so, because tests in
-    other workers may kill a client deliberately and then examine its mount."""
-    with (Path(tempfile.gettempdir()) / f"tidefs-tests-{os.getuid()}.lock").open("w") as using:
-        with contextlib.suppress(BlockingIOError):
-            fcntl.flock(using, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            take_dead_mounts_away()
-        fcntl.flock(using, fcntl.LOCK_SH)
-        yield
-
-
-def take_dead_mounts_away():
-    """Unmount the disconnected FUSE mounts in the temporary directory."""
-    for point, _ in fuse_mounts(Path(tempfile.gettempdir()).resolve()):
-        # Probe from another process, in case the mount's client hangs.
-        asked = subprocess.run(
-            ["timeout", "-s", "KILL", str(ANSWER_S), "stat", "-f", point],
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        if "not connected" in asked.stderr:
-            subprocess.run(["umount", "-l", point], capture_output=True, check=False)
+    """Requested by each fixture that starts server processes: see ``tiers.py``."""
 
 
 @pytest.fixture
@@ -311,13 +254,25 @@ def wait_until():
 
 
 WATCH = pytest.StashKey[Watch]()
+RUN = pytest.StashKey[isolation.Run]()
 
 
+@pytest.hookimpl(tryfirst=True)  # before pytest reads the option `basetemp`
 def pytest_configure(config):
-    """Start the watchdog: pytest-timeout cannot interrupt a thread that blocks in the kernel."""
+    """Isolate the run, and start the watchdog: pytest-timeout cannot interrupt a thread that blocks
+    in the kernel."""
+    if not hasattr(config, "workerinput"):  # a worker of xdist inherits the isolation
+        run = config.stash[RUN] = isolation.Run()
+        config.add_cleanup(run.close)
+        config.option.basetemp = config.option.basetemp or run.directory / "t"
     # A background job of a shell ignores SIGINT, and its children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     config.stash[WATCH] = Watch()
+
+
+def pytest_sessionfinish(session):
+    if RUN in session.config.stash:
+        session.config.stash[RUN].has_failed = session.testsfailed > 0
 
 
 def pytest_unconfigure(config):

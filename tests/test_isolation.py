@@ -1,0 +1,88 @@
+"""What a run of pytest leaves on the machine."""
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from tidefs.client.mount.status_file import began
+from tidefs.tests import isolation
+from tidefs.tests.waiting import wait_until
+
+UNTIDY = """
+import os, pathlib, pytest, tempfile
+from tidefs.client.mount.status_file import runtime_directory
+from tidefs.client.wholefile.cache_dir import default_directory
+
+@pytest.fixture(scope="session")
+def litter():
+    tempfile.mkdtemp()
+    os.makedirs(default_directory())
+    (pathlib.Path.home() / ".history").touch()
+    (runtime_directory() / "litter").touch()
+
+def test(litter, tmp_path):
+    (tmp_path / "closed").mkdir(mode=0)
+"""
+WAITING = """
+import subprocess
+
+def test():
+    print(subprocess.Popen(["sleep", "600"], stdout=subprocess.DEVNULL).pid, flush=True)
+    input()
+"""
+PASSING = "def test(): pass"
+
+
+@pytest.fixture
+def machine(tmp_path):
+    """The home and the temporary directory of the runs."""
+    (tmp_path / "machine").mkdir()
+    return tmp_path / "machine"
+
+
+def start(machine, source, *options):
+    (machine.parent / "test_it.py").write_text(source)
+    places = dict.fromkeys(("HOME", "TMPDIR", "XDG_CACHE_HOME", "XDG_RUNTIME_DIR"), str(machine))
+    words = ["-qs", "-p", "tidefs.tests.conftest", "--timeout=300", *options, "test_it.py"]
+    return subprocess.Popen(
+        [sys.executable, "-m", "pytest", *words],
+        cwd=machine.parent,
+        env=os.environ | places,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+
+
+def run(machine, source, *options, code=0):
+    with start(machine, source, *options) as process:
+        output, _ = process.communicate()
+    assert process.returncode == code, output
+
+
+@pytest.mark.mount
+def test_a_run_that_passes_leaves_nothing(machine):
+    run(machine, UNTIDY, "--numprocesses=1")
+    assert not os.listdir(machine)
+    assert not os.path.exists("/run/tidefs/litter")
+
+
+def test_the_files_of_the_latest_failed_runs_remain(machine):
+    earlier = [machine / f"{isolation.PREFIX}{n}" for n in range(isolation.FAILED_RUNS_KEPT + 1)]
+    for directory in earlier:
+        (directory / "tmp").mkdir(parents=True)
+    run(machine, "def test(tmp_path): (tmp_path / 'evidence').touch(); assert 0", code=1)
+    assert list(machine.rglob("evidence"))
+    assert list(filter(Path.exists, earlier)) == earlier[1:]
+
+
+def test_a_run_ends_the_processes_of_a_killed_run_but_not_of_a_concurrent_one(machine):
+    with start(machine, WAITING) as other:
+        pid = int(other.stdout.readline())
+        run(machine, PASSING)
+        assert began(pid) is not None
+        other.kill()
+    run(machine, PASSING)
+    wait_until(lambda: began(pid) is None)
