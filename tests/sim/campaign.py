@@ -7,11 +7,12 @@ import time
 from collections import deque
 from collections.abc import Container, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from json import loads
+from json import dumps, loads
 
 import click
+from tidefs.deploy.stress.checkers.excuses import Usage, summed
 
-from .simulation import Outcome
+from .simulation import Outcome, excuses_in_words
 
 HASH_SEEDS = ("1", "2")
 PROGRESS_SEEDS = 25
@@ -21,16 +22,19 @@ class Campaign:
     """The seeds of one invocation."""
 
     def __init__(
-        self, command: Sequence[str], arguments: Sequence[str], *, keep_going: bool
+        self, command: Sequence[str], arguments: Sequence[str], *, keep_going: bool, as_json: bool
     ) -> None:
         """``command`` starts a process that reads seeds and writes outcomes. ``arguments``: the
-        options that are needed to replay a seed."""
+        options that are needed to replay a seed. ``as_json``: print one line of JSON for each seed,
+        and the text on stderr."""
         self._command = command
         self._arguments = arguments
         self._keep_going = keep_going
+        self._as_json = as_json
         self._outcomes: dict[int, list[Outcome]] = {}
         self._failed: list[int] = []
         self._passed = 0
+        self._excuses: list[Usage] = []
         self._began_s = time.monotonic()
 
     def run(self, seeds: range, jobs: int, twice_every: int) -> bool:
@@ -59,11 +63,15 @@ class Campaign:
         if outcome.seed in self._failed or (len(same) < wanted and not outcome.violation):
             return
         del self._outcomes[outcome.seed]
-        if problem := _problem(outcome.seed, same):
+        self._excuses = summed([*self._excuses, *outcome.excuses])
+        problem = _problem(outcome.seed, same)
+        if self._as_json:
+            click.echo(_json_line(outcome, outcome.violation or problem))
+        if problem:
             self._failed.append(outcome.seed)
             arguments = "".join(f" {each}" for each in self._arguments)
             replay = f".venv/bin/python tests/sim/run.py --seed {outcome.seed} --trace trace.txt"
-            click.echo(f"\n{problem}\n\nreplay: {replay}{arguments}")
+            self._say(f"\n{problem}\n\nreplay: {replay}{arguments}")
             return
         self._passed += 1
         self._show_progress(self._passed + len(self._failed), count, outcome)
@@ -79,12 +87,25 @@ class Campaign:
 
     def _say_end(self, twice: int) -> None:
         gone_s = time.monotonic() - self._began_s
+        self._say("\n".join(excuses_in_words(self._excuses)))
         if self._failed:
-            click.echo(f"{len(self._failed)} seeds failed: {sorted(self._failed)}")
-        click.echo(
+            self._say(f"{len(self._failed)} seeds failed: {sorted(self._failed)}")
+        self._say(
             f"{self._passed} seeds passed in {gone_s:.0f} s, {twice} of them run twice with the"
             " same trace"
         )
+
+    def _say(self, text: str) -> None:
+        click.echo(text, err=self._as_json)
+
+
+def _json_line(outcome: Outcome, violation: str) -> str:
+    excuses = [
+        {"name": usage.excuse.name, "bug": bool(usage.excuse.bug_test), "count": usage.count}
+        for usage in outcome.excuses
+    ]
+    seed, mode = outcome.seed, outcome.options["mode"]
+    return dumps({"seed": seed, "mode": mode, "violation": violation or None, "excuses": excuses})
 
 
 def _problem(seed: int, outcomes: Sequence[Outcome]) -> str:

@@ -42,6 +42,9 @@ SEED_CPU_MAX_S = 120
 @click.option("--set", "changes", help="Options as they should be: members=1,callers=3.")
 @click.option("--trace", type=click.Path(dir_okay=False), help="Write the trace of --seed here.")
 @click.option("--mutation", type=click.Choice(sorted(MUTATIONS)), help="Break the product so.")
+@click.option(
+    "--json", "as_json", is_flag=True, help="One line of JSON for each seed; implies --keep-going."
+)
 @click.option("--worker", is_flag=True, hidden=True, help="Seeds come on stdin, outcomes go out.")
 def main(
     seeds: int,
@@ -55,11 +58,14 @@ def main(
     changes: str | None,
     trace: str | None,
     mutation: str | None,
+    as_json: bool,
     worker: bool,
 ) -> None:
     """See the module's docstring, which is the help."""
     if trace is not None and seed is None:
         raise click.UsageError("--trace needs --seed")
+    if trace is not None and as_json:
+        raise click.UsageError("--trace and --json exclude each other")
     how = How(mode=mode, faults=faults, changes=changes, mutation=mutation)
     if worker:
         tune_memory()
@@ -76,7 +82,7 @@ def main(
     arguments += ["--set", changes] if changes else []
     arguments += ["--mutation", mutation] if mutation else []
     command = [sys.executable, __file__, "--worker", *arguments]
-    campaign = Campaign(command, arguments, keep_going=keep_going)
+    campaign = Campaign(command, arguments, keep_going=keep_going or as_json, as_json=as_json)
     twice = 1 if seed is not None else twice_every
     sys.exit(0 if campaign.run(chosen, jobs, twice) else 1)
 

@@ -16,6 +16,7 @@ from typing import Any
 import trio
 from tidefs.client.modes import mode_named
 from tidefs.deploy.stress.checkers.counterexample import explain
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
 from tidefs.deploy.stress.checkers.linearizability import Known, Operation, Verdict, check
 from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import SESSION_LEASE_MS
@@ -93,6 +94,7 @@ class Scenario:
         self._applications: list[Application] = []
         self._history = History()
         self._ledger = Ledger(clocks_jump="jump_clock" in options.faults)
+        self.excuses = ExcuseLedger()
         self.ended_s = 0.0
 
     async def run(self) -> None:

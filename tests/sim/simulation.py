@@ -3,10 +3,13 @@
 import logging
 import random
 import traceback
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import IO, Any, NamedTuple
 
+import msgspec
 from tidefs.client.modes import mode_named
+from tidefs.deploy.stress.checkers.excuses import Usage
 
 from . import determinism
 from .cluster import ErrorLog
@@ -32,13 +35,14 @@ class Outcome:
     options: dict[str, Any]
     violation: str
     tail: list[str]
+    excuses: list[Usage]
 
     def to_plain(self) -> dict[str, Any]:
-        return asdict(self)
+        return msgspec.to_builtins(self)
 
     @classmethod
     def from_plain(cls, plain: dict[str, Any]) -> "Outcome":
-        return cls(**plain)
+        return msgspec.convert(plain, cls)
 
     def summary(self) -> str:
         """A summary for the progress line."""
@@ -50,9 +54,20 @@ class Outcome:
     def in_words(self) -> str:
         """A detailed report, with the violation if there is one."""
         text = [f"seed {self.seed}: {self.options}", f"digest {self.digest}, {self.summary()}"]
+        text += excuses_in_words(self.excuses)
         if self.violation:
             text += ["", *self.tail, "", self.violation]
         return "\n".join(text)
+
+
+def excuses_in_words(usages: Sequence[Usage]) -> list[str]:
+    """The lines that show how often each excuse was used."""
+    lines = ["excuses used:" if usages else "no excuse was used"]
+    for usage in usages:
+        excuse = usage.excuse
+        mark = " (a bug of TideFS)" if excuse.bug_test else ""
+        lines.append(f"{usage.count:7}  {excuse.name}{mark}: {excuse.allows}")
+    return lines
 
 
 class How(NamedTuple):
@@ -117,6 +132,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
         options=asdict(options),
         violation=violation,
         tail=list(trace.tail),
+        excuses=scenario.excuses.usages(),
     )
 
 

@@ -1,5 +1,6 @@
 """Tests of the simulator's command: seeds pass, repeat their traces, and can be replayed."""
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -53,6 +54,15 @@ def test_a_failure_prints_its_replay_command():
     assert done.returncode == 1, done.stdout[-1000:]
     assert "replay: .venv/bin/python tests/sim/run.py --seed" in done.stdout
     assert f"--mutation {mutation}" in done.stdout
+
+
+def test_json_has_one_line_for_each_seed_and_continues_after_a_failure():
+    seeds = ("--first", "5", "--seeds", "2", "--jobs", "1", "--twice-every", "0")
+    done = run("--json", *seeds, "--mutation", "forgets-to-publish")
+    assert done.returncode == 1, done.stderr[-2000:]
+    lines = [json.loads(line) for line in done.stdout.splitlines()]
+    assert [(line["seed"], line["mode"]) for line in lines] == [(5, "afs"), (6, "afs")]
+    assert all(line["violation"] and line["excuses"] == [] for line in lines)
 
 
 def test_invalid_arguments_are_refused():
