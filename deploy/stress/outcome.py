@@ -44,6 +44,10 @@ class Outcome:
             retained = check if is_worse else known
             self._checks[key] = replace(retained, count=known.count + check.count)
 
+    def set_events(self, check: Check, events: Iterable[str]) -> None:
+        """Add the lines of the flight recorder to one of ``checks``."""
+        self._checks[check.subject, check.guarantee] = replace(check, events=tuple(events))
+
     @property
     def checks(self) -> list[Check]:
         """One result for each guarantee. A guarantee for which nothing was checked is unknown."""
