@@ -22,7 +22,7 @@ NO_INODE = 0
 NAMED = "named"
 """The kind of event that gives the ``parent`` and a ``name`` of an inode."""
 
-Detail: TypeAlias = int | str
+Detail: TypeAlias = bool | int | str
 
 
 class Event(NamedTuple):

@@ -59,6 +59,7 @@ class Rounds:
                 self._testbed.note_files(None)
             if self._is_over():
                 return
+            await self._testbed.trim()
             number += 1
 
     def _is_over(self) -> bool:

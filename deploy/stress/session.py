@@ -3,11 +3,13 @@
 import trio
 
 from ..interruption import SIGNALS
-from .model import Plan
+from .model import Plan, Verdict
 from .outcome import Outcome
 from .report.progress import ProgressDisplay
 from .rounds import Rounds
+from .testbed.base import Testbed
 from .testbed.opening import open_testbed
+from .testbed.recordings import around
 from .time_source import now_s, wall_s
 
 
@@ -29,10 +31,22 @@ async def run(plan: Plan, omitted: dict[str, str]) -> Outcome:
         await nursery.start(cancel_on_signal)
         nursery.start_soon(display.run)
         with test:
-            async with open_testbed(plan, display.say) as testbed:
+            async with open_testbed(plan, display.say, outcome.began_s) as testbed:
                 try:
                     await Rounds(testbed, outcome, display).run()
+                    # After a failure, the faults of a temporary cluster may not have been repaired.
+                    if outcome.verdict is not Verdict.VIOLATED or not plan.is_temporary:
+                        await testbed.unmount()
                 finally:
                     outcome.ended_s = now_s()
+                    outcome.add(testbed.check_processes())
+                    _add_events(outcome, testbed)
         nursery.cancel_scope.cancel()
     return outcome
+
+
+def _add_events(outcome: Outcome, testbed: Testbed) -> None:
+    violations = [one for one in outcome.checks if one.verdict is Verdict.VIOLATED and one.paths]
+    recorded = testbed.recorded() if violations else []
+    for check in violations:
+        outcome.set_events(check, around(check, recorded, outcome.began_s))

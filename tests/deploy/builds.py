@@ -16,6 +16,16 @@ def copy_product(directory, *further):
     return directory
 
 
+def changed_build(directory, change):
+    """Return a directory for PYTHONPATH with a copy of the product. ``change``: a file, a text that
+    it contains once, and the replacement."""
+    name, right, wrong = change
+    file = copy_product(directory / "build" / "tidefs") / name
+    assert file.read_text().count(right) == 1
+    file.write_text(file.read_text().replace(right, wrong))
+    return directory / "build"
+
+
 def build_wheel(source, directory):
     """Build a wheel in ``directory``, and return its path."""
     pip = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation"]

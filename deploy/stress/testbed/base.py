@@ -8,6 +8,7 @@ import trio
 
 from ..fault_log import FaultLog
 from ..model import Check, Mount, Setting
+from .recordings import Recorded
 
 
 class Testbed(Protocol):
@@ -38,4 +39,20 @@ class Testbed(Protocol):
 
     async def check(self) -> list[Check]:
         """Check the servers' data, and that no process has crashed."""
+        ...
+
+    async def trim(self) -> None:
+        """Discard old logs and recordings, before a further round."""
+        ...
+
+    async def unmount(self) -> None:
+        """End the test's own mounts as a user would."""
+        ...
+
+    def check_processes(self) -> list[Check]:
+        """Check that no process has crashed or logged an internal error so far."""
+        ...
+
+    def recorded(self) -> list[Recorded]:
+        """The events in all flight recorders, by time."""
         ...

@@ -2,6 +2,7 @@
 
 import random
 import shutil
+import signal
 from collections.abc import Callable
 from functools import partial
 
@@ -20,12 +21,14 @@ from ...local_cluster.client_start import starts_max, unwritable_root
 from ..fault_log import FaultLog
 from ..model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from ..workloads.catalogue import MIXED
+from . import recordings
 from .choices import ClientChoices, ServerChoices
 from .clients import Client
 from .health import Health, repeated_if_unknown
 from .janitor import Janitor
 from .preflight import check_file_system
 from .process import Process
+from .recordings import Recorded
 from .schedule import Schedule
 from .servers import Servers
 from .together import together
@@ -39,6 +42,8 @@ NO_FAULT = (
     " servers concerned"
 )
 NO_CRASH = "no server or client crashes"
+NO_INTERNAL_ERROR = "no server or client logs an internal error"
+UNMOUNT_MAX_S = 20
 RECOVERY_MAX_S = 120
 """After a power loss, the metaservers first apply their log from the last checkpoint."""
 REINTEGRATION_MAX_S = 150
@@ -81,6 +86,8 @@ class ClusterBed:
         else:
             say(f"starting {mounts} of {self.source}")
             await self._join_existing()
+        for client in self._clients:
+            (client.directory / recordings.RINGS).mkdir()
         await together((client.start for client in self._clients), starts_max())
         if not self._plan.is_temporary:
             try:
@@ -116,6 +123,8 @@ class ClusterBed:
         if self._servers.network is not None:
             await self._servers.network.start(self._processes())
         self._health = Health(Target(self.source))
+        for server in self._servers.all:
+            (server.directory / recordings.RINGS).mkdir(parents=True)
         await self._servers.start(self._servers.all)
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S):
             raise Failure(Exit.FAILURE, f"the temporary cluster lacks {', '.join(missing)}")
@@ -195,11 +204,30 @@ class ClusterBed:
             else:
                 checks.append(check)
         self._is_checked = True
-        processes = self._processes()
-        checks += self._crashes() or [Check(CLUSTER, NO_CRASH, Verdict.PASSED, len(processes))]
-        for process in processes if self._plan.is_temporary else self._clients:
-            process.rotate_log()
+        return checks + self._crashes()
+
+    async def trim(self) -> None:
+        """See ``Testbed``."""
+        for process in self._processes() if self._plan.is_temporary else self._clients:
+            await process.trim()
+
+    async def unmount(self) -> None:
+        """See ``Testbed``. The janitor ends the clients that take longer."""
+        with trio.move_on_after(UNMOUNT_MAX_S):
+            await together(partial(client.kill, signal.SIGTERM) for client in self._clients)
+
+    def check_processes(self) -> list[Check]:
+        """See ``Testbed``."""
+        processes, checks = self._processes(), []
+        for guarantee, find in (NO_CRASH, Process.crash), (NO_INTERNAL_ERROR, Process.traceback):
+            detail = "\n".join(filter(None, map(find, processes)))
+            verdict = Verdict.VIOLATED if detail else Verdict.PASSED
+            checks.append(Check(CLUSTER, guarantee, verdict, len(processes), detail))
         return checks
+
+    def recorded(self) -> list[Recorded]:
+        """See ``Testbed``."""
+        return recordings.read(self._janitor.layout.processes())
 
     async def _read_and_repair(self) -> Check:
         assert self._servers is not None
@@ -212,5 +240,4 @@ class ClusterBed:
         return check
 
     def _crashes(self) -> list[Check]:
-        details = [process.traceback() or process.crash() for process in self._processes()]
-        return [Check(CLUSTER, NO_CRASH, Verdict.VIOLATED, 1, one) for one in details if one]
+        return [check for check in self.check_processes() if check.verdict is Verdict.VIOLATED]

@@ -10,6 +10,7 @@ from ..fault_log import FaultLog
 from ..model import Check, Mount, Plan, Setting
 from .janitor import Janitor
 from .preflight import check_file_system
+from .recordings import Recorded
 
 
 class GivenPaths:
@@ -54,5 +55,19 @@ class GivenPaths:
         return []
 
     async def check(self) -> list[Check]:
+        """Nothing is known about the file system."""
+        return []
+
+    async def trim(self) -> None:
+        """There are no logs."""
+
+    async def unmount(self) -> None:
+        """The mounts are the user's."""
+
+    def check_processes(self) -> list[Check]:
+        """Nothing is known about the file system."""
+        return []
+
+    def recorded(self) -> list[Recorded]:
         """Nothing is known about the file system."""
         return []

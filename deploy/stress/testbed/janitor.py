@@ -10,10 +10,12 @@ from pathlib import Path
 import msgspec
 import trio
 
+from ....fs.flight_recorder import DIRECTORY_VARIABLE
 from ....fs.ports.randomness import RealRandomness
 from ...exits import Exit, Failure
 from ..model import Setting
 from .layout import Layout
+from .recordings import RINGS
 
 MARKER_PREFIX = "TIDEFS_STRESS_"
 
@@ -25,6 +27,7 @@ class Duties(msgspec.Struct):
     of the command. ``logs``: where to copy the logs. ``cluster``: the directory of an existing
     cluster. ``disturbed``: its servers that a fault has paused or killed. ``directories``: empty
     directories to remove. ``round``: the round whose files are in an existing file system.
+    ``began_s``: the origin of the times in the report.
     """
 
     marker: str
@@ -34,6 +37,7 @@ class Duties(msgspec.Struct):
     disturbed: list[str] = []
     directories: list[str] = []
     round: Setting | None = None
+    began_s: float = 0.0
 
 
 class Greeting(msgspec.Struct):
@@ -64,7 +68,7 @@ def _send(pipe: int, duties: Duties) -> None:
 
 @asynccontextmanager
 async def employed(
-    cluster: Path | None, logs: str, say: Callable[[str], None]
+    cluster: Path | None, logs: str, say: Callable[[str], None], began_s: float
 ) -> AsyncIterator[Janitor]:
     """Start a janitor, and wait for its clean-up at the end of the block.
 
@@ -72,7 +76,7 @@ async def employed(
     processes that this process starts within the block.
     """
     marker = MARKER_PREFIX + RealRandomness().bytes(8).hex().upper()
-    duties = Duties(marker, os.getsid(0), logs, str(cluster or ""))
+    duties = Duties(marker, os.getsid(0), logs, str(cluster or ""), began_s=began_s)
     reader, writer = os.pipe()
     with trio.CancelScope(shield=True):
         process = await trio.lowlevel.open_process(
@@ -92,7 +96,8 @@ async def employed(
         if not greeting.scratch:
             raise Failure(Exit(greeting.exit_code), greeting.failure)
         layout = Layout(Path(greeting.scratch))
-        with _environment({marker: "1", "XDG_CACHE_HOME": str(layout.cache_home)}):
+        variables = {"XDG_CACHE_HOME": str(layout.cache_home), DIRECTORY_VARIABLE: RINGS}
+        with _environment({marker: "1", **variables}):
             yield Janitor(writer, duties, layout)
     finally:
         os.close(writer)

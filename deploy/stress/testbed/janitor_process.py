@@ -30,11 +30,13 @@ from ...local_cluster.mount_refs import remove_stale_refs, use_cluster
 from ...local_cluster.processes import is_server_process
 from ..model import Setting
 from ..time_source import now_s
+from . import recordings
 from .janitor import Duties, Greeting
 from .layout import Layout
 from .marked import MarkedProcesses, has_ended
 
 NAME = "tidefs-stress"
+EVENTS = "events.txt"
 SCRATCH_MODE = 0o711
 """Workloads that run as other users must reach the mount points."""
 WORKLOADS_END_S = 5
@@ -156,6 +158,10 @@ class CleanUp:
     def _copy_logs(self, target: Path) -> None:
         for log in self._layout.logs():
             shutil.copyfile(log, target / f"{log.parent.name}.{log.name}")
+        if recorded := recordings.read(self._layout.processes()):
+            with (target / EVENTS).open("w") as file:
+                file.write(f"{recordings.HEADING}\n")
+                file.writelines(f"{one.line(self._duties.began_s)}\n" for one in recorded)
         say(f"the logs are in {target}")
 
     def _remove_scratch(self) -> None:

@@ -28,6 +28,10 @@ class Layout:
         """Whether an absolute path is below the scratch directory."""
         return Path(path).is_relative_to(self.scratch)
 
+    def processes(self) -> list[Path]:
+        """The directories of the processes that have ``logs``."""
+        return sorted({log.parent for log in self.logs()})
+
     def logs(self) -> list[Path]:
         """The logs of all clients, and of the servers of a temporary cluster."""
         return [log for top in (self.cluster, self.clients) for log in top.glob(f"*/{LOG}*")]

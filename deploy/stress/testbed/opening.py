@@ -14,15 +14,17 @@ from .janitor import employed
 
 
 @asynccontextmanager
-async def open_testbed(plan: Plan, say: Callable[[str], None]) -> AsyncIterator[Testbed]:
+async def open_testbed(
+    plan: Plan, say: Callable[[str], None], began_s: float = 0.0
+) -> AsyncIterator[Testbed]:
     """Yield the testbed. Nothing of it remains after the block, however the block ends.
 
-    Failure or TideError if the testbed cannot be set up.
+    ``began_s``: see ``Duties``. Failure or TideError if the testbed cannot be set up.
     """
     target = await trio.to_thread.run_sync(Target, plan.source) if plan.source else None
     directory = target.cluster.directory if target and target.cluster else None
     with ExitStack() as after_clean_up:
-        async with employed(directory, plan.logs, say) as janitor:
+        async with employed(directory, plan.logs, say, began_s) as janitor:
             if plan.paths:
                 paths = GivenPaths(plan, janitor)
                 await paths.start()

@@ -1,8 +1,10 @@
 """A server or a client as the target of faults: its process and its log."""
 
 import os
+import re
 import signal
 import subprocess
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
@@ -12,9 +14,11 @@ from ....fs import linux
 from ...local_cluster.processes import last_log_line
 from .layout import LOG
 from .marked import has_ended
+from .recordings import remove_ended
 
-TRACEBACK = b"Traceback (most recent call last)"
-TRACEBACK_LINES = 40
+TRACEBACK = re.compile(rb"Traceback \(most recent call last\).*(?:\n .*)*(?:\n[^\d\n].*)?")
+"""The indented lines, and a further one with the exception. The next record begins with a date."""
+TRACEBACK_END_LINES = 25
 LOG_MAX_BYTES = 8 << 20
 STOP_POLL_S = 0.005
 
@@ -29,7 +33,7 @@ class Process:
         self._descriptor: int | None = None
         self._child: subprocess.Popen[bytes] | None = None
         self._scanned_bytes = self.log.stat().st_size if self.log.exists() else 0
-        self._crash = ""
+        self._crash = self._traceback = ""
         self._pid = 0
 
     def follow(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
@@ -71,10 +75,10 @@ class Process:
             return False
         return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
-    async def kill(self) -> None:
-        """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""
+    async def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
+        """Send a signal, and wait until the process has exited. That does not count as a crash."""
         self.crash()
-        self.signal(signal.SIGKILL)
+        self.signal(number)
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             try:
@@ -92,24 +96,35 @@ class Process:
         return self._crash
 
     def traceback(self) -> str:
-        """Describe the first traceback that was logged since the last call; empty if none was."""
-        try:
-            with self.log.open("rb") as file:
+        """Describe the first traceback that was logged during the test; empty if none was."""
+        if not self._traceback:
+            with suppress(FileNotFoundError), self.log.open("rb") as file:
                 file.seek(self._scanned_bytes)
                 text = file.read()
-        except OSError:
-            return ""
-        self._scanned_bytes += len(text)
-        before, found, after = text.partition(TRACEBACK)
-        if not found:
-            return ""
-        lines = [*before.splitlines()[-2:-1], *(found + after).splitlines()[:TRACEBACK_LINES]]
-        excerpt = b"\n".join(lines).decode(errors="replace")
-        return f"{self.name} has logged a traceback:\n{excerpt}"
+                self._scanned_bytes += text.rfind(b"\n") + 1  # the last line may be incomplete
+                if found := next(tracebacks_in(text), ""):
+                    self._traceback = f"{self.name} has logged a traceback:\n{found}"
+        return self._traceback
 
-    def rotate_log(self) -> None:
-        """Move a long log, which ``traceback`` has just scanned, to ``log.1``."""
+    async def trim(self) -> None:
+        """Between rounds: remove the rings of ended processes, and move a long log to ``log.1``."""
+        remove_ended(self.directory, self._pid)
         if self._scanned_bytes > LOG_MAX_BYTES:
-            self.log.with_suffix(".1").write_bytes(self.log.read_bytes())
-            os.truncate(self.log, 0)  # the process appends
-            self._scanned_bytes = 0
+            try:
+                await self.pause()  # a line that is logged meanwhile would be lost
+                self.traceback()
+                self.log.with_suffix(".1").write_bytes(self.log.read_bytes())
+                os.truncate(self.log, 0)  # the process appends
+                self._scanned_bytes = 0
+            finally:
+                self.signal(signal.SIGCONT)
+
+
+def tracebacks_in(log: bytes) -> Iterator[str]:
+    """Each traceback in a log, with the line before it. A long one lacks its middle."""
+    for found in TRACEBACK.finditer(log):
+        start = log.rfind(b"\n", 0, max(0, log.rfind(b"\n", 0, found.start()))) + 1
+        lines = log[start : found.end()].decode(errors="replace").splitlines()
+        if len(lines) > 2 * TRACEBACK_END_LINES:
+            lines[TRACEBACK_END_LINES:-TRACEBACK_END_LINES] = ["    ..."]
+        yield "\n".join(lines)
