@@ -7,6 +7,7 @@ PYTHON ?= python3
 DIR ?= ./tide
 MNT ?= ./mnt
 SEEDS ?= 20
+MINUTES ?= 30
 BIN := .venv/bin
 READY := .venv/.ready
 READY_TO_TEST := .venv/.ready-to-test
@@ -25,6 +26,7 @@ help:
 	@echo 'make reference  regenerate the reference pages from the code'
 	@echo 'make csi-spec   compile the vendored interface definition of CSI'
 	@echo 'make simulate   a cluster with faults, in one process: SEEDS=$(SEEDS)'
+	@echo 'make soak       stress tests and simulator seeds: MINUTES=$(MINUTES), and MODES=strict,nfs for some modes'
 	@echo 'make campaign   hours of real programs and real kills on real mounts (root; fio, stress-ng)'
 	@echo 'make bench      measure $(MNT) beside a local directory: BENCH="--quick" for a short one'
 
@@ -79,6 +81,9 @@ csi-spec: | .venv/bin/python
 simulate: $(READY_TO_TEST)
 	$(BIN)/python tests/sim/run.py --seeds $(SEEDS)
 
+soak: $(READY_TO_TEST)
+	$(BIN)/python tests/campaign/soak.py --minutes $(MINUTES) --modes '$(MODES)'
+
 # Any source distribution will do; Django's is large, and has files of every size.
 TARBALLS := build/tarballs
 $(TARBALLS): | .venv/bin/python
@@ -118,4 +123,4 @@ $(READY_TO_TEST_FULL): $(READY_TO_TEST)
 	@deploy/install-into $(BIN)/python '.[test,test-full]'
 	@touch $@
 
-.PHONY: help mount mounted umount test test-full check docs reference csi-spec simulate campaign bench
+.PHONY: help mount mounted umount test test-full check docs reference csi-spec simulate soak campaign bench
