@@ -19,7 +19,7 @@ from tidefs.deploy.admin.target import Target
 from tidefs.deploy.commands.status import build_report, json_of
 from tidefs.deploy.local_cluster import cluster_file
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
-from tidefs.tests import isolation, patient_clock, tiers, waiting
+from tidefs.tests import internal_errors, isolation, patient_clock, tiers, waiting
 from tidefs.tests.depth import DEPTH
 from tidefs.tests.watchdog import Watch, cut_off, fuse_mounts
 from trio._core import _run as trio_loop
@@ -74,6 +74,7 @@ def clear(directory):
             os.kill(pid, signal.SIGKILL)  # it would wait for stopped servers
     for path in directory.glob("**/cluster.toml"):
         call("down", path.parent, "--force", check=False)
+        internal_errors.scan_logs(path.parent)
 
 
 def clients(directory):
@@ -268,6 +269,7 @@ def pytest_configure(config):
     # A background job of a shell ignores SIGINT, and its children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     config.stash[WATCH] = Watch()
+    config.pluginmanager.register(internal_errors.InternalErrorCheck(config))
 
 
 def pytest_sessionfinish(session):

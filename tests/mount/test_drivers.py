@@ -175,6 +175,7 @@ async def test_xattrs(mount: Mount) -> None:
     await mount.run(work)
 
 
+@pytest.mark.internal_error("ZeroDivisionError")
 async def test_errors_are_translated_and_a_bug_is_only_eio(
     mount: Mount, caplog: pytest.LogCaptureFixture
 ) -> None:
