@@ -6,14 +6,15 @@ import atexit
 import errno
 import inspect
 import io
+import logging
 import os
 import sys
 import warnings
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
-from types import TracebackType
-from typing import IO, TYPE_CHECKING, Any, BinaryIO
+from types import FrameType, TracebackType
+from typing import IO, TYPE_CHECKING, Any, BinaryIO, Self
 
 from fsspec.spec import AbstractBufferedFile
 from fsspec.transaction import Transaction
@@ -26,6 +27,8 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 LINE_STEP_BYTES = 1024
+
+log = logging.getLogger(__name__)
 
 _new_files: weakref.WeakSet[NewFile] = weakref.WeakSet()
 
@@ -81,6 +84,8 @@ class NewFile(io.BufferedIOBase):
         self._is_ended = False
         self._has_failed = False
         self._is_wrapper_dropped = False
+        self._enclosing = _running_cleanups()
+        """The cleanups within which the writing began. They did not interrupt it."""
         _new_files.add(self)
 
     def compress(self, compressor: Callable[..., IO[bytes]]) -> None:
@@ -127,10 +132,14 @@ class NewFile(io.BufferedIOBase):
     def close(self) -> None:
         """End the file. A call from the finalizer of a wrapper has no effect."""
         is_dropped, self._is_wrapper_dropped = self._is_wrapper_dropped, False
-        if self.closed or is_dropped or _is_in_finalizer():
+        closers = [one for one in _running_cleanups() if one not in self._enclosing]
+        if self.closed or is_dropped or (closers and closers[0].f_code.co_name == "__del__"):
             return
-        if self._pid != os.getpid() or _is_leaving_failed_block():
+        if self._pid != os.getpid():
             self.discard()
+        elif any(map(_is_leaving_failed_block, closers)):
+            self.discard()
+            log.warning("tidefs: %r ended the writing of %s: discarded", sys.exception(), self.path)
         elif self.autocommit:
             self.commit()
         else:
@@ -158,10 +167,15 @@ class NewFile(io.BufferedIOBase):
     def discard(self) -> None:
         """Delete the file, unless it was committed."""
         self._is_ended = True
+        self._enclosing = []
         self._staged.discard()
         with suppress(OSError, ValueError):  # a compressor tries to write its last block
             self._sink.close()
         super().close()
+
+    def __enter__(self) -> Self:
+        self._enclosing = _running_cleanups()
+        return super().__enter__()
 
     def __exit__(
         self,
@@ -195,6 +209,10 @@ class NewTextFile(io.TextIOWrapper):
         super().__init__(file, **options)
         self._file = file
 
+    def __enter__(self) -> Self:
+        self._file.__enter__()
+        return self
+
     def __exit__(
         self,
         kind: type[BaseException] | None,
@@ -222,28 +240,28 @@ class WholeFiles(Transaction):  # type: ignore[misc]
             raise ValueError(f"this transaction already writes {path}: only mode w can follow")
 
 
-def _is_in_finalizer() -> bool:
-    """Whether a caller is a ``__del__``, with no ``with`` of its own in between."""
-    frame = inspect.currentframe()
-    while frame is not None and frame.f_code.co_name not in ("__del__", "__exit__"):
+def _running_cleanups() -> list[FrameType]:
+    """The callers that are an ``__exit__`` or a ``__del__``, the innermost first."""
+    found, frame = [], inspect.currentframe()
+    while frame is not None:
+        if frame.f_code.co_name in ("__del__", "__exit__"):
+            found.append(frame)
         frame = frame.f_back
-    return frame is not None and frame.f_code.co_name == "__del__"
+    return found
 
 
-def _is_leaving_failed_block() -> bool:
-    """Whether a caller is an ``__exit__`` that has received the current exception.
+def _is_leaving_failed_block(cleanup: FrameType) -> bool:
+    """Whether a cleanup has received the current exception.
 
-    ``fsspec.open`` and pandas wrap a file in context managers that call ``close`` also after an
-    exception. The current exception alone proves nothing: a handler may close a complete file.
+    ``fsspec.open`` and pandas wrap a file in context managers that call only ``close``, also after
+    an exception. A handler that closes a complete file makes the same calls on the file.
     """
-    error, frame = sys.exception(), inspect.currentframe()
-    while error is not None and frame is not None:
-        if frame.f_code.co_name == "__exit__":
-            for value in frame.f_locals.values():
-                if any(one is error for one in (value if type(value) is tuple else (value,))):
-                    return True
-        frame = frame.f_back
-    return False
+    error = sys.exception()
+    return error is not None and any(
+        one is error
+        for value in cleanup.f_locals.values()
+        for one in (value if type(value) is tuple else (value,))
+    )
 
 
 @atexit.register

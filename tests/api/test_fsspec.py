@@ -10,6 +10,7 @@ import re
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from datetime import UTC, datetime
 
 import fsspec
@@ -159,6 +160,58 @@ def test_a_file_appears_whole_or_not_at_all(way, tide, url, fs):
         write("part", fails=True)
     assert fs.listdir() == ["file"]
     assert (gzip.decompress if "gzip" in way else bytes)(fs.read_bytes("file")) == b"whole"
+
+
+@contextmanager
+def on_interrupt(save):
+    try:
+        yield
+    except KeyboardInterrupt as error:
+        save(error)
+
+
+@pytest.mark.parametrize("way", OPENERS)
+def test_a_file_that_a_cleanup_saves_appears_whole_or_not_at_all(way, tide, url, fs, caplog):
+    def write(text, error=None):
+        with OPENERS[way](tide, f"{url}/file") as file:
+            file.write(text if hasattr(file, "encoding") else text.encode())
+            if error is not None:
+                raise error
+
+    def save(interrupt):
+        write("whole")
+        for error in (LookupError(), interrupt):
+            with pytest.raises(type(error)):
+                write("part", error)
+
+    with on_interrupt(save):
+        raise KeyboardInterrupt
+    assert (gzip.decompress if "gzip" in way else bytes)(fs.read_bytes("file")) == b"whole"
+    assert caplog.text.count("/file: discarded") == (2 if "fsspec.open" in way else 0)
+
+
+@pytest.mark.parametrize(("mode", "data"), [("wb", b"whole"), ("w", "whole")])
+def test_a_cleanup_completes_a_file_that_was_opened_earlier(mode, data, tide, root, fs):
+    file = tide.open(f"{root}/file", mode)
+
+    def save(_):
+        with file:
+            file.write(data)
+
+    with on_interrupt(save):
+        raise KeyboardInterrupt
+    assert fs.read_bytes("file") == b"whole"
+
+
+def test_a_finalizer_saves_a_file_of_its_own(tide, root, fs):
+    class Saving:
+        def __del__(self):
+            file = tide.open(f"{root}/file", "wb")
+            file.write(b"whole")
+            file.close()
+
+    Saving()
+    assert fs.read_bytes("file") == b"whole"
 
 
 def test_a_file_that_a_handler_closes_is_complete(tide, root, fs):
