@@ -2,7 +2,6 @@
 
 import random
 import shutil
-import signal
 from collections.abc import Callable
 from functools import partial
 
@@ -214,7 +213,7 @@ class ClusterBed:
     async def unmount(self) -> None:
         """See ``Testbed``. The janitor ends the clients that take longer."""
         with trio.move_on_after(UNMOUNT_MAX_S):
-            await together(partial(client.kill, signal.SIGTERM) for client in self._clients)
+            await together(partial(client.kill, gently=True) for client in self._clients)
 
     def check_processes(self) -> list[Check]:
         """See ``Testbed``."""

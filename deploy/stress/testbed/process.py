@@ -75,10 +75,11 @@ class Process:
             return False
         return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
-    async def kill(self, number: signal.Signals = signal.SIGKILL) -> None:
-        """Send a signal, and wait until the process has exited. That does not count as a crash."""
+    async def kill(self, *, gently: bool = False) -> None:
+        """Send SIGKILL, or SIGTERM if ``gently``, and wait until the process has exited. That does
+        not count as a crash."""
         self.crash()
-        self.signal(number)
+        self.signal(signal.SIGTERM if gently else signal.SIGKILL)
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             try:
