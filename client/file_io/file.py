@@ -212,7 +212,7 @@ class File:
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             if recorder.is_on:
-                recorder.record(self.inode, "cached data dropped", version=self.version)
+                recorder.record(self.inode, "cached data outdated", version=self.version)
             self.version = attributes.data_version
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
