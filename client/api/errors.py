@@ -62,6 +62,18 @@ def os_errors(filename: Any = None, filename2: Any = None) -> Iterator[None]:
         raise os_error(error, filename, filename2) from None
 
 
+@contextmanager
+def connection_errors() -> Iterator[None]:
+    """For a connection that a call on a file opens implicitly. If the cluster, the volume or the
+    cache is missing, the caller must not conclude that the file is: zarr would invent its data."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR, errno.EISDIR, errno.ELOOP):
+            raise
+        raise ConnectionError(errno.ENOTCONN, error.strerror, error.filename) from error
+
+
 def closed_error() -> ValueError:
     """The error for a call after ``close``, of the type that a closed file raises."""
     return ValueError("the connection to TideFS is closed")

@@ -24,7 +24,7 @@ from .async_file_system import AsyncFileSystem
 from .blocking_files import RawFile, StagedFile, check_layers, raw_of, with_layers
 from .blocking_handles import Entries, Lock, Watch
 from .connection import Connection, Reopener
-from .errors import closed_error
+from .errors import closed_error, connection_errors
 from .opening import FILE_PERMISSIONS, flags_of
 from .paths import AnyPath
 from .results import Stat
@@ -88,7 +88,8 @@ class FileSystem:
             if self._is_closed:
                 raise closed_error()
             if self._connection is None or not self._connection.is_usable:
-                self._connection = Connection(self._opener)
+                with connection_errors():
+                    self._connection = Connection(self._opener)
             return self._connection
 
     def close(self) -> None:

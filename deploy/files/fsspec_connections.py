@@ -8,6 +8,7 @@ import os
 import weakref
 from typing import Any, NamedTuple
 
+from ...client.api.errors import connection_errors
 from ...client.api.file_system import FileSystem
 from ..library.connecting import connect
 
@@ -39,6 +40,7 @@ def check_known(others: dict[str, Any]) -> None:
         raise TypeError(f"tidefs has no storage option {unknown[0]!r}; the options are: {known}")
 
 
+@connection_errors()
 def connection_for(options: Options, enrolment: str | None, token: str | None) -> FileSystem:
     """The shared connection. ``enrolment`` is a SOURCE with a token. A token always makes a new
     connection, because it may replace a revoked identity."""

@@ -303,6 +303,17 @@ class TideFileSystem(AbstractFileSystem):  # type: ignore[misc]
             staged = connection.stage(path, if_absent="w" not in mode)
         return NewFile(self, path, mode, staged, autocommit)
 
+    def cat(self, path: Any, recursive: bool = False, on_error: str = "raise", **more: Any) -> Any:
+        """``on_error`` does not cover an outage, whose files a mapper would omit as missing."""
+        _ = self.connection
+        found = super().cat(path, recursive, "raise" if on_error == "raise" else "return", **more)
+        for name, value in list(found.items()) if isinstance(found, dict) else ():
+            if isinstance(value, ConnectionError | TimeoutError):
+                raise value
+            if isinstance(value, Exception) and on_error != "return":
+                del found[name]
+        return found
+
     def cat_file(self, path: str, start: Any = None, end: Any = None, **_: Any) -> bytes:
         """The bytes of a file that the slice ``[start:end]`` selects."""
         start, path = start or 0, self._path(path)

@@ -13,7 +13,7 @@ import trio
 from ...client.api.async_file_system import AsyncFileSystem
 from ...client.api.clients import CLOSE_TO_OPEN, options_for
 from ...client.api.connection import Connection
-from ...client.api.errors import os_errors
+from ...client.api.errors import connection_errors, os_errors
 from ...client.api.file_system import FileSystem
 from ...client.api.tree import Tree, View
 from ...client.api.tree_lifetime import open_tree
@@ -170,7 +170,8 @@ async def _tree_of(target: Target, settings: Settings, caches: ExitStack) -> Asy
     async def open_in(tasks: trio.Nursery, mode: Mode) -> Client:
         if mode is CLOSE_TO_OPEN:  # the first client
             tasks.start_soon(network.keep_renewed, addresses)
-        disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
+        with connection_errors():
+            disk = RealDisk(caches.enter_context(file_cache())) if mode.sessions else ports.disk
         options = options_for(mode, settings.timeout_ms, read_only=read_only)
         timeout_ms = round(settings.connect_timeout * 1000)
         own_ports = ports._replace(network=network, disk=disk)

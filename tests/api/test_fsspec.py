@@ -12,6 +12,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
+from functools import partial
 
 import fsspec
 import pytest
@@ -83,6 +84,43 @@ def test_a_relative_directory_is_bound_to_the_working_directory(live, root, monk
     for ask in (other.exists, other.isdir, other.isfile, other.find, other.glob):
         with pytest.raises(OSError, match="no cluster"):
             ask(root)
+
+
+@pytest.mark.parametrize("missing", ["cluster", "directory", "volume"])
+def test_a_failed_connection_is_no_missing_file(missing, live, tmp_path):
+    sources = {"cluster": tmp_path, "directory": tmp_path / "none", "volume": live.directory}
+    tide = fsspec.filesystem("tidefs", source=sources[missing], volume="none")
+    mapper = tide.get_mapper("/")
+    for ask in (
+        *(tide.exists, tide.lexists, tide.isfile, tide.isdir, tide.info, tide.ls, tide.find),
+        *(tide.glob, tide.open, tide.cat_file, mapper.get, mapper.__contains__),
+        lambda key: mapper.getitems([key], on_error="omit"),
+    ):
+        with pytest.raises(ConnectionError, match=r"no cluster|no such volume"):
+            ask("key")
+
+
+def test_a_failed_connection_of_a_copy_is_no_missing_file(live, root, fs):
+    fs.mkdir("top")
+    with tidefs.connect(live.directory, root=f"{root}/top") as original:
+        copy = pickle.loads(pickle.dumps(original))
+    fs.rename("top", "moved")
+    with pytest.raises(ConnectionError, match="/top"):
+        copy.read_bytes("key")
+
+
+def test_an_unusable_cache_is_no_missing_file(live, root, fs, monkeypatch):
+    fs.put("key", b"data")
+    monkeypatch.setenv("XDG_CACHE_HOME", "/dev/null")
+    with pytest.raises(ConnectionError, match="/dev/null"):
+        fsspec.filesystem("tidefs", source=live.directory, consistency="afs").cat(f"{root}/key")
+
+
+def test_a_missing_file_is_omitted_on_request(tide, root, fs):
+    fs.put("a", b"data")
+    paths = [f"{root}/a", f"{root}/b"]
+    assert tide.cat(paths, on_error="omit") == {paths[0]: b"data"}
+    assert isinstance(tide.cat(paths, on_error="return")[paths[1]], FileNotFoundError)
 
 
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
@@ -409,9 +447,10 @@ def test_volumes_tokens_and_an_outage(make_cluster, tmp_path, monkeypatch):
     assert token.encode() not in pickle.dumps(whole)
     whole.mv("/data/file", "/file")
     assert (whole.cat("/file"), whole.ls("/data")) == (b"data", [])
-    with pytest.raises(FileNotFoundError, match="no such volume"):
+    with pytest.raises(ConnectionError, match="no such volume"):
         fsspec.filesystem("tidefs", source=address, volume="none").find("/")
     cluster.down("--force")
-    for ask, path in ((whole.isfile, "/file"), (whole.find, "/")):
+    omitting = partial(whole.get_mapper("/").getitems, on_error="omit")
+    for ask, path in ((whole.isfile, "/file"), (whole.find, "/"), (omitting, ["file"])):
         with pytest.raises((TimeoutError, ConnectionError)):
             ask(path)
