@@ -477,6 +477,8 @@ RELEASES_MAX = 1_024
 """The maximum number of closed files in one Release request."""
 SOFT_TIMEOUT_MS = 60_000
 """The default time after which an operation on a ``soft`` mount fails with ETIMEDOUT."""
+FORCED_UNMOUNT_MS = 5_000
+"""The time for which a mount still sends its buffered writes after a second SIGTERM or SIGINT."""
 KERNEL_READ_AHEAD_BYTES = 1 * MIB
 """The default read-ahead of the kernel for a mount by root. Mounts by other users have the kernel's
 own default, 128 KiB."""

@@ -2,7 +2,7 @@
 
 The process shuts down when the kernel unmounts, or on SIGTERM, SIGINT or SIGHUP. It then writes
 back all changes and closes the session. On a hard mount that takes as long as the servers are
-unreachable. A second signal ends the process immediately, and the log reports what is lost.
+unreachable. A second SIGTERM or SIGINT limits the wait, and the log reports what is lost.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import trio
 
 from ...fs.attributes import Attributes
 from ...fs.errors import Code, TideError
+from ...fs.limits import FORCED_UNMOUNT_MS
 from ...fs.ports import Ports
 from ..fuse import helper_process, mountinfo
 from ..fuse.attach import detach
@@ -42,7 +43,12 @@ _OTHER_NAMESPACE = "the client is outside the pid namespace in which the mount w
 
 
 class End:
-    """Handles signals: the first requests a clean shutdown, the second an immediate exit."""
+    """Handles signals: the first requests a clean shutdown, and a repetition limits its duration.
+
+    One request may arrive as several signals: systemd follows SIGTERM with SIGHUP at the end of a
+    login, and timeout(1) signals both its child and the process group. So SIGHUP never counts as a
+    repetition, and servers that answer still get the data after one.
+    """
 
     def __init__(self, abort: trio.CancelScope) -> None:
         self.requested = trio.Event()
@@ -54,11 +60,16 @@ class End:
         self.mounted = True
 
     async def listen(self) -> None:
+        orders = 0
         with trio.open_signal_receiver(*SIGNALS) as signals:
             async for number in signals:
                 log.info("%s", signal.Signals(number).name)
-                if self.requested.is_set() or not self.mounted:
+                if not self.mounted:
                     self._abort.cancel()
+                elif number != signal.SIGHUP and (orders := orders + 1) == 2:
+                    left_s = FORCED_UNMOUNT_MS / 1000
+                    log.warning("writes that are not sent within %g s will be lost", left_s)
+                    self._abort.deadline = trio.current_time() + left_s
                 self.requested.set()
 
 

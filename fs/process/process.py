@@ -11,7 +11,7 @@ import os
 import resource
 import signal
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import trio
@@ -61,7 +61,18 @@ def locked(directory: str, role: str) -> Iterator[int]:
 async def stop_at_signal(
     stop: Callable[[], None], *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Call ``stop`` at the first SIGTERM or SIGINT; a second one ends the process immediately."""
+    """Call ``stop`` at the first SIGTERM or SIGINT; a second one ends the process immediately.
+
+    SIGHUP, which systemd sends after SIGTERM at the end of a login, only ever calls ``stop``.
+    """
+    if signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:  # nohup(1)
+        token = trio.lowlevel.current_trio_token()
+
+        def on_hangup(*_: object) -> None:
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(stop)
+
+        signal.signal(signal.SIGHUP, on_hangup)
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         task_status.started()
         async for number in signals:

@@ -97,6 +97,13 @@ async def test_the_server_reports_its_addresses_and_exits_cleanly(chunkserver):
     assert "everything is on stable storage" in told
 
 
+async def test_the_signals_at_the_end_of_a_login_stop_the_server_cleanly(chunkserver):
+    await chunkserver.start()
+    chunkserver.process.terminate()
+    code, told = chunkserver.end(signal.SIGHUP)
+    assert (code, "everything is on stable storage" in told) == (Exit.OK, True)
+
+
 async def test_written_data_survives_a_kill(chunkserver):
     await chunkserver.start()
     data = os.urandom(300_000)

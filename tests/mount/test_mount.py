@@ -186,6 +186,26 @@ async def test_a_signal_writes_everything_and_closes_the_session(
     assert meta.payloads[names.index("Commit")] == b"dirty"
 
 
+@pytest.mark.parametrize(
+    ("names", "forced_ms"),
+    [("SIGTERM SIGHUP", 0), ("SIGHUP SIGTERM", 0), ("SIGTERM SIGINT", 10**6)],
+)
+async def test_signals_that_arrive_together_lose_nothing(
+    meta: SmallMeta, point: Path, names: str, forced_ms: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tidefs.client.mount.serving.FORCED_UNMOUNT_MS", forced_ms)
+    async with mounted(meta, point) as ended:
+        file = await in_thread(lambda: (point / "file").open("wb", buffering=0))
+        await in_thread(file.write, b"dirty")
+        for name in names.split():
+            signal.raise_signal(signal.Signals[name])
+        await ended.wait()
+    with pytest.raises(OSError, match="not connected"):
+        file.close()
+    assert b"dirty" in meta.payloads
+    assert meta.of(CloseSession)
+
+
 async def test_a_second_signal_abandons_the_write_back(
     meta: SmallMeta, point: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
