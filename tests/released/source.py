@@ -14,9 +14,9 @@ import tarfile
 from pathlib import Path
 
 DIRECTORY = Path(__file__).with_suffix("")
-RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c"}
+RELEASES = {"0.1": "a6bf3d9", "0.2": "1ea961c", "0.3": "81a080b9"}
 """The commit of each earlier release, the oldest first (docs/reference/releases.md)."""
-FIRST_RELEASE, LAST_RELEASE = "0.1", "0.2"
+FIRST_RELEASE, LAST_RELEASE = "0.1", "0.3"
 AT_CLUSTER_VERSION_1 = "fe62501"
 """A commit between 0.1 and 0.2. No numbered release has this cluster version as its newest."""
 PRODUCT = ("__init__.py", "chunkserver", "client", "deploy", "fs", "metaserver")
