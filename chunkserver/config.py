@@ -20,7 +20,7 @@ class ChunkserverConfig(Config, frozen=True, kw_only=True):
     """The id of this chunkserver: a number from 1 to 2^63 - 1 that is unique in the cluster."""
     data: str
     """The data directory, which is the chunkserver's first disk. An empty directory is formatted at
-    the first start."""
+    the first start, and later only by ``--format``."""
     listen: list[str]
     """The addresses on which the chunkserver accepts connections: ``tcp:HOST:PORT`` or
     ``unix:/PATH``. Port 0 selects a free port."""

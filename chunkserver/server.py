@@ -26,7 +26,9 @@ from ..fs.process.process import (
     tune_memory,
     write_ready_file,
 )
+from ..fs.rpc.handshake import Identity
 from .config import ChunkserverConfig
+from .disks.formatting import format_data
 from .node import run_node
 
 
@@ -40,13 +42,25 @@ from .node import run_node
     " `server` (the server id), `data` (the data directory), `listen` (the addresses) and"
     " `metaservers` (the addresses of the metaservers).",
 )
-def chunkserver(config_path: str) -> None:
+@click.option(
+    "--format",
+    "is_format",
+    is_flag=True,
+    help="Initialise the empty data directory after its disk was replaced, and exit.",
+)
+def chunkserver(config_path: str, is_format: bool) -> None:
     """Run one chunkserver in the foreground, for a service manager.
 
     On SIGTERM or SIGINT, the chunkserver writes everything to stable storage and exits. To start a
     whole cluster on this machine, use `tidefs up`, which also writes the configuration files.
     """
-    trio.run(_run_server, config_path)
+    trio.run(_format if is_format else _run_server, config_path)
+
+
+async def _format(config_path: str) -> None:
+    config = load(config_path, ChunkserverConfig)
+    config.check(config_path)
+    await format_data(config.data, Identity(config.cluster, CHUNKSERVER, config.server))
 
 
 async def _run_server(config_path: str) -> None:

@@ -17,7 +17,7 @@ from ...fs.ports.disk import Disk
 from ...fs.ports.replace_file import replace_file
 from ...fs.rpc.handshake import Identity
 from ..storage.chunk import DamagedError
-from ..storage.format import open_directory
+from ..storage.format import is_blank, missing_disk_message, open_directory
 from ..storage.recovery import BOOT
 from ..storage.store import RunBlocking, Settings, Store
 from .candidates import disk_id
@@ -74,6 +74,7 @@ class DiskSet:
         self._last_error: TideError | None = None
         self._moving = trio.CancelScope()
         self._is_moving = False
+        self._has_run = False
         self._tasks: trio.Nursery
 
     def observe(self, observer: Observer) -> None:
@@ -162,6 +163,7 @@ class DiskSet:
 
     async def _consider(self, disk: Disk, name: str) -> None:
         table = await read_table(disk, name, self.setup.identity)
+        self._has_run |= table is not None
         if table is not None and table.generation > self.table.generation:
             self.table = table
 
@@ -184,9 +186,12 @@ class DiskSet:
             )
 
     async def _open_single(self) -> None:
-        """Open the only disk of a server without a table. Format it if empty; any error is
-        fatal."""
+        """Open the only disk of a server without a table. Only the first start formats it; any
+        error is fatal."""
         setup, record = self.setup, DiskRecord(FIRST_PATH, FIRST_ID)
+        if self._has_run and is_blank(self.ports.disk):
+            command = "tidefs chunkserver --config FILE --format"
+            raise TideError(Code.FOREIGN_FOLDER, missing_disk_message(setup.data, command))
         claim = None if setup.directories is None else setup.directories.claim(setup.data)
         try:
             await open_directory(self.ports.disk, setup.identity, setup.settings, setup.data)
@@ -197,6 +202,15 @@ class DiskSet:
             raise
         self.table.disks = [record]
         await self.admit(self.start(record, self.ports.disk, claim))
+        if setup.directories is not None and not self._has_run:
+            try:
+                await self.check_table_file()
+            except TideError as error:
+                log.warning(
+                    "cannot record that %s is formatted (%s), so a start without its disk would"
+                    " format the mount point: set disk_table to a writable file",
+                    *(setup.data, error),
+                )
 
     async def _open_all(self) -> None:
         starting: list[OpenDisk] = []

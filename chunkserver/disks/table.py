@@ -2,7 +2,8 @@
 
 Each disk has a copy. A further copy is beside the configuration file, so that the server finds its
 other disks when the first is absent. The copy with the highest generation is authoritative. A
-chunkserver that never had a second disk has no table.
+chunkserver that never had a second disk has only that copy, with generation 0: it records that the
+data directory was formatted.
 """
 
 import logging
@@ -36,7 +37,7 @@ class DiskRecord(msgspec.Struct, eq=False):
 
 
 class DiskTable(msgspec.Struct):
-    """The content of the table. ``generation`` is 0 if the table was never stored. ``removed``:
+    """The content of the table. ``generation`` is 0 until a second disk is added. ``removed``:
     configured paths that are not used. ``home``: the path of the last copy written outside the
     disks."""
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from ...fs.errors import Code, TideError
 from ...fs.ports.disk import Disk
 from ...fs.process.identity import is_formatted, not_vacant, unexpected_names, write_identity_file
 from ...fs.rpc.handshake import Identity
@@ -21,6 +22,22 @@ async def open_directory(
     if not await is_formatted(disk, identity, directory):
         check_vacant(disk, directory)
         await format_directory(disk, identity, settings)
+
+
+def is_blank(disk: Disk) -> bool:
+    """Whether the directory is missing, or has neither an identity nor foreign files."""
+    try:
+        return not unexpected_names(disk, (CHUNKS, INCOMING, JOURNAL))
+    except TideError as error:
+        return error.code is Code.NO_ENTRY
+
+
+def missing_disk_message(directory: str, command: str) -> str:
+    """The error and remedy for a blank directory that was formatted before."""
+    return (
+        f"the chunkserver's data is missing from {directory}: mount its disk, and start the server"
+        f" again. Only if the disk was replaced, run `{command}`"
+    )
 
 
 def check_vacant(disk: Disk, directory: str) -> None:

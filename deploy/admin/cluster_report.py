@@ -286,6 +286,8 @@ def _assess_server(report: Report, cluster: Cluster, member: Member, server: Ser
         state = "down"
         if member.role == METASERVER and is_lost(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_DATA_LOST", WARNING, cluster.loss_message(member)))
+        elif cluster.lacks_disk(member):
+            report.add(from_sentence("SERVER_NOT_RUNNING", severity, cluster.loss_message(member)))
         elif is_fenced(cluster.member_directory(member)):
             report.add(from_sentence("METASERVER_FENCED", WARNING, cluster.fenced_message(member)))
         else:

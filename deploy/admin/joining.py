@@ -11,7 +11,7 @@ from ...fs.access.keyring import Keyring, keyring_directory
 from ...fs.access.tokens import Token, enrol, parse_token
 from ...fs.errors import TideError
 from ...fs.messages.access import Enrolled
-from ...fs.messages.hello import METASERVER
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ..console import echo
 from ..exits import Exit, Failure, failure_of
 from ..local_cluster import access, data_directories
@@ -72,7 +72,9 @@ def join_servers(token: Token, addresses: Sequence[str], directory: Path, host: 
     access.adopt_authority(directory, enrolled.cluster)
     metaservers = file.of(METASERVER)
     data_directories.format_joining(directory, enrolled.cluster, metaservers)
+    data_directories.format_new_chunkservers(directory, enrolled.cluster, file.of(CHUNKSERVER))
     write(directory, file)
+    data_directories.rename_new(directory, file.members)
     return Cluster(directory, file)
 
 

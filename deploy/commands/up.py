@@ -67,6 +67,14 @@ QUIET_WAIT_MS = 2_000
 @click.option(
     "--no-create", is_flag=True, help="Fail if DIR contains no cluster, instead of creating one."
 )
+@click.option(
+    "--format",
+    "replaced",
+    multiple=True,
+    metavar="NAME",
+    help="Initialise the empty data directory of the chunkserver NAME, whose only disk was"
+    " replaced. The replicas on the old disk count as lost.",
+)
 @click.pass_context
 def up(
     context: click.Context,
@@ -77,6 +85,7 @@ def up(
     address: str,
     foreground: bool,
     no_create: bool,
+    replaced: tuple[str, ...],
 ) -> None:
     """Create or start a cluster on this machine.
 
@@ -86,7 +95,7 @@ def up(
     of `tidefs mount`, `tidefs status` and other commands.
     """
     path = parse_directory(directory)
-    if no_create and not is_cluster(path):
+    if (no_create or replaced) and not is_cluster(path):
         raise Failure(Exit.FOREIGN, f"there is no cluster in {path}: is its disk mounted?")
     wanted = (metaservers, chunkservers, replicas)
     if not is_cluster(path):
@@ -113,6 +122,7 @@ def up(
                 f" {path} --address {address}` changes that",
             )
         lock = context.with_resource(SupervisorLock(path)) if foreground else None
+        cluster.format_replaced(replaced)
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)
         if not foreground:

@@ -28,8 +28,7 @@ def check_number(cluster: Cluster, number: int) -> None:
 def add_chunkservers(
     cluster: Cluster, number: int, labels: Sequence[str], allow: Allow = lambda new: None
 ) -> list[Member]:
-    """Record ``number`` new chunkservers in ``cluster.toml``. Their directories are created when
-    they first start."""
+    """Format ``number`` new chunkservers, and record them in ``cluster.toml``."""
     file = cluster.file
     taken = {member.name for member in file.members}
     free = (name for number_in_name in count(1) if (name := f"chunk-{number_in_name}") not in taken)
@@ -40,10 +39,13 @@ def add_chunkservers(
         for port in ports
     ]
     allow(new)
+    data_directories.remove_unused(cluster.directory, file.members)
+    data_directories.format_new_chunkservers(cluster.directory, file.cluster, new)
     for member in new:
         data_directories.retire(cluster.directory, member.name)  # left by an interrupted removal
     cluster.file = file.with_members([*file.members, *new])
     write(cluster.directory, cluster.file)
+    data_directories.rename_new(cluster.directory, new)
     return new
 
 

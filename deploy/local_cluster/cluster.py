@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ...chunkserver.storage.format import missing_disk_message
 from ...client.mount.status_file import runtime_directory
 from ...fs.access.keyring import IDENTITY
 from ...fs.discovery.members_file import read_known_members
@@ -169,16 +170,36 @@ class Cluster:
         servers = [member.server for member in founders]
         server_addresses = [self.address_of(member) for member in founders]
         data_directories.format_new(self.directory, self.file.cluster, servers, server_addresses)
+        chunkservers = self.file.of(CHUNKSERVER)
+        data_directories.format_new_chunkservers(self.directory, self.file.cluster, chunkservers)
         write(self.directory, self.file)
-        data_directories.rename_new(self.directory, founders)
+        data_directories.rename_new(self.directory, self.file.members)
+
+    def lacks_disk(self, member: Member) -> bool:
+        """Whether a member is a chunkserver whose only disk is absent or was replaced."""
+        directory = self.member_directory(member)
+        return member.role == CHUNKSERVER and data_directories.lacks_only_disk(directory)
+
+    def format_replaced(self, names: Collection[str]) -> None:
+        """Format the new disks of chunkservers. Failure(USAGE) unless each has lost its data."""
+        blank = {one.name: one for one in self.file.members if self.lacks_disk(one)}
+        for name in sorted(set(names) - blank.keys()):
+            raise Failure(
+                Exit.USAGE,
+                f"--format {name}: that is no chunkserver whose only disk is empty;"
+                f" `tidefs status {self.directory}` shows what each server needs",
+            )
+        for name in set(names):
+            directory = self.directory_of(name)
+            data_directories.format_chunkserver(directory, self.file.cluster, blank[name])
 
     def start(self, echo: Echo, only: Collection[str] | None = None) -> Started:
         """Start the stopped members, or those in ``only``, and wait until they are ready.
 
         If a metaserver fails to start and the others form a majority, the failure is returned in
-        the result. Any other failure is raised.
+        the result, as is that of a chunkserver without its disk. Any other failure is raised.
         """
-        data_directories.rename_new(self.directory, self.file.of(METASERVER))
+        data_directories.rename_new(self.directory, self.file.members)
         running = self.running()
         missing = [
             member
@@ -220,8 +241,9 @@ class Cluster:
         """The members that would fail to start, with the reason, by name."""
         found = {}
         for member in missing:
-            if member.role == METASERVER and data_directories.is_lost(
-                self.member_directory(member)
+            if self.lacks_disk(member) or (
+                member.role == METASERVER
+                and data_directories.is_lost(self.member_directory(member))
             ):
                 found[member.name] = Failure(Exit.FOREIGN, self.loss_message(member))
             elif data_directories.is_fenced(self.member_directory(member)):
@@ -259,7 +281,10 @@ class Cluster:
             )
 
     def loss_message(self, member: Member) -> str:
-        """Return the error and remedy for a metaserver whose data directory is lost."""
+        """Return the error and remedy for a member whose data directory is lost."""
+        if member.role == CHUNKSERVER:
+            data = str(self.member_directory(member) / data_directories.DATA)
+            return missing_disk_message(data, f"tidefs up {self.directory} --format {member.name}")
         lost = (
             f"{member.name} cannot be started: {self.member_directory(member)}/data is not the"
             " data directory of a metaserver. If its disk was lost, it must not return with its"
@@ -293,7 +318,10 @@ class Cluster:
         majority = sum(member.name in up for member in confirmed) > len(confirmed) // 2
         majority = majority or (bool(failures) and self.has_remote())  # remote members may be up
         metaservers = [member.name for member in self.file.of(METASERVER)]
+        diskless = [member.name for member in self.file.members if self.lacks_disk(member)]
         for name, failure in failures.items():
+            if name in diskless:
+                continue
             is_fenced = data_directories.is_fenced(self.directory_of(name))  # its group is replaced
             if name not in metaservers or not majority or is_fenced:
                 raise failure

@@ -1,21 +1,29 @@
-"""Formats, renames and detects the loss of the data directories of metaservers.
+"""Formats, renames and detects the loss of the data directories of servers.
 
 A data directory is formatted once, before ``cluster.toml`` names its server. A metaserver that lost
 its disk must not return with its old id, because it could vote twice. A directory is therefore
 created as ``new-ID``, then ``cluster.toml`` is written, and then the directory is renamed after its
 member. After a crash in between, ``cluster.toml`` shows whether the directory belongs to a member
 and must be renamed, or is unused and can be removed.
+
+The empty directory of a chunkserver may be the mount point of an absent disk, so only an explicit
+command formats it again.
 """
 
 import os
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
+import msgspec
 import trio
 
+from ...chunkserver.disks.formatting import format_data
+from ...chunkserver.disks.table import DiskTable
+from ...chunkserver.storage.format import is_blank
 from ...fs.ids import ServerId, server_name
-from ...fs.messages.hello import METASERVER
+from ...fs.messages.hello import CHUNKSERVER, METASERVER
 from ...fs.messages.locations import ServerAddress
 from ...fs.ports.disk_real import RealDisk
 from ...fs.process.identity import IDENTITY
@@ -26,6 +34,8 @@ from .cluster_directory import NEW_DIRECTORY, os_failures
 from .cluster_file import Member
 
 DATA = "data"
+TABLE_FILE = "config.disks"
+"""The copy of a chunkserver's disk table beside ``config.toml``."""
 
 
 def format_new(
@@ -60,6 +70,22 @@ def format_joining(directory: Path, cluster: str, members: Sequence[Member]) -> 
         for member_directory in member_directories.values():
             (member_directory / DATA).mkdir(mode=0o700, parents=True)
         trio.run(_format, cluster, member_directories, [])
+
+
+def format_new_chunkservers(directory: Path, cluster: str, members: Sequence[Member]) -> None:
+    """Format the data directories of chunkservers that are not in ``cluster.toml`` yet."""
+    for member in members:
+        format_chunkserver(directory / _new_name(member.server), cluster, member)
+
+
+def format_chunkserver(member_directory: Path, cluster: str, member: Member) -> None:
+    """Format the empty or missing data directory of a chunkserver."""
+    identity = Identity(cluster, CHUNKSERVER, member.server)
+    with os_failures(member_directory):
+        member_directory.mkdir(mode=0o700, exist_ok=True)
+        trio.run(format_data, str(member_directory / DATA), identity)
+        _sync(member_directory)
+        _sync(member_directory.parent)
 
 
 def make_new(directory: Path, server: int) -> Path:
@@ -109,6 +135,15 @@ def is_lost(member_directory: Path) -> bool:
     """Whether the data directory of a member is missing."""
     with os_failures(member_directory):
         return not (member_directory / DATA / IDENTITY).exists()
+
+
+def lacks_only_disk(member_directory: Path) -> bool:
+    """Whether a chunkserver's data is missing. One with several disks handles that by itself."""
+    with suppress(OSError, ValueError):
+        table = msgspec.json.decode((member_directory / TABLE_FILE).read_bytes(), type=DiskTable)
+        if table.generation:
+            return False
+    return is_blank(RealDisk(str(member_directory / DATA)))
 
 
 def is_fenced(member_directory: Path) -> bool:

@@ -19,7 +19,6 @@ from pathlib import Path
 
 from ...client.mount.status_file import began
 from ...fs.errors import TideError
-from ...fs.messages.hello import METASERVER
 from ...fs.ports.clock import Clock
 from ..exits import Exit, Failure
 from . import data_directories
@@ -227,7 +226,7 @@ class Supervisor:
     def _start(self, member: Member) -> None:
         cluster, server = self.cluster, self._server(member)
         try:
-            data_directories.rename_new(self._directory, cluster.file.of(METASERVER))
+            data_directories.rename_new(self._directory, cluster.file.members)
             if pid := adopt_server(member.role, cluster.member_directory(member)):
                 self._note_running(member, pid)
                 return

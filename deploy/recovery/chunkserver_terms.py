@@ -16,10 +16,7 @@ from ...fs.rpc.handshake import Identity
 from ..console import echo
 from ..local_cluster.cluster import Cluster
 from ..local_cluster.cluster_file import Member
-from ..local_cluster.data_directories import DATA
-
-_TABLE_FILE = "config.disks"
-"""The copy of the disk table beside ``config.toml``."""
+from ..local_cluster.data_directories import DATA, TABLE_FILE
 
 
 class _Directory(NamedTuple):
@@ -39,7 +36,7 @@ async def _term(cluster: Cluster, member: Member) -> int:
     directory = cluster.member_directory(member)
     identity = Identity(cluster.file.cluster, CHUNKSERVER, member.server)
     disks = {_Directory(directory / DATA)}
-    for searched, name in ((directory, _TABLE_FILE), (directory / DATA, TABLE)):
+    for searched, name in ((directory, TABLE_FILE), (directory / DATA, TABLE)):
         if table := await read_table(RealDisk(str(searched)), name, identity):
             disks |= {_Directory(Path(one.path)) for one in table.disks if one.path}
     try:

@@ -38,14 +38,14 @@ class Process:
         }
         self.process = None
 
-    def spawn(self):
+    def spawn(self, *options):
         config = self.directory / "config.toml"
         config.write_text(
             "\n".join(f"{key} = {json.dumps(value)}" for key, value in self.values.items())
         )
         (self.directory / "ready").unlink(missing_ok=True)
         command = [sys.executable, "-P", "-m", "tidefs.deploy", "chunkserver", "--config", config]
-        self.process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
         return self.process
 
     async def start(self):
@@ -165,6 +165,19 @@ def test_a_directory_with_foreign_files_is_refused(chunkserver):
     assert code == Exit.FOREIGN
     assert "holds thesis.tex" in told
     assert sorted(path.name for path in data.iterdir()) == ["lock", "thesis.tex"]
+
+
+async def test_an_emptied_directory_is_formatted_only_on_request(chunkserver):
+    await chunkserver.start()
+    chunkserver.end(signal.SIGTERM)
+    assert "omit --format" in chunkserver.spawn("--format").communicate()[1]
+    data = chunkserver.directory / "data"
+    data.rename(data.with_name("unmounted"))
+    with pytest.raises(AssertionError, match=r"mount its disk.*--format"):
+        await chunkserver.start()
+    assert (chunkserver.end(signal.SIGTERM)[0], data.exists()) == (Exit.FOREIGN, False)
+    chunkserver.spawn("--format").communicate()
+    await chunkserver.start()
 
 
 async def test_a_directory_of_another_server(chunkserver):

@@ -177,7 +177,7 @@ def test_lost_disks_are_replaced_until_no_original_member_is_left(hosts, first, 
     beta.run("down DIR")
     for name in ("meta-1", "chunk-1"):
         shutil.rmtree(beta.cluster_directory / name)
-    assert "tidefs cluster replace" in beta.run("up DIR", check=False).stderr
+    assert "tidefs cluster replace" in beta.run("up DIR --format chunk-1", check=False).stderr
     beta.run("cluster replace DIR meta-1")
     assert "is a member of the group" in alpha.run("access remove DIR beta", check=False).stderr
 

@@ -208,5 +208,5 @@ def test_deleted_files_of_a_chunkserver_with_one_disk_are_reported_and_replaced(
     shutil.rmtree(data)
     wait_until(lambda: alerts(cluster, "is down"))
     assert "has disappeared" in (cluster.directory / "chunk-1/log").read_text()
-    cluster.up()
+    cluster.up("--format", "chunk-1")
     wait_until(lambda: len([*data.glob("chunks/*/*")]) == 5)

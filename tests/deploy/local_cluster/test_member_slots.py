@@ -69,10 +69,10 @@ class TestCreation:
             patch.setattr("tidefs.deploy.local_cluster.cluster.write", crash)
             with pytest.raises(CrashError):
                 open_or_create(tmp_path, THREE)
-        assert len(names(tmp_path)) == 3, "three that were begun"
+        assert len(names(tmp_path)) == 4, "the four that were begun"
         cluster, made = open_or_create(tmp_path, THREE)
         assert made
-        assert names(tmp_path) == {"cluster.toml", "meta-1", "meta-2", "meta-3"}
+        assert names(tmp_path) == {"cluster.toml", "chunk-1", "meta-1", "meta-2", "meta-3"}
         assert len(founded(cluster, meta(cluster)).voters) == 3
 
     def test_interrupted_during_formatting(self, tmp_path, monkeypatch):
@@ -89,8 +89,8 @@ class TestCreation:
                 open_or_create(tmp_path, THREE)
         cluster, made = open_or_create(tmp_path, THREE)
         assert not made
-        data_directories.rename_new(tmp_path, cluster.file.of(METASERVER))
-        assert names(tmp_path) == {"cluster.toml", "meta-1", "meta-2", "meta-3"}
+        data_directories.rename_new(tmp_path, cluster.file.members)
+        assert names(tmp_path) == {"cluster.toml", "chunk-1", "meta-1", "meta-2", "meta-3"}
         for member in cluster.file.of(METASERVER):
             assert founded(cluster, member).voters
 
@@ -173,6 +173,7 @@ class TestNewOnes:
         for one in new:
             assert founded(cluster, one).voters == []
         assert names(cluster.directory) == {
+            "chunk-1",
             "cluster.toml",
             *(one.name for one in cluster.file.of(METASERVER)),
         }
