@@ -38,14 +38,14 @@ class Process:
         }
         self.process = None
 
-    def spawn(self):
+    def spawn(self, *options):
         config = self.directory / "config.toml"
         config.write_text(
             "\n".join(f"{key} = {json.dumps(value)}" for key, value in self.values.items())
         )
         (self.directory / "ready").unlink(missing_ok=True)
         command = [sys.executable, "-P", "-m", "tidefs.deploy", "chunkserver", "--config", config]
-        self.process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+        self.process = subprocess.Popen([*command, *options], stderr=subprocess.PIPE, text=True)
         return self.process
 
     async def start(self):
@@ -95,6 +95,13 @@ async def test_the_server_reports_its_addresses_and_exits_cleanly(chunkserver):
     code, told = chunkserver.end(signal.SIGTERM)
     assert code == Exit.OK
     assert "everything is on stable storage" in told
+
+
+async def test_the_signals_at_the_end_of_a_login_stop_the_server_cleanly(chunkserver):
+    await chunkserver.start()
+    chunkserver.process.terminate()
+    code, told = chunkserver.end(signal.SIGHUP)
+    assert (code, "everything is on stable storage" in told) == (Exit.OK, True)
 
 
 async def test_written_data_survives_a_kill(chunkserver):
@@ -158,6 +165,19 @@ def test_a_directory_with_foreign_files_is_refused(chunkserver):
     assert code == Exit.FOREIGN
     assert "holds thesis.tex" in told
     assert sorted(path.name for path in data.iterdir()) == ["lock", "thesis.tex"]
+
+
+async def test_an_emptied_directory_is_formatted_only_on_request(chunkserver):
+    await chunkserver.start()
+    chunkserver.end(signal.SIGTERM)
+    assert "omit --format" in chunkserver.spawn("--format").communicate()[1]
+    data = chunkserver.directory / "data"
+    data.rename(data.with_name("unmounted"))
+    with pytest.raises(AssertionError, match=r"mount its disk.*--format"):
+        await chunkserver.start()
+    assert (chunkserver.end(signal.SIGTERM)[0], data.exists()) == (Exit.FOREIGN, False)
+    chunkserver.spawn("--format").communicate()
+    await chunkserver.start()
 
 
 async def test_a_directory_of_another_server(chunkserver):
