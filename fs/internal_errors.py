@@ -50,6 +50,14 @@ def _uncaught(where: str, error: BaseException | None) -> None:
         log.error("%s has failed", where, exc_info=error)
 
 
+def log_bug(logger: logging.Logger, text: str) -> None:
+    """Log an internal error that has raised no exception."""
+    try:
+        raise AssertionError(text)
+    except AssertionError:
+        logger.exception("%s: a bug", text)
+
+
 def internal_errors() -> InternalErrors | None:
     """The internal errors so far; None if there was none, or if this process does not count."""
     for handler in logging.getLogger().handlers:

@@ -44,6 +44,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.internal_errors import log_bug
 from ...fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
@@ -690,7 +691,7 @@ class Reintegrator:
         ]
         if differ:
             if not reply.refused and self._is_exclusive:
-                log.error("inodes %s are not as predicted: a bug", differ)
+                log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
         if self.accepted is not None:
             unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}

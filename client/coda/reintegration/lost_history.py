@@ -81,7 +81,8 @@ class LostHistory:
                     self._failure = ""
                 except Exception as error:  # even a bug must not end the mount
                     self._failure = str(first_error(error))
-                    log.warning("%s", self.obstacle or self._failure)
+                    is_bug = not isinstance(first_error(error), TideError)
+                    log.warning("%s", self.obstacle or self._failure, exc_info=is_bug)
                     await trio.sleep(RETRY_S)
 
     def _may_compare(self) -> bool:
