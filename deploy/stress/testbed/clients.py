@@ -15,6 +15,7 @@ from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
 from .process import STOP_POLL_S, Process
+from .recordings import RINGS
 
 
 class Client(Process):
@@ -27,6 +28,7 @@ class Client(Process):
         """When the last fault of this client ended."""
         self._source = source
         self.directory.mkdir(mode=0o700, parents=True)
+        (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()
 
     async def start(self) -> None:
@@ -45,6 +47,7 @@ class Client(Process):
 
     async def stop(self) -> None:
         """Unmount, and wait until the client has exited."""
+        self.crash()
         self.signal(signal.SIGTERM)
         while self.is_running:  # noqa: ASYNC110
             await trio.sleep(STOP_POLL_S)

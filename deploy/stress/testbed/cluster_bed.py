@@ -69,6 +69,7 @@ class ClusterBed:
         self._plan = plan
         self._janitor = janitor
         self._servers: Servers | None = None
+        self._of_workloads: list[Process] = []
         self._absent_before: set[str] = set()
         self._is_checked = False
         self._directory = ""
@@ -85,8 +86,6 @@ class ClusterBed:
         else:
             say(f"starting {mounts} of {self.source}")
             await self._join_existing()
-        for client in self._clients:
-            (client.directory / recordings.RINGS).mkdir()
         await together((client.start for client in self._clients), starts_max())
         if not self._plan.is_temporary:
             try:
@@ -148,6 +147,13 @@ class ClusterBed:
             return [*self._clients]
         return [*self._servers.all, *self._clients, *filter(None, [self._servers.network])]
 
+    def _with_logs(self) -> list[Process]:
+        """The processes, including the clients that workloads have started."""
+        known = {process.directory for process in (*self._processes(), *self._of_workloads)}
+        directories = self._janitor.layout.processes()
+        self._of_workloads += [Process(one.name, one) for one in directories if one not in known]
+        return [*self._processes(), *self._of_workloads]
+
     def note_files(self, setting: Setting | None) -> None:
         """See ``Testbed``."""
         self._directory = "" if setting is None else setting.directory
@@ -207,17 +213,18 @@ class ClusterBed:
 
     async def trim(self) -> None:
         """See ``Testbed``."""
-        for process in self._processes() if self._plan.is_temporary else self._clients:
-            await process.trim()
+        for process in self._with_logs():
+            if self._janitor.layout.contains(str(process.directory)):
+                await process.trim()
 
     async def unmount(self) -> None:
         """See ``Testbed``. The janitor ends the clients that take longer."""
         with trio.move_on_after(UNMOUNT_MAX_S):
-            await together(partial(client.kill, gently=True) for client in self._clients)
+            await together(client.stop for client in self._clients)
 
     def check_processes(self) -> list[Check]:
         """See ``Testbed``."""
-        processes, checks = self._processes(), []
+        processes, checks = self._with_logs(), []
         for guarantee, find in (NO_CRASH, Process.crash), (NO_INTERNAL_ERROR, Process.traceback):
             detail = "\n".join(filter(None, map(find, processes)))
             verdict = Verdict.VIOLATED if detail else Verdict.PASSED

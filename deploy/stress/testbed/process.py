@@ -21,6 +21,7 @@ TRACEBACK = re.compile(rb"Traceback \(most recent call last\).*(?:\n .*)*(?:\n[^
 TRACEBACK_END_LINES = 25
 LOG_MAX_BYTES = 8 << 20
 STOP_POLL_S = 0.005
+ENDED_RINGS_MAX = 6
 
 
 class Process:
@@ -32,14 +33,19 @@ class Process:
         self.log = directory / LOG
         self._descriptor: int | None = None
         self._child: subprocess.Popen[bytes] | None = None
-        self._scanned_bytes = self.log.stat().st_size if self.log.exists() else 0
+        self._scanned_bytes = 0
         self._crash = self._traceback = ""
         self._pid = 0
+
+    def skip_log(self) -> None:
+        """Ignore what was logged before the test."""
+        self._scanned_bytes = self.log.stat().st_size if self.log.exists() else 0
 
     def follow(self, pid: int, child: subprocess.Popen[bytes] | None = None) -> None:
         """Record the process that now runs. ``child``: given if this process has started it."""
         self.close()
         self._pid, self._child = pid, child
+        remove_ended(self.directory, pid, ENDED_RINGS_MAX)
         with suppress(ProcessLookupError):
             self._descriptor = linux.pidfd_open(pid)
 
@@ -75,11 +81,10 @@ class Process:
             return False
         return all(thread.rpartition(")")[2].split()[0] in "TtZX" for thread in threads)
 
-    async def kill(self, *, gently: bool = False) -> None:
-        """Send SIGKILL, or SIGTERM if ``gently``, and wait until the process has exited. That does
-        not count as a crash."""
+    async def kill(self) -> None:
+        """Send SIGKILL, and wait until the process has exited. That does not count as a crash."""
         self.crash()
-        self.signal(signal.SIGTERM if gently else signal.SIGKILL)
+        self.signal(signal.SIGKILL)
         descriptor, self._descriptor = self._descriptor, None
         if descriptor is not None:
             try:

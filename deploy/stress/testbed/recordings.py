@@ -16,7 +16,7 @@ RINGS = "rings"
 """The directory for the rings, in the working directory of each server and client."""
 OF_FILES_MAX, OF_ALL_MAX = 120, 30
 """The most events in a report: of the affected inodes, and of sessions and leaders."""
-HEADING = "  time (s)  process   inode  event"
+HEADING = "  time (s)  process      inode  event"
 
 
 class Recorded(NamedTuple):
@@ -31,7 +31,7 @@ class Recorded(NamedTuple):
         _, inode, kind, details = self.event
         values = " ".join(f"{name}={value}" for name, value in details.items())
         what = f"{kind}: {values}" if values else kind
-        return f"{self.at_s - began_s:10.4f}  {self.process:<8} {inode or '-':>6}  {what}"
+        return f"{self.at_s - began_s:10.4f}  {self.process:<11} {inode or '-':>6}  {what}"
 
 
 def read(directories: Iterable[Path]) -> list[Recorded]:
@@ -45,11 +45,12 @@ def read(directories: Iterable[Path]) -> list[Recorded]:
     return sorted(found, key=lambda one: one.event.at_ns)
 
 
-def remove_ended(directory: Path, running_pid: int) -> None:
-    """Remove the rings of the earlier processes of a server or client."""
-    for ring in (directory / RINGS).glob(f"*{RING_SUFFIX}"):
-        if ring.stem != str(running_pid):
-            ring.unlink()
+def remove_ended(directory: Path, running_pid: int, retained: int = 0) -> None:
+    """Remove the rings of the earlier processes of a server or client, except the latest."""
+    rings = (directory / RINGS).glob(f"*{RING_SUFFIX}")
+    ended = [ring for ring in rings if ring.stem != str(running_pid)]
+    for ring in sorted(ended, key=os.path.getmtime, reverse=True)[retained:]:
+        ring.unlink()
 
 
 def around(check: Check, recorded: list[Recorded], began_s: float) -> Iterator[str]:

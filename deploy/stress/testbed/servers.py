@@ -32,6 +32,7 @@ class Server(Process):
         super().__init__(member.name, directory)
         self.member = member
         self.data = directory / DATA
+        self.skip_log()
 
 
 class Servers:

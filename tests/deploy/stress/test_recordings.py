@@ -4,9 +4,11 @@ import re
 
 import pytest
 from tidefs.deploy.exits import Exit
-from tidefs.deploy.stress.model import Check, Step, Verdict
+from tidefs.deploy.stress.model import Check, Plan, Step, Verdict
 from tidefs.deploy.stress.testbed import process
-from tidefs.deploy.stress.testbed.cluster_bed import NO_INTERNAL_ERROR
+from tidefs.deploy.stress.testbed.clients import Client
+from tidefs.deploy.stress.testbed.cluster_bed import NO_INTERNAL_ERROR, ClusterBed
+from tidefs.deploy.stress.testbed.janitor import employed
 from tidefs.deploy.stress.testbed.recordings import OF_FILES_MAX, RINGS, Recorded, around
 from tidefs.fs.flight_recorder import NAMED, NO_INODE, Event
 from tidefs.tests.deploy.builds import changed_build
@@ -58,6 +60,16 @@ async def test_a_traceback_survives_a_partial_scan_and_the_rotation(tmp_path, mo
     await client.trim()
     assert (client.log.read_bytes(), ended.exists()) == (b"", False)
     assert client.traceback().endswith("  File\nRecursionError")
+
+
+async def test_the_log_of_a_client_that_a_workload_starts_is_checked():
+    async with employed(None, "", pytest.fail, 0) as janitor:
+        bed = ClusterBed(Plan("", [], "coda", "coda", 1, [], [], [], 1, 1), janitor, None)
+        assert {check.verdict for check in bed.check_processes()} == {Verdict.PASSED}
+        client = Client("further", "coda", "", janitor.layout)
+        client.log.write_text("Traceback (most recent call last):\n")
+        [violation] = await bed.settle()
+    assert violation.detail.startswith("further has logged")
 
 
 @pytest.mark.full
