@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ..fs.access.serving import secured
 from ..fs.errors import TideError, first_error
-from ..fs.log import set_up
 from ..fs.messages.hello import CHUNKSERVER
 from ..fs.ports import Ports
 from ..fs.ports.clock import RealClock
@@ -22,11 +21,14 @@ from ..fs.process.config import load
 from ..fs.process.process import (
     locked,
     raise_file_limit,
+    set_up_diagnostics,
     stop_at_signal,
     tune_memory,
     write_ready_file,
 )
+from ..fs.rpc.handshake import Identity
 from .config import ChunkserverConfig
+from .disks.formatting import format_data
 from .node import run_node
 
 
@@ -40,20 +42,32 @@ from .node import run_node
     " `server` (the server id), `data` (the data directory), `listen` (the addresses) and"
     " `metaservers` (the addresses of the metaservers).",
 )
-def chunkserver(config_path: str) -> None:
+@click.option(
+    "--format",
+    "is_format",
+    is_flag=True,
+    help="Initialise the empty data directory after its disk was replaced, and exit.",
+)
+def chunkserver(config_path: str, is_format: bool) -> None:
     """Run one chunkserver in the foreground, for a service manager.
 
     On SIGTERM or SIGINT, the chunkserver writes everything to stable storage and exits. To start a
     whole cluster on this machine, use `tidefs up`, which also writes the configuration files.
     """
-    trio.run(_run_server, config_path)
+    trio.run(_format if is_format else _run_server, config_path)
+
+
+async def _format(config_path: str) -> None:
+    config = load(config_path, ChunkserverConfig)
+    config.check(config_path)
+    await format_data(config.data, Identity(config.cluster, CHUNKSERVER, config.server))
 
 
 async def _run_server(config_path: str) -> None:
     """Serve until SIGTERM or SIGINT. Raises TideError if the server cannot run."""
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
-    set_up(config.log_level)
+    set_up_diagnostics(config.log_level)
     tune_memory()
     raise_file_limit()
     config = _with_table_file(config, config_path)

@@ -11,6 +11,8 @@ from collections.abc import Iterable
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.flight_recorder import NO_INODE, recorder
+from ...fs.messages.health import InternalErrors
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.entries import DoubtChunks, EndSession, SetSessionLease
@@ -44,6 +46,8 @@ class SessionManager:
         self.open_files = OpenFiles(self.grace_period)
         self.session_leases = self._new_session_leases(lease_ms)
         self.orphans = OrphanReaper(state, driver, self.open_files, self.leases, clock.now_ns)
+        self.internal_errors: dict[int, InternalErrors | None] = {}
+        """By session, what its last KeepAlive has reported."""
         self._leases_changed = trio.Event()
 
     async def begin(self) -> None:
@@ -67,6 +71,7 @@ class SessionManager:
 
     def started(self, session: int) -> None:
         """Start the session lease of a session that was just added to the state."""
+        recorder.record(NO_INODE, "session started", session=session)
         self.renew(session)
         self._leases_changed.set()
 
@@ -79,6 +84,7 @@ class SessionManager:
 
     def resume(self, session: int, open_inodes: Iterable[int]) -> None:
         """Resume a session that has exactly these files open."""
+        recorder.record(NO_INODE, "session resumed", session=session)
         self.renew(session)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.resume(session, open_inodes))
@@ -87,6 +93,7 @@ class SessionManager:
     def end(self, session: int) -> None:
         """Clean up a session that was removed from the state. ``Recalls.end`` ends its leases."""
         self.session_leases.end(session)
+        self.internal_errors.pop(session, None)
         self.grace_period.reclaimed(session)
         self.orphans.reap(self.open_files.end(session))
         self.orphans.sweep()
