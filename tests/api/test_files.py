@@ -37,7 +37,9 @@ def core_of(fs):
 
 def test_the_examples_of_the_reference_page(live):
     names = {"source": str(live.directory)}
-    for example in re.findall(r"^```python\n(.*?)^```$", PAGE, re.M | re.S):
+    examples = re.findall(r"^```python\n(.*?)^```$", PAGE, re.M | re.S)
+    assert len(examples) == PAGE.count("```py") > 0
+    for example in examples:
         exec(example, names)
 
 

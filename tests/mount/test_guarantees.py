@@ -227,7 +227,7 @@ def test_an_open_file_outlives_its_name_on_another_mount(make_cluster, noise):
     with open(two / "file", "rb") as handle:
         (one / "file").unlink()
         assert handle.read() == content
-        assert os.fstat(handle.fileno()).st_nlink in (0, 1), "believed for a while"
+        assert os.fstat(handle.fileno()).st_nlink == 0
     with pytest.raises(FileNotFoundError):
         open(two / "file", "rb").close()
 

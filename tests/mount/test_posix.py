@@ -515,14 +515,17 @@ def test_an_open_file_outlives_its_name_on_both_mounts(pair):
     assert failed(os.stat, there) == "ENOENT"
 
 
-def test_operations_in_a_remotely_removed_directory(pair):
+def test_operations_in_a_remotely_removed_directory(pair, request):
+    errors = {"strict": {"ENOENT"}, "nfs": {"ENOENT", "ESTALE"}}  # posix.md, "removed files"
     here, there = (directory / "folder" for directory in pair)
     here.mkdir()
     descriptor = os.open(here, os.O_RDONLY)
     there.rmdir()
     try:
-        assert failed(os.mkdir, "x", dir_fd=descriptor) in ("ENOENT", "ESTALE")
-        assert failed(os.listdir, descriptor) in ("", "ENOENT", "ESTALE")
+        mode = request.node.callspec.params["mounts"]
+        assert failed(os.mkdir, "x", dir_fd=descriptor) in errors[mode]
+        assert os.listdir(descriptor) == []
+        assert os.fstat(descriptor).st_nlink == 0
     finally:
         os.close(descriptor)
 
