@@ -15,7 +15,7 @@ from tidefs import admin
 from tidefs.fs.limits import MIB
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.posix import failed
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
 CLUSTER = {"session_lease": "5s"}
@@ -309,8 +309,8 @@ def test_beside_a_mount(fs, live, root):
         live.umount(point)
 
 
-def test_servers_of_the_last_release(stage):
-    old = LiveCluster(stage / "old", unpack(LAST_RELEASE, stage / "release"))
+def test_servers_of_release_0_2(stage):
+    old = LiveCluster(stage / "old", unpack("0.2", stage / "release"))
     old.up("--metaservers", 1, "--chunkservers", 1, "--replicas", 1)
     with tidefs.connect(old.directory) as fs:
         fs.put("file", b"old")

@@ -9,7 +9,7 @@ from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
 from tidefs.tests.mount.test_limited_access import LARGE, USER, WORK, as_user
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -51,7 +51,7 @@ def offline_laptop(cluster, *limits):
         (VOLUME, None),
         (("--path", "/projects/part"), None),
         ((*VOLUME, "--user", USER.pw_name), None),
-        ((*VOLUME, "--user", USER.pw_name), LAST_RELEASE),
+        ((*VOLUME, "--user", USER.pw_name), "0.2"),
     ],
     ids=["volume", "path", "user", "released servers"],
 )

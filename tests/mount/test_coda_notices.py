@@ -8,7 +8,7 @@ import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import call
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import unpack
 from tidefs.tests.waiting import wait_until
 
 pytestmark = [pytest.mark.mount, needs_fuse]
@@ -158,8 +158,8 @@ def test_the_reason_is_reported_when_changes_cannot_be_sent(embedded, office):
     assert (office / "large").stat().st_size == 1 << 20
 
 
-def test_the_last_release_is_killed_with_an_open_file(embedded, office, stage):
-    release, point = unpack(LAST_RELEASE, stage / "release"), stage / "laptop"
+def test_release_0_2_is_killed_with_an_open_file(embedded, office, stage):
+    release, point = unpack("0.2", stage / "release"), stage / "laptop"
     point.mkdir()
     call("mount", *CODA, f"-ocache_dir={stage}/old", embedded.directory, point, release=release)
     os.listdir(point)

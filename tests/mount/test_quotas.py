@@ -8,7 +8,7 @@ import pwd
 import pytest
 from tidefs.deploy.exits import Exit
 from tidefs.tests.conftest import LiveCluster
-from tidefs.tests.released.source import LAST_RELEASE, unpack
+from tidefs.tests.released.source import unpack
 
 pytestmark = pytest.mark.mount
 
@@ -67,9 +67,9 @@ def test_the_quota_of_a_user_is_set_enforced_listed_and_removed(make_cluster):
     cluster.call("fsck", cluster.directory)
 
 
-def test_a_mount_of_the_last_release_copes_with_small_logs_and_with_quotas(make_cluster, tmp_path):
+def test_a_mount_of_release_0_2_copes_with_small_logs_and_with_quotas(make_cluster, tmp_path):
     cluster = make_cluster()
-    last = LiveCluster(cluster.directory, unpack(LAST_RELEASE, tmp_path / "release"))
+    last = LiveCluster(cluster.directory, unpack("0.2", tmp_path / "release"))
     old, new = last.mount("old", "--mode", "strict"), cluster.mount("new", "--mode", "strict")
     assert fill(old / "many") is None
     asked = json.loads(os.getxattr(old, "user.tidefs.stats"))["round_trips"]

@@ -8,6 +8,7 @@ and are never edited.
 import hashlib
 import json
 import os
+import shutil
 import stat
 import tarfile
 import time
@@ -43,7 +44,7 @@ def clock_at(unix_s, directory):
     directory.mkdir()
     shift_ns = unix_s * 10**9 - time.time_ns()
     (directory / "sitecustomize.py").write_text(SHIFTED_CLOCK.format(shift_ns=shift_ns))
-    return directory
+    return os.pathsep.join(filter(None, [str(directory), os.environ.get("PYTHONPATH")]))
 
 
 def digests(root, paths):
@@ -117,9 +118,10 @@ def test_a_directory_of_an_earlier_release_opens_intact(release, stage, wait_unt
 
 
 @pytest.mark.smoke
-def test_snapshots_trash_and_offline_changes_of_release_0_2_survive(stage):
+@pytest.mark.parametrize("release", ["0.2", "0.3"])
+def test_snapshots_trash_and_offline_changes_survive(release, stage):
     """The stored trash expires after 60 days, so the test runs on the day of the archive."""
-    expected = extract("0.2", stage)
+    expected = extract(release, stage)
     cluster = LiveCluster(stage / "cluster", clock_at(expected["made"] + 60, stage / "clock"))
     cluster.up()
     mount = cluster.mount()
@@ -134,6 +136,28 @@ def test_snapshots_trash_and_offline_changes_of_release_0_2_survive(stage):
     assert digests(mount, expected["offline"]) == expected["offline"]
     assert json.loads(cluster.call("conflicts", "list", laptop, "--json").stdout)["conflicts"] == []
     assert digests(mount, expected["hidden"]) == expected["hidden"]
+    cluster.call("fsck", cluster.directory, "--read")
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("metadata", ["stored", "restored"])
+def test_the_quota_and_the_metadata_backup_of_release_0_3(metadata, stage):
+    expected = extract("0.3", stage)
+    cluster = LiveCluster(stage / "cluster", clock_at(expected["made"] + 60, stage / "clock"))
+    if metadata == "restored":
+        shutil.rmtree(cluster.directory / "meta-1" / "data")
+        cluster.call("backup", "verify", stage / "metadata.backup")
+        cluster.call("backup", "restore", stage / "metadata.backup", cluster.directory, "--yes")
+    cluster.up()
+    mount = cluster.mount()
+    assert shown(mount) == expected["files"]
+    assert digests(mount, expected["hidden"]) == expected["hidden"]
+
+    listed = json.loads(cluster.call("quota", "list", cluster.directory, "root", "--json").stdout)
+    (quota,) = (one for one in listed["quotas"] if (one["kind"], one["id"]) == ("user", 1000))
+    assert (quota["bytes_max"], quota["inodes_max"], quota["inodes"]) == (50 << 20, 500, 1)
+    with (mount / "a" / "f70000").open("r+b") as file, pytest.raises(OSError, match="quota"):
+        os.posix_fallocate(file.fileno(), 0, 51 << 20)
     cluster.call("fsck", cluster.directory, "--read")
 
 

@@ -165,6 +165,31 @@ def test_a_verifying_workload_notices_nothing(mounted, both, mode):
             advance()
 
 
+@pytest.fixture(scope="module")
+def last_release(tmp_path_factory):
+    """The arguments with which a client of the last release starts."""
+    path = unpack(LAST_RELEASE, tmp_path_factory.mktemp("last"))
+    return {"runner": ["env", f"PYTHONPATH={path}", *TIDEFS], "cwd": "/"}
+
+
+@pytest.mark.parametrize(("mode", "is_offline"), [*((one, False) for one in MODES), ("coda", True)])
+def test_a_mount_is_upgraded_and_rolled_back(mounted, both, last_release, mode, is_offline):
+    here, there = both
+    mounted.mount("--mode", mode, **last_release)
+    assert os.listdir(here) == []
+    if is_offline:
+        mounted.cluster.call("disconnect", mounted.point)
+    (here / "work").mkdir()
+    with open(here / "open", "wb", buffering=0) as file, workload(here / "work") as advance:
+        for release in ({}, last_release):
+            file.write(b"more")
+            mounted.take_over(**release)
+            advance()
+    if mode == "coda":
+        mounted.cluster.call("reconnect", mounted.point)
+    assert (there / "open").read_bytes() == b"moremore"
+
+
 @pytest.mark.parametrize("mode", ["nfs", "strict", "afs", "coda"])
 def test_open_files_and_directories_survive(mounted, both, mode):
     here, there = both
@@ -525,8 +550,8 @@ def test_the_pyfuse3_driver_is_refused(mounted):
     assert (code, "unmount and mount again" in text) == (Exit.MISSING_PREREQUISITE, True)
 
 
-def test_a_client_of_the_last_release_is_refused(mounted, tmp_path):
-    release = unpack(LAST_RELEASE, tmp_path / "last")
+def test_a_client_of_release_0_2_is_refused(mounted, tmp_path):
+    release = unpack("0.2", tmp_path / "last")
     source = ",".join(open_cluster(mounted.cluster.directory).metaserver_addresses())
     mounted.mount(source=source, env={**os.environ, "PYTHONPATH": str(release)}, cwd="/")
     code, text = mounted.refusal()

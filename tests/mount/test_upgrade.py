@@ -60,7 +60,7 @@ def programs():
         program.process.communicate()
 
 
-@pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, LAST_RELEASE])
+@pytest.mark.parametrize("release", [AT_CLUSTER_VERSION_1, "0.2", LAST_RELEASE])
 def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, wait_until):
     """Clients of both releases use the cluster during the upgrade, over TCP and by its directory.
 
@@ -108,7 +108,8 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     wait_until(lambda: new.call(*snapshot, check=False).returncode == 0)
     wait_until(lambda: not any("migrated" in note for note in new.status()["notes"]))
     work_on()
-    assert any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
+    has_migrated = any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
+    assert has_migrated == (release != "0.3")
     new.call("fsck", new.directory)
 
     rounds = {name: programs.pop(name).finish() for name in ("early", "late", "here")}
