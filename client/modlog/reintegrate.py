@@ -44,6 +44,7 @@ from ...fs.attributes import Attributes
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
+from ...fs.internal_errors import log_bug
 from ...fs.limits import (
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
@@ -82,7 +83,7 @@ from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
 from .predict import PREDICTORS, ExclusiveView
 from .sender import BatchSender
-from .single_flight import SingleFlight
+from .single_flight import SingleFlight, end_if_stopped
 from .stage import Staging
 
 log = logging.getLogger(__name__)
@@ -486,6 +487,7 @@ class Reintegrator:
                 self._in_place.forget()
             began_ns = self._clock.wall_ns()
             await self._sender.begin()
+            await end_if_stopped()
             self._begun_in, self._used_ns = session, began_ns
 
     async def _send(self) -> None:
@@ -530,6 +532,7 @@ class Reintegrator:
             session = self._meta.session
             try:
                 staged.update(await self._staged(batch, again=layout_changed))
+                await end_if_stopped()
                 if not staged:
                     session = self._meta.session
                 return await self._send_batch(batch, staged, overwritten, session)
@@ -635,6 +638,7 @@ class Reintegrator:
         session, began_ns = self._meta.session, self._clock.wall_ns()
         self._in_place.forget()
         shift = await self._sender.replace_forgotten()
+        await end_if_stopped()
         self._begun_in, self._used_ns, self._is_new_log = session, began_ns, True
         numbers = {inode: inode + shift for inode in self._log.made()}
         self._lost(self._log.touched(), None)
@@ -687,7 +691,7 @@ class Reintegrator:
         ]
         if differ:
             if not reply.refused and self._is_exclusive:
-                log.error("inodes %s are not as predicted: a bug", differ)
+                log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
         if self.accepted is not None:
             unknown = {one.inode for refused in reply.refused for one in batch[refused.at].after}

@@ -5,8 +5,11 @@ All times are seconds of the monotonic clock, which the processes of one machine
 
 from collections.abc import Iterable
 from enum import Enum
+from pathlib import PurePath
 
 from msgspec import Struct
+
+from .checkers.excuses import Scope, Usage
 
 DIRECTORY_PREFIX = "tidefs-stress-"
 MOUNTS, CLUSTER = "mounts", "cluster"
@@ -19,7 +22,8 @@ class Plan(Struct, frozen=True):
     ``source``: empty for a temporary cluster, and with ``paths``. ``mode``: the mode of the mounts;
     empty with ``paths``. ``guarantees``: the mode whose guarantees the checkers apply. ``origin``:
     the working directory of the user.
-    ``logs``: the directory that receives the logs of servers and clients; empty: none.
+    ``logs``: the directory that receives the logs of servers and clients; empty: none. ``calls``:
+    the only program of the workload ``reference``; empty for random programs.
     """
 
     source: str
@@ -34,6 +38,7 @@ class Plan(Struct, frozen=True):
     seed: int
     origin: str = ""
     logs: str = ""
+    calls: tuple[str, ...] = ()
 
     @property
     def is_temporary(self) -> bool:
@@ -78,6 +83,8 @@ class Fault(Struct, frozen=True):
     ``restarts``: the mounts whose client is killed and mounted again. ``isolates``: the mounts that
     lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
     servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
+    ``hits_leader``: the leader can lose its office. ``hits_chunkserver``: a request to a
+    chunkserver can fail.
     """
 
     kind: str
@@ -88,6 +95,8 @@ class Fault(Struct, frozen=True):
     isolates: tuple[str, ...] = ()
     loses_power: bool = False
     fills_disk: bool = False
+    hits_leader: bool = False
+    hits_chunkserver: bool = False
 
 
 class Step(Struct):
@@ -100,6 +109,10 @@ class Step(Struct):
     ended_s: float | None = None
     result: str = ""
     error: int = 0
+
+    def scope(self, file: str | PurePath) -> Scope:
+        """The scope of an excuse for the result of this step."""
+        return Scope(str(file), self.mount, self.began_s, self.ended_s or self.began_s)
 
 
 class Verdict(Enum):
@@ -122,7 +135,9 @@ class Check(Struct, frozen=True):
     without a full stop; the same in every round. ``count``: how many results were checked.
     ``detail``: what contradicts the guarantee, or why the check could not finish. ``steps``: the
     few operations that show a violation, in order. ``if_unchecked``: the ``detail`` if ``count``
-    is 0 after all rounds.
+    is 0 after all rounds. ``paths``: the affected files, relative to the mount point. ``events``:
+    the lines of the flight recorder about those files. ``excuses``: the excuses that the subject
+    has needed; one of its checks carries them all.
     """
 
     subject: str
@@ -132,16 +147,27 @@ class Check(Struct, frozen=True):
     detail: str = ""
     steps: tuple[Step, ...] = ()
     if_unchecked: str = "no result was available to check"
+    paths: tuple[str, ...] = ()
+    events: tuple[str, ...] = ()
+    excuses: tuple[Usage, ...] = ()
 
 
 class ViolationError(Exception):
-    """A result contradicts a guarantee. See ``Check`` for the arguments."""
+    """A result contradicts a guarantee. See ``Check`` for the arguments. ``files``: the affected
+    files, relative to the directory of the workload."""
 
-    def __init__(self, guarantee: str, detail: str, steps: Iterable[Step] = ()) -> None:
+    def __init__(
+        self,
+        guarantee: str,
+        detail: str,
+        steps: Iterable[Step] = (),
+        files: Iterable[str | PurePath] = (),
+    ) -> None:
         super().__init__(detail)
         self.guarantee = guarantee
         self.detail = detail
         self.steps = tuple(steps)
+        self.files = tuple(map(str, files))
 
 
 class CannotContinueError(Exception):

@@ -4,11 +4,13 @@ The rules are those of "File data" and "Write-back" in ``docs/reference/guarante
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 
 from ....fs.limits import NFS_TTL_MAX_MS
-from ..model import Fault, Mount
+from ..model import Fault, Mount, Step
+from . import excused
+from .excuses import Excuse, ExcuseLedger
 
 WHOLE_FILE_MODES = ("afs", "coda")
 SESSION_EXPIRY_S = 13.0
@@ -45,10 +47,11 @@ def overlaps(fault: Fault, began_s: float, ended_s: float) -> bool:
 @dataclass(frozen=True)
 class Exposure:
     """The faults of a round. ``was_connected``: whether a mount, by name, is known to have worked
-    online throughout a period."""
+    online throughout a period. ``ledger`` receives the excuses that checkers need."""
 
     faults: Sequence[Fault] = ()
     was_connected: Callable[[str, float, float], bool] = lambda mount, began_s, ended_s: True
+    ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
 
     def kills(self, mount: Mount, began_s: float, ended_s: float) -> list[Fault]:
         """The faults that killed the client in the period."""
@@ -87,3 +90,32 @@ class Exposure:
             or self.may_be_offline(change)
             or (in_chunks and self.storage_faults(change))
         )
+
+    def cause_of_loss(self, change: Change, step: Step) -> Excuse:
+        """Why an uncertain change, which ``step`` has made, can be missing or late."""
+        if self.may_be_offline(change) and not change.failed:
+            return excused.OFFLINE
+        faults = self.client_faults(change) + self.storage_faults(change)
+        was_accepted = change.mount.mode == "strict" and not (step.error or change.failed)
+        if was_accepted and faults and all(fault.fills_disk for fault in faults):
+            return excused.NO_SPACE
+        return excused.LOST_CHANGE
+
+    def excuse_loss(self, file: str, change: Change, step: Step) -> None:
+        """Record that an uncertain change, which ``step`` has made, is missing or late."""
+        self.ledger.use(self.cause_of_loss(change, step), step.scope(file))
+
+    def divergences(self, change: Change) -> dict[Fault, Excuse]:
+        """The faults after which replicas or caches can differ in the data of a change."""
+        return {
+            fault: excused.CACHED_LOSS if fault.loses_power else excused.FAILED_WRITE
+            for fault in self.storage_faults(change)
+        } | {
+            fault: excused.FAILED_WRITER
+            for fault in self.client_faults(change)
+            if change.mount.mode != "strict" or self._leader_fails_before_expiry(fault)
+        }
+
+    def _leader_fails_before_expiry(self, fault: Fault) -> bool:
+        period = fault.began_s, fault.began_s + SESSION_EXPIRY_S
+        return any(other.hits_leader and overlaps(other, *period) for other in self.faults)

@@ -2,6 +2,7 @@
 
 import math
 import os
+import signal
 
 import trio
 
@@ -13,7 +14,8 @@ from ...exits import Exit
 from ...local_cluster.client_start import mount_failure, start_client
 from ..model import Mount
 from .layout import Layout
-from .process import Process
+from .process import STOP_POLL_S, Process
+from .recordings import RINGS
 
 
 class Client(Process):
@@ -26,6 +28,7 @@ class Client(Process):
         """When the last fault of this client ended."""
         self._source = source
         self.directory.mkdir(mode=0o700, parents=True)
+        (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()
 
     async def start(self) -> None:
@@ -41,6 +44,14 @@ class Client(Process):
             code = await trio.to_thread.run_sync(child.wait, abandon_on_cancel=True)
             raise mount_failure(self._source, code, self.log)
         self.follow(child.pid, child)
+
+    async def stop(self) -> None:
+        """Unmount, and wait until the client has exited."""
+        self.crash()
+        self.signal(signal.SIGTERM)
+        while self.is_running:  # noqa: ASYNC110
+            await trio.sleep(STOP_POLL_S)
+        self.close()
 
     async def take_over(self) -> None:
         """Replace the client process. A takeover that is refused for now is repeated."""

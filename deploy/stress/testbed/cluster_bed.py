@@ -20,12 +20,14 @@ from ...local_cluster.client_start import starts_max, unwritable_root
 from ..fault_log import FaultLog
 from ..model import CLUSTER, Check, Mount, Plan, Setting, Verdict
 from ..workloads.catalogue import MIXED
+from . import recordings
 from .choices import ClientChoices, ServerChoices
 from .clients import Client
 from .health import Health, repeated_if_unknown
 from .janitor import Janitor
 from .preflight import check_file_system
 from .process import Process
+from .recordings import Recorded
 from .schedule import Schedule
 from .servers import Servers
 from .together import together
@@ -39,6 +41,8 @@ NO_FAULT = (
     " servers concerned"
 )
 NO_CRASH = "no server or client crashes"
+NO_INTERNAL_ERROR = "no server or client logs an internal error"
+UNMOUNT_MAX_S = 20
 RECOVERY_MAX_S = 120
 """After a power loss, the metaservers first apply their log from the last checkpoint."""
 REINTEGRATION_MAX_S = 150
@@ -65,6 +69,7 @@ class ClusterBed:
         self._plan = plan
         self._janitor = janitor
         self._servers: Servers | None = None
+        self._of_workloads: list[Process] = []
         self._absent_before: set[str] = set()
         self._is_checked = False
         self._directory = ""
@@ -116,6 +121,8 @@ class ClusterBed:
         if self._servers.network is not None:
             await self._servers.network.start(self._processes())
         self._health = Health(Target(self.source))
+        for server in self._servers.all:
+            (server.directory / recordings.RINGS).mkdir(parents=True)
         await self._servers.start(self._servers.all)
         if missing := await self._health.wait_until_up(RECOVERY_MAX_S):
             raise Failure(Exit.FAILURE, f"the temporary cluster lacks {', '.join(missing)}")
@@ -139,6 +146,13 @@ class ClusterBed:
         if self._servers is None:
             return [*self._clients]
         return [*self._servers.all, *self._clients, *filter(None, [self._servers.network])]
+
+    def _with_logs(self) -> list[Process]:
+        """The processes, including the clients that workloads have started."""
+        known = {process.directory for process in (*self._processes(), *self._of_workloads)}
+        directories = self._janitor.layout.processes()
+        self._of_workloads += [Process(one.name, one) for one in directories if one not in known]
+        return [*self._processes(), *self._of_workloads]
 
     def note_files(self, setting: Setting | None) -> None:
         """See ``Testbed``."""
@@ -195,11 +209,31 @@ class ClusterBed:
             else:
                 checks.append(check)
         self._is_checked = True
-        processes = self._processes()
-        checks += self._crashes() or [Check(CLUSTER, NO_CRASH, Verdict.PASSED, len(processes))]
-        for process in processes if self._plan.is_temporary else self._clients:
-            process.rotate_log()
+        return checks + self._crashes()
+
+    async def trim(self) -> None:
+        """See ``Testbed``."""
+        for process in self._with_logs():
+            if self._janitor.layout.contains(str(process.directory)):
+                await process.trim()
+
+    async def unmount(self) -> None:
+        """See ``Testbed``. The janitor ends the clients that take longer."""
+        with trio.move_on_after(UNMOUNT_MAX_S):
+            await together(client.stop for client in self._clients)
+
+    def check_processes(self) -> list[Check]:
+        """See ``Testbed``."""
+        processes, checks = self._with_logs(), []
+        for guarantee, find in (NO_CRASH, Process.crash), (NO_INTERNAL_ERROR, Process.traceback):
+            detail = "\n".join(filter(None, map(find, processes)))
+            verdict = Verdict.VIOLATED if detail else Verdict.PASSED
+            checks.append(Check(CLUSTER, guarantee, verdict, len(processes), detail))
         return checks
+
+    def recorded(self) -> list[Recorded]:
+        """See ``Testbed``."""
+        return recordings.read(self._janitor.layout.processes())
 
     async def _read_and_repair(self) -> Check:
         assert self._servers is not None
@@ -212,5 +246,4 @@ class ClusterBed:
         return check
 
     def _crashes(self) -> list[Check]:
-        details = [process.traceback() or process.crash() for process in self._processes()]
-        return [Check(CLUSTER, NO_CRASH, Verdict.VIOLATED, 1, one) for one in details if one]
+        return [check for check in self.check_processes() if check.verdict is Verdict.VIOLATED]

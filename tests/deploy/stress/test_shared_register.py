@@ -68,6 +68,15 @@ class History:
             return [step.what for step in error.steps]
         return None
 
+    def excuses(self):
+        """The names of the excuses that a valid history needs."""
+        exposure = Exposure(self.faults)
+        checker = RegisterChecker(self.register, self.mode, exposure)
+        checker.check_order()
+        checker.check_stale_reads()
+        checker.count_excuses(RegisterChecker.check_order)
+        return [usage.excuse.name for usage in exposure.ledger.usages()]
+
 
 def test_a_stale_read_through_an_open_file_violates_only_linearizability():
     history = History("strict")
@@ -86,6 +95,29 @@ def test_an_open_after_a_close_sees_the_write(mode):
     assert history.violation() is None
     history.read("b", 1, 5)
     assert history.violation()[-4:] == ["write 2", "close", "open", "read 1"]
+
+
+def test_a_read_of_unclosed_data_obliges_no_other_open():
+    """The close of mount a waits for a partitioned leader."""
+    history = History("nfs", in_chunks=True)
+    history.write("b", 37, 221.9)
+    file = history.open("a", 222.2, closed=222.367)
+    file.closed.ended_s = 224.7876
+    history.write("a", 40, 222.265, file)
+    history.read("c", 40, 222.4471)
+    history.read("b", 37, 223.3064)
+    assert history.violation() is None
+    assert history.violation("strict")
+    history.read("b", 37, 224.9)
+    assert history.violation()[-1] == "read 37"
+
+
+def test_no_read_returns_a_write_that_has_not_begun():
+    history = History("nfs")
+    history.read("b", 2, 1)
+    history.write("a", 2, 2)
+    history.read("b", 2, 3)
+    assert history.violation() == ["read 2"]
 
 
 def test_an_open_file_changes_except_in_a_session():
@@ -186,6 +218,53 @@ def test_a_power_loss_undoes_unsynced_data_in_chunks(in_chunks, synced, rewritte
         history.write("a", 3, 5)
     history.read("b", 1, 6)
     assert (history.violation() is None) is is_valid
+
+
+def test_only_a_failure_of_the_leader_lets_the_replicas_of_a_strict_writer_differ():
+    history = History("strict", in_chunks=True)
+    history.write("a", 2, 1)
+    history.fault(3, 4, restarts=("a",))
+    for at, value in enumerate((2, 1, 2), 20):
+        history.read("b", value, at)
+    history.fault(5, 6)
+    history.fault(17, 18, hits_leader=True)
+    assert history.violation()
+    history.fault(7, 8, hits_leader=True)
+    assert history.excuses() == ["replicas-of-failed-writer"]
+
+
+@pytest.mark.parametrize(
+    ("values", "excuses"),
+    [((2, 2), []), ((1, 1), ["lost-change"]), ((2, 1), ["cache-of-lost-data"])],
+)
+def test_an_excuse_is_counted_only_if_a_read_needs_it(values, excuses):
+    history = History("strict", in_chunks=True)
+    history.write("a", 2, 1)
+    history.fault(3, 4, loses_power=True)
+    for at, value in enumerate(values, 5):
+        history.read("b", value, at)
+    assert history.excuses() == excuses
+
+
+def test_only_a_failure_of_a_chunkserver_lets_a_write_apply_twice():
+    history = History("uncached", in_chunks=True)
+    history.write("a", 2, 1)
+    history.register.writes[-1].step.ended_s = 9
+    history.read("b", 2, 2)
+    history.write("b", 3, 3)
+    history.read("b", 2, 10)
+    history.fault(1, 8)
+    assert history.violation()
+    history.fault(1, 8, hits_chunkserver=True)
+    assert history.excuses() == ["resent-write"]
+
+
+def test_estale_during_a_rename_counts_as_a_bug():
+    history = History("strict", is_data=False)
+    history.write("a", 2, 1)
+    history.read("b", 2, 1.05)
+    history.register.stale_reads.append(history.register.reads.pop())
+    assert history.excuses() == ["stale-replaced-name"]
 
 
 def random_history(rng, length):
