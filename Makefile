@@ -53,9 +53,11 @@ PYTEST = $(BIN)/pytest --numprocesses $(WORKERS) --dist loadgroup --no-loadscope
 test: $(READY_TO_TEST)
 	$(PYTEST) -m 'not full'
 
+test-full: export PATH := $(PATH):/usr/sbin:$(CURDIR)/build/prometheus/usr/bin
 test-full: $(READY_TO_TEST_FULL)
-	@PYTHON=$(BIN)/python deploy/system-packages watchers
+	@PYTHON=$(BIN)/python deploy/system-packages full
 	@PYTHON=$(BIN)/python deploy/system-packages exports build/exports
+	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
 	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs
