@@ -269,16 +269,13 @@ def pytest_configure(config):
     # A background job of a shell ignores SIGINT, and its children would inherit that.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     config.stash[WATCH] = Watch()
+    config.add_cleanup(config.stash[WATCH].close)
     config.pluginmanager.register(internal_errors.InternalErrorCheck(config))
 
 
 def pytest_sessionfinish(session):
     if RUN in session.config.stash:
         session.config.stash[RUN].has_failed = session.testsfailed > 0
-
-
-def pytest_unconfigure(config):
-    config.stash[WATCH].close()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -44,6 +44,7 @@ from tidefs.fs.ports.randomness import RealRandomness
 from tidefs.fs.rpc.peer import Identity, serve
 from tidefs.tests.client.fake_servers import CLUSTER, Answer, FakeMeta, Group, until
 from tidefs.tests.mount.drivers import errno_of, needs_fuse
+from tidefs.tests.watchdog import cut_off
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -200,6 +201,7 @@ async def test_signals_that_arrive_together_lose_nothing(
         for name in names.split():
             signal.raise_signal(signal.Signals[name])
         await ended.wait()
+    cut_off(point)  # after a forced end, the close would wait for this process
     with pytest.raises(OSError, match="not connected"):
         file.close()
     assert b"dirty" in meta.payloads
