@@ -60,7 +60,8 @@ def chunkserver(config_path: str, is_format: bool) -> None:
 async def _format(config_path: str) -> None:
     config = load(config_path, ChunkserverConfig)
     config.check(config_path)
-    await format_data(config.data, Identity(config.cluster, CHUNKSERVER, config.server))
+    identity = Identity(config.cluster, CHUNKSERVER, config.server)
+    await format_data(RealDisk(config.data), identity, config.data)
 
 
 async def _run_server(config_path: str) -> None:

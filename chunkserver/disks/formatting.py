@@ -1,7 +1,7 @@
 """Formats the data directory of a chunkserver that does not run."""
 
 from ...fs.errors import Code, TideError
-from ...fs.ports.disk_real import RealDisk
+from ...fs.ports.disk import Disk
 from ...fs.process.identity import is_formatted
 from ...fs.process.process import locked
 from ...fs.rpc.handshake import Identity
@@ -9,9 +9,8 @@ from ..storage.format import open_directory
 from ..storage.store import Settings
 
 
-async def format_data(directory: str, identity: Identity) -> None:
+async def format_data(disk: Disk, identity: Identity, directory: str) -> None:
     """Create an empty store. Raises FOREIGN_FOLDER unless the directory is empty or missing."""
-    disk = RealDisk(directory)
     if await is_formatted(disk, identity, directory):
         raise TideError(
             Code.FOREIGN_FOLDER, f"{directory} has the chunkserver's data: omit --format"

@@ -80,10 +80,10 @@ def format_new_chunkservers(directory: Path, cluster: str, members: Sequence[Mem
 
 def format_chunkserver(member_directory: Path, cluster: str, member: Member) -> None:
     """Format the empty or missing data directory of a chunkserver."""
-    identity = Identity(cluster, CHUNKSERVER, member.server)
+    data, identity = str(member_directory / DATA), Identity(cluster, CHUNKSERVER, member.server)
     with os_failures(member_directory):
         member_directory.mkdir(mode=0o700, exist_ok=True)
-        trio.run(format_data, str(member_directory / DATA), identity)
+        trio.run(format_data, RealDisk(data), identity, data)
         _sync(member_directory)
         _sync(member_directory.parent)
 
