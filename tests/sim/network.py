@@ -9,12 +9,17 @@ A packet's faults are drawn when it is sent; whether the link is blocked is chec
 A blocked link drops the packet (like a router) or holds it until the link opens (like TCP with
 retransmission).
 
+The leader relies on TCP to deliver a Recall and its answer, and never repeats a Recall on the same
+connection. After the loss of either, a connection therefore delivers nothing more in that
+direction, like a TCP connection whose retransmissions fail.
+
 A killed process closes its connections: the peer sees the end of the stream, or a reset. A crashed
 machine sends nothing; after its restart, it answers a packet for an unknown connection with a
 reset.
 """
 
 import random
+import re
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
@@ -34,6 +39,8 @@ if TYPE_CHECKING:
 
 SILENCE_S = 60.0
 """The duration of an unanswered connection attempt, unless the caller times out earlier."""
+
+_RECALL_OR_ANSWER = re.compile(r"(Recall|reply|error)#(\d+)")
 
 Split = Callable[[bytes], list[str]]
 """Describes each frame of a packet in a word or two; raises on an incomplete frame."""
@@ -86,6 +93,8 @@ class SimulatedNetwork:
         self.listeners: dict[str, SimulatedListener] = {}
         self.on_sent: dict[str, Callable[[list[str]], None]] = {}
         """Callbacks by host, called with the descriptions of the frames that the host sends."""
+        self.on_packet: Callable[[str, bytes], None] = lambda _host, _packet: None
+        """Called with each packet that any host sends."""
         self.on_arrived: dict[str, Callable[[str], None]] = {}
         """Callbacks by host, called with the trace text of each packet that arrives at the host."""
         self.slow_links: dict[str, SlowLink] = {}
@@ -286,6 +295,9 @@ class SimulatedStream:
         self._broken: str | None = None
         self._in_flight_bytes = 0
         self._last_arrival_s = 0.0
+        self._recalls: set[str] = set()
+        """The numbers of the Recalls that this side has sent."""
+        self._is_stalled = False
         self._lot = trio.lowlevel.ParkingLot()
 
     @property
@@ -396,22 +408,36 @@ class SimulatedStream:
     def _post(self, packet: bytes) -> None:
         network, weather = self._network, self._network.weather
         frames = network.split(packet)
+        network.on_packet(self.host, packet)
         if self.host in network.on_sent:
             network.on_sent[self.host](frames)
         what = f"{self.name} {len(packet)} {checksum(packet):016x} {','.join(frames)}"
         arrival_s = self._next_arrival_s(len(packet))
-        landed = partial(self.landed, len(packet))
+        lost = partial(self._lose, len(packet), stalls=self._has_recall(frames))
         if weather.drop and network.random.random() < weather.drop:
             network.trace.note("net", f"{self.host}>{self.peer.host} dropped {what}")
-            network.postman.at(arrival_s, landed)
+            network.postman.at(arrival_s, lost)
             return
-        self._send_at(arrival_s, what, partial(self._deliver, packet, what, len(packet)), landed)
+        self._send_at(arrival_s, what, partial(self._deliver, packet, what, len(packet)), lost)
         again = partial(self._deliver, packet, f"again {what}", 0)
         if weather.duplicate and network.random.random() < weather.duplicate:
             self._send_at(arrival_s, what, again)
         if weather.late_duplicate and network.random.random() < weather.late_duplicate:
             late_s = network.random.uniform(0, weather.late_max_s)
             self._send_at(arrival_s + late_s, what, again)
+
+    def _has_recall(self, frames: list[str]) -> bool:
+        """Whether one of the frames is a Recall, or the answer to one."""
+        found = False
+        for match in filter(None, map(_RECALL_OR_ANSWER.match, frames)):
+            if match[1] == "Recall":
+                self._recalls.add(match[2])
+            found |= match[1] == "Recall" or match[2] in self.peer._recalls
+        return found
+
+    def _lose(self, length: int, *, stalls: bool) -> None:
+        self._is_stalled |= stalls
+        self.landed(length)
 
     def _post_control(self, what: str, arrival: Callable[[], None]) -> None:
         def act() -> None:
@@ -446,6 +472,10 @@ class SimulatedStream:
             note("net", f"{self.host}>{peer.host} unwanted {what}")
             self.landed(charged_bytes)
             peer._post_reset(f"{peer.host} knows nothing of this connection")
+            return
+        if self._is_stalled:
+            note("net", f"{self.host}>{peer.host} stalled {what}")
+            self.landed(charged_bytes)
             return
         note("net", f"{self.host}>{peer.host} {what}")
         if peer.host in self._network.on_arrived:

@@ -490,3 +490,20 @@ def test_a_lease_that_is_granted_during_a_recall_is_recalled_too(monkeypatch):
         assert await mine.read(0, 1) == b"2"
 
     play(scene)
+
+
+@pytest.mark.parametrize("link", [("m1", "c0"), ("c0", "m1")])
+def test_the_simulated_loss_of_a_recall_or_of_its_answer_ends_no_session(link):
+    async def scene(stage: Stage) -> None:
+        here, there = await stage.mount("c0"), await stage.mount("c1")
+        await here.entries(())
+        session = here.vfs.core.meta.session
+        stage.cluster.network.block(*link, hold=False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(there.mkdir, (b"new",), 0o755)
+            await stage.seen("m1>c0", "Recall#")
+            await trio.sleep(0.1)
+            stage.cluster.network.open(*link)
+        assert not stage.cluster.watch.locks.has_ended(session)
+
+    play(scene)
