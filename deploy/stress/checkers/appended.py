@@ -13,13 +13,13 @@ from .exposure import Change, Exposure
 INTACT = "appended records are intact, and appear once"
 COMPLETE = "no appended record is lost"
 ORDERED = "appended records are in the order of their writes"
-_RECORD = re.compile(rb"(<(\d+) \.* )([0-9a-f]{8})>\n")
+_RECORD = re.compile(rb"(<(\d+) [\d.]* )([0-9a-f]{8})>\n")
 
 
 def record(number: int, padding: int) -> bytes:
     """A line of text with a checksum. A ``coda`` mount merges offline appends only if they are
-    text."""
-    body = b"<%d %s " % (number, b"." * padding)
+    text. The padding repeats the number, so that it differs from that of other records."""
+    body = b"<%d %s " % (number, (b"%d." % number * padding)[:padding])
     return body + b"%08x>\n" % zlib.crc32(body)
 
 
