@@ -9,6 +9,7 @@ its read and its write (docs/reference/modes.md).
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from math import inf
 from pathlib import PurePath
 
@@ -17,6 +18,7 @@ from . import excused
 from .call_errors import NO_ERRORS
 from .delivery import Delivery
 from .excuses import ExcuseLedger
+from .survival import Loss, lost_versions
 
 SURVIVES = "every saved version survives offline periods"
 HAS_CAUSE = "a conflict has a concurrent change as its cause"
@@ -92,24 +94,20 @@ class Document:
         }
         raced = {ancestor for edit in edits if self._is_raced(edit) for ancestor in _lineage(edit)}
         versions = [edit for edit in edits if edit.content is not None]
-        for edit in reversed(versions):
-            if edit not in accounted:
-                self._excuse_loss(edit, doubtful, end, is_raced=edit in raced)
-                accounted.update(_lineage(edit))
+        explain = partial(self._explain, raced, doubtful)
+        for lost in lost_versions(versions, accounted, explain, self.ledger):
+            raise self._loss(lost, end)
         return len(versions)
 
-    def _excuse_loss(self, lost: Edit, doubtful: list[Edit], end: Step, *, is_raced: bool) -> None:
+    def _explain(self, raced: set[Edit], doubtful: list[Edit], lost: Edit) -> Loss[Edit] | None:
         """A doubtful edit endangers the versions that precede its arrival, or are based on it."""
-        excuse, cause = excused.UNLOCKED_EDIT, lost
-        if not is_raced:
-            bases = [*_lineage(lost)]
-            causes = [
-                one for one in doubtful if one in bases or lost.read_s <= one.delivery.arrived_s
-            ]
-            if not causes:
-                raise self._loss(lost, end)
-            excuse, cause = excused.LOST_CHANGE, causes[-1]
-        self.ledger.use(excuse, cause.delivery.step.scope(self.directory / self.name))
+        path, bases = self.directory / self.name, [*_lineage(lost)]
+        if lost in raced:
+            return Loss(excused.UNLOCKED_EDIT, lost.delivery.step.scope(path), bases)
+        for one in reversed(doubtful):
+            if one in bases or lost.read_s <= one.delivery.arrived_s:
+                return Loss(excused.LOST_CHANGE, one.delivery.step.scope(path), bases)
+        return None
 
     def check_stale(self, call: Step, since_s: float) -> None:
         """Raise ViolationError unless an edit of another mount explains that a call has failed
