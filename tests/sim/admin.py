@@ -18,6 +18,7 @@ from tidefs.fs.messages.raft import ChangeMembers, GetMember, TransferLeadership
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests
 
+from .calls import calling
 from .cluster import Cluster, Process, Server
 from .conditions import ViolationError
 
@@ -211,9 +212,12 @@ class Admin(Process):
                     place = self._place(status.leader)
                     if place is None:
                         continue
-                    await self._call(ports, nursery, place.addresses[0], request)
+                    with calling(type(request).__name__):
+                        await self._call(ports, nursery, place.addresses[0], request)
                 except TideError as error:
-                    is_full = error.code is Code.NO_SPACE and self.cluster.conditions.disk_was_full
+                    is_full = error.code is Code.NO_SPACE and self.cluster.conditions.excuse(
+                        error, data=False
+                    )
                     if error.code not in TRY_AGAIN and not is_full:
                         raise ViolationError(f"{request} failed with {error!r}") from None
                     self._note(f"not yet: {error}")

@@ -1,47 +1,31 @@
 """Applications on several machines that append records to one file with O_APPEND.
 
-Each acknowledged record must be present exactly once, complete, and in the order in which it was
-written. An unacknowledged record may be present once or not at all. It may be partial if its client
-died, or power was lost, before it was synced. Some applications truncate the file meanwhile, as in
-log rotation by copy and truncate: the next record is then the first in the file.
+``deploy/stress/checkers/appended.py`` checks the file. Some applications truncate the file
+meanwhile, as in log rotation by copy and truncate: the next record is then the first in the file.
 """
 
 import os
-import re
-import struct
-import zlib
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import NamedTuple
+from math import inf
 
 from tidefs.client.vfs.interface import FileSystem
+from tidefs.deploy.stress.checkers.appended import Append, AppendChecker, Contents, record
+from tidefs.deploy.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.stress.model import Mount
 
 from .cluster import Cluster
 from .conditions import ViolationError
 from .model import Path
 from .sharers import LostError, Sharer
-from .user import OpenFile, User
+from .steps import Steps
+from .user import OpenFile, User, as_text
 
-MAGIC = b"\xabrecord\xba"
-HEADER = struct.Struct(">8sIIII")  # magic, writer, sequence number, length, checksum
-HOLE = re.compile(rb"\0{%d,}" % HEADER.size)
-"""No record has so many zeros in a row."""
+RECORD_MIN_BYTES = 24
 IN_A_ROW_MAX = 4
 EMPTIED_IN = 0.2
-
-
-class Record(NamedTuple):
-    """The identity of a record: the writer ``who`` and its sequence number ``which``."""
-
-    who: int
-    which: int
-
-    def pack(self, length: int) -> bytes:
-        """The record as ``length`` bytes that differ from those of every other record."""
-        body = (b"%d.%d " % self * length)[: length - HEADER.size]
-        return HEADER.pack(MAGIC, *self, length, zlib.crc32(body)) + body
 
 
 class Journal:
@@ -50,84 +34,53 @@ class Journal:
     def __init__(self, path: Path, *, sync: bool) -> None:
         self.path = path
         self.sync = sync
-        self._lengths: dict[Record, int] = {}
-        self._acknowledged: set[Record] = set()
-        self._unsure: set[Record] = set()
-        self._gone: set[Record] = set()
+        self._steps = Steps()
+        self._appends: dict[bytes, Append] = {}
+        self._gone: set[bytes] = set()
+        """The records that a truncation has removed."""
+        self._unsure: set[bytes] = set()
+        """The records that a truncation may have removed."""
         self.losses: Counter[FileSystem] = Counter()
         """The number of data losses reported on each mount. Only one application receives each
         report."""
 
-    def attempt(self, record: Record, length: int) -> None:
-        """Register a record that is about to be appended."""
-        self._lengths[record] = length
+    def attempt(self, writer: str, length: int) -> bytes:
+        """A record that is about to be appended. It counts as failed until it is acknowledged."""
+        number = len(self._appends)
+        data = record(number, length - len(record(number, 0)))
+        step = self._steps.now(writer, f"append {number}")
+        change = Change(Mount(writer, "", ""), step.began_s, failed=True)
+        self._appends[data] = Append(number, length, step, change)
+        return data
 
-    def acknowledge(self, records: list[Record]) -> None:
+    def acknowledge(self, records: list[bytes]) -> None:
         """Mark records as required to be in the file."""
-        self._acknowledged |= {*records} - self._unsure
+        for append in map(self._appends.__getitem__, records):
+            append.closed = self._steps.now(append.step.mount, "fsync or close")
+            append.change.failed, append.change.synced_s = False, -inf  # no fault excuses a loss
 
     @contextmanager
     def emptying(self) -> Iterator[None]:
         """The context of a truncation. It removes the records that were acknowledged before it; the
         fate of all other records begun by its end is unknown."""
-        before, self._acknowledged = self._acknowledged, set()
+        before = {data for data, append in self._appends.items() if append.closed}
         try:
             yield
             self._gone |= before
         finally:
-            self._acknowledged.clear()
-            self._unsure |= self._lengths.keys()
+            self._unsure |= self._appends.keys()
 
-    def check(self, data: bytes) -> None:
-        """Raise ViolationError if ``data`` is not a possible content of the file."""
-        found, rest = parse(data)
-        times = Counter(found)
-        twice = sorted(record for record in times if times[record] > 1)
-        missing = sorted(self._acknowledged - times.keys())
-        strange = sorted(times.keys() - self._lengths.keys() | times.keys() & self._gone)
-        if twice or missing or strange:
-            raise ViolationError(
-                f"{self.path}: records twice {twice[:5]}, missing {missing[:5]}, never written or"
-                f" truncated {strange[:5]}, of {len(self._acknowledged)} acknowledged in"
-                f" {len(data)} bytes"
-            )
-        for who in sorted({record.who for record in found}):
-            order = [record.which for record in found if record.who == who]
-            if order != sorted(order):
-                raise ViolationError(f"{self.path}: those of {who} are in another order: {order}")
-        unknown = [self._lengths[one] for one in self._lengths.keys() - times.keys() - self._gone]
-        for hole in HOLE.finditer(data):
-            if hole.end() - hole.start() > sum(unknown):  # a power loss can drop adjacent records
-                raise ViolationError(f"{self.path}: a hole at {hole.start()}, which nobody made")
-        lost = sum(unknown)
-        if rest > lost:
-            raise ViolationError(f"{self.path}: {rest} bytes belong to no record; {lost} may")
-
-
-def parse(data: bytes) -> tuple[list[Record], int]:
-    """The complete records in order, and the number of bytes outside them."""
-    found, at, rest = [], 0, 0
-    while at < len(data):
-        record, length = _record_at(data, at)
-        if record is not None:
-            found.append(record)
-            at += length
-        else:
-            following = data.find(MAGIC, at + 1)
-            following = following if following >= 0 else len(data)
-            rest += following - at
-            at = following
-    return found, rest
-
-
-def _record_at(data: bytes, at: int) -> tuple[Record | None, int]:
-    if len(data) - at < HEADER.size:
-        return None, 0
-    magic, who, which, length, crc = HEADER.unpack_from(data, at)
-    body = data[at + HEADER.size : at + length]
-    if magic != MAGIC or len(body) != length - HEADER.size or zlib.crc32(body) != crc:
-        return None, 0
-    return Record(who, which), length
+    def check(self, data: bytes, exposure: Exposure) -> None:
+        """Raise a violation if ``data`` is not a possible content of the file."""
+        name, appends = as_text(self.path), []
+        for written, append in self._appends.items():
+            if written in self._gone and written in data:
+                raise ViolationError(f"{name} has record {append.number}, which was truncated")
+            if not (append.closed and written in self._unsure) or written in data:
+                appends.append(append)
+        # The records of different writers are ordered by their acknowledgements, as in mode nfs.
+        checker = AppendChecker(appends, "nfs", exposure)
+        checker.check(Contents(name, data, self._steps.now("last", "read")))
 
 
 class Appender(Sharer):
@@ -150,8 +103,7 @@ class Appender(Sharer):
         self._journal = journal
         self._length_max = length_max
         self._empties = empties
-        self._next = 0
-        self._written: list[Record] = []
+        self._written: list[bytes] = []
         """The records written and not yet acknowledged since the client started."""
         self._losses = 0
         """The mount's loss count when the first unacknowledged record was written."""
@@ -162,7 +114,7 @@ class Appender(Sharer):
 
     async def check_all(self, user: User) -> None:
         _, data = await user.read_all(self._journal.path)
-        self._journal.check(data)
+        self._journal.check(data, self._cluster.conditions.exposure())
 
     async def _step(self) -> None:
         mount = self.user.vfs
@@ -189,9 +141,20 @@ class Appender(Sharer):
             await self._ask(f"fsync #{file.inode}", file.fsync)
             self._acknowledge()
         elif self._random.random() < 0.5:
-            del self._files[self._journal.path]
-            await self._ask(f"close #{file.inode}", file.close)
-            self._acknowledge()
+            await self._close()
+
+    async def _close(self) -> None:
+        file = self._files.pop(self._journal.path)
+        await self._ask(f"close #{file.inode}", file.close)
+        self._acknowledge()
+
+    async def finish(self) -> None:
+        mount = self.user.vfs
+        try:
+            if self._files:
+                await self._close()
+        except LostError:
+            self._journal.losses[mount] += 1
 
     def _acknowledge(self) -> None:
         if self._losses == self._journal.losses[self.user.vfs]:
@@ -206,12 +169,10 @@ class Appender(Sharer):
         self._written.clear()
         super().client_died()
 
-    async def _append(self, file: OpenFile) -> Record:
-        record = Record(self._number, self._next)
-        self._next += 1
-        length = self._random.randint(HEADER.size, self._length_max)
-        self._journal.attempt(record, length)
+    async def _append(self, file: OpenFile) -> bytes:
+        length = self._random.randint(RECORD_MIN_BYTES, self._length_max)
+        data = self._journal.attempt(self.name, length)
         # The offset that the kernel passes is irrelevant for O_APPEND.
-        write = partial(file.write, self._random.randrange(1_000), record.pack(length))
-        await self._ask(f"append #{file.inode} {record} {length}", write)
-        return record
+        write = partial(file.write, self._random.randrange(1_000), data)
+        await self._ask(f"append #{file.inode} {data[:8]!r} {length}", write)
+        return data

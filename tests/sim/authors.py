@@ -27,7 +27,7 @@ from .sharers import Sharer
 from .snapshot import Snapshot
 from .travellers import NotNowError, is_not_now
 from .user import OpenFile, User, as_text
-from .versions import COMPANION, Causes, Edit, Listed, Style, Version, Versions, lineage
+from .versions import COMPANION, Edit, Listed, Style, Version, Versions, lineage
 
 if TYPE_CHECKING:
     from .options import Options
@@ -42,6 +42,7 @@ SHARED_DOCUMENTS = 3
 DATABASES = 2
 SIZES = (100, 3_000, 20_000, 40_000)
 """The last two need chunks."""
+LARGE = "large0"
 LARGE_UPLOAD_S = 45
 """On a slow link one file takes this long: more than any fixed timeout of a request."""
 SENT_MAX_RATIO = 1.5
@@ -149,13 +150,15 @@ class Author(Sharer):
         for host, conflict in conflicts:
             cluster.trace.note("check", f"{host}: {conflict}")
         names = {document: as_text(path) for document, path in self._paths.items()}
-        listed = [Listed(host, one.kind, one.path) for host, one in conflicts]
-        causes = Causes(conditions.disk_was_full, conditions.was_behind)
-        for wrong in self._versions.wrong(names, tree, kept, listed, causes):
+        restarts = [(scope.mount, one) for one, scope in conditions.restart_conflicts]
+        listed = [
+            Listed(host, one.kind, one.path, (host, one) in restarts) for host, one in conflicts
+        ]
+        for wrong in self._versions.wrong(names, tree, kept, listed):
             raise ViolationError(wrong)
-        for link in cluster.network.slow_links.values():
+        for host, link in cluster.network.slow_links.items():
             size, sent = len(link.up.watched), link.up.watched_bytes
-            if sent > SENT_MAX_RATIO * size and not conditions.disk_was_full:
+            if sent > SENT_MAX_RATIO * size and not self._versions.was_refused(host, LARGE):
                 raise ViolationError(f"{sent} bytes were sent for a file of {size} bytes")
 
     async def _step(self) -> None:
@@ -353,7 +356,7 @@ class Author(Sharer):
         if self._has_large_file or self._state is not State.DISCONNECTED:
             return
         self._has_large_file = True
-        edit = self._begin(f"large{self._number}", Style.IN_PLACE)
+        edit = self._begin(LARGE, Style.IN_PLACE)
         uplink = self._cluster.network.slow_links[self._host].up
         version = self._version(edit, LARGE_UPLOAD_S * uplink.bytes_per_s)
         uplink.watched = version.content
@@ -372,11 +375,8 @@ class Author(Sharer):
         source, kind = (*inside, name), self._random.choice(("old", "file", "directory"))
         if kind == "old":
             source = next(path for path in self._paths.values() if path[:-1] == inside)
-        elif kind == "file":
-            create = partial(self.user.create, source, 0o644)
-            await self._try("close", (await self._try(f"create {as_text(source)}", create)).close)
         else:
-            await self._try(f"mkdir {as_text(source)}", partial(self.user.mkdir, source, 0o755))
+            await self._make_scratch(source, kind)
         calls = {
             "rename": partial(self.user.rename, flags=RenameFlags.NONE),
             "link": self.user.link,
@@ -396,14 +396,26 @@ class Author(Sharer):
         if not await self._try(text, is_refused):
             raise ViolationError(f"{self.name}: {text} between volumes did not give EXDEV")
 
+    async def _make_scratch(self, path: Path, kind: str) -> None:
+        """Create an empty file or directory, which the servers can refuse like any edit."""
+        edit = self._begin(path[-1].decode(), Style.IN_PLACE)
+        try:
+            if kind == "file":
+                create = partial(self.user.create, path, 0o644)
+                await self._try("close", (await self._try(f"create {as_text(path)}", create)).close)
+            else:
+                await self._try(f"mkdir {as_text(path)}", partial(self.user.mkdir, path, 0o755))
+        finally:
+            edit.ended = min(edit.ended, trio.current_time())
+
     # --- helpers -------------------------------------------------------------------------------
 
     @property
     def _state(self) -> State | None:
         return self._versions.timeline.spans(self._host, trio.current_time())[-1].state
 
-    def _excuse(self, code: Code, *, data: bool) -> bool:
-        return self._cluster.conditions.excuse(code, data=data)
+    def _excuse(self, error: TideError, *, data: bool) -> bool:
+        return self._cluster.conditions.excuse(error, data=data)
 
     def _choose(self, documents: list[str]) -> str:
         document = self._random.choice(documents)
@@ -466,7 +478,11 @@ class Author(Sharer):
                 return await ask()
             except TideError as error:
                 is_lock = opened is not None and opened.is_locked and error.code in _OF_LOCKS
-                if not (is_not_now(error) or is_lock or self._excuse(error.code, data=True)):
+                if not (
+                    is_not_now(error, self._cluster.conditions)
+                    or is_lock
+                    or self._excuse(error, data=True)
+                ):
                     raise
                 self._cluster.trace.note("answer", f"{self.name} {error.code.name}")
                 raise NotNowError from error

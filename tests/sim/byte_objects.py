@@ -159,37 +159,18 @@ def unit_by_unit(
                 yield each
 
 
-def sent_twice(
-    history: Iterable[Operation], files: Container[str], *, servers_fail: bool
-) -> Iterator[Operation]:
-    """The same history, with a duplicate of each write(2) to ``files`` that may have been sent
-    twice.
-
-    This happens in write-through modes without leases, if a server fails or another client
-    truncates the file meanwhile: until the call returns, its data may appear, disappear and
-    reappear. (``docs/reference/posix.md``, known exceptions.)
-    """
-    operations = list(history)
-    cuts = [each for each in operations if isinstance(each.what, Cut)]
-    for operation in operations:
+def sent_twice(history: Iterable[Operation], resent: Container[Put]) -> Iterator[Operation]:
+    """The same history, in which each write(2) of ``resent`` may apply once more until it returns
+    (the excuse ``resent-write``)."""
+    for operation in history:
         yield operation
-        if (isinstance(operation.what, Put) and operation.what.file in files) and (
-            servers_fail or any(_overlap(operation, cut) for cut in cuts)
-        ):
+        if isinstance(operation.what, Put) and operation.what in resent:
             called, returned = operation.called + AGAIN, operation.returned
             if returned is None:
                 yield operation._replace(called=called)
             else:
                 again = operation._replace(called=called, returned=returned - AGAIN)
                 yield again._replace(answer=PERHAPS)
-
-
-def _overlap(one: Operation, other: Operation) -> bool:
-    if one.what.file != other.what.file or one.client == other.client:
-        return False
-    return (one.returned is None or other.called < one.returned) and (
-        other.returned is None or one.called < other.returned
-    )
 
 
 def _parts(operation: Operation) -> Iterator[Operation]:

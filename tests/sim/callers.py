@@ -21,6 +21,7 @@ from tidefs.fs.messages.hello import ANY_CLUSTER, CLIENT
 from tidefs.fs.ports import Ports
 from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests
 
+from .calls import calling
 from .cluster import Cluster, Process
 from .conditions import ViolationError
 from .history import History
@@ -154,10 +155,11 @@ class Caller(Process):
         self.cluster.trace.note("op", self.doing())
         number = self._history.call(self.host, what)
         try:
-            if address:
-                reply = await straight.call(address, self._request(what))
-            else:
-                reply = await self._ask_metaservers(metaservers, what)
+            with calling(str(what)):
+                if address:
+                    reply = await straight.call(address, self._request(what))
+                else:
+                    reply = await self._ask_metaservers(metaservers, what)
             answer = self._answer(what, reply)
         except TideError as error:
             self._failed(number, error, straight=bool(address))
@@ -178,9 +180,9 @@ class Caller(Process):
             return
         self.cluster.trace.note("answer", f"{self.host} {error.code.name}")
         unheard = straight and error.code in NO_ANSWER
-        if unheard or conditions.excuse(error.code, data=False):
+        if unheard or conditions.excuse(error, data=False):
             self._history.came_to_nothing(number)
-        elif not conditions.unclear(error.code):
+        elif not conditions.unclear(error):
             raise ViolationError(f"{self.doing()} failed with {error!r}")
 
     def _say(self, number: int, answer: object) -> None:

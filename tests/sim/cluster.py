@@ -32,7 +32,6 @@ from .wire import frames, split
 
 if TYPE_CHECKING:
     from tidefs.client.client import Client
-    from tidefs.client.coda.disconnected.connectivity import State
     from tidefs.fs.messages.access import Access
 
     from .admin import Admin
@@ -87,7 +86,7 @@ class Cluster:
         self.callers: list[Caller] = []
         self.mounts: dict[str, Client] = {}
         """The latest instance of each client that can work offline, by host."""
-        self.states: list[tuple[float, str, State]] = []
+        self.states = self.conditions.timeline.states
         """The connectivity transitions of those clients: (time, host, new state)."""
         self.accesses: dict[str, Access] = {}
         """The access of each host with limited access."""
@@ -260,8 +259,14 @@ class Server(Process):
 
     def chunks(self) -> set[int]:
         """The handles of all chunks held."""
-        names = [path for path in self.disk.paths() if path.startswith("chunks/")]
-        return {int(path.rpartition("/")[2], 16) for path in names}
+        return {handle_of(path) for path in self._chunk_paths()}
+
+    def _chunk_paths(self) -> list[str]:
+        return [path for path in self.disk.paths() if path.startswith("chunks/")]
+
+    def _chunk_data(self) -> dict[int, bytes]:
+        content = self.disk.content
+        return {handle_of(path): content(path)[self.data_start :] for path in self._chunk_paths()}
 
     def chunk_files(self) -> list[tuple[str, bytes]]:
         """The path and data of each stored chunk, provided that the disk has no unsynced writes.
@@ -299,6 +304,7 @@ class Server(Process):
         if self.lost:
             raise ViolationError(f"{self.host} serves on an empty disk, though it was a member")
         self._serving = True
+        self.cluster.conditions.power_losses.end(self.host)
 
     def _try_again(self, error: TideError) -> None:
         """Restart a server that failed to start for lack of space, as a service manager would."""
@@ -315,15 +321,24 @@ class Server(Process):
         assert self._watched is not None
         self._watched.dead = True
         super().stop(machine=machine)
+        before = self._chunk_data()
         if machine:
             seed = f"{self.cluster.seed} {self.host} crash {self.cluster.new_life()}"
             self.disk.crash(SimulatedRandomness(seed))
         else:
             self.disk.kill()
         if machine and self.data_start is not None:
-            self.cluster.conditions.power_was_lost = True
+            conditions = self.cluster.conditions
+            conditions.power_losses.begin(self.host)
+            for handle, _ in before.items() - self._chunk_data().items():
+                conditions.unsynced_chunks[handle] = trio.current_time()
             for notice in self.cluster.on_power_loss:
                 notice()
+
+
+def handle_of(path: str) -> int:
+    """The handle of the chunk in a file of a chunkserver."""
+    return int(path.rpartition("/")[2], 16)
 
 
 def first(error: BaseException) -> TideError:

@@ -19,6 +19,7 @@ from tidefs.client.vfs.interface import FileSystem
 from tidefs.client.vfs.open_files import OpenFile
 from tidefs.client.vfs.paged_files import PagedFiles
 from tidefs.client.vfs.vfs import Vfs
+from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.messages.locations import ServerAddress
@@ -32,6 +33,7 @@ from tidefs.metaserver.storage.store_memory import MemoryStores
 
 from .admin import Admin
 from .callers import Metaservers, Mount
+from .calls import calling
 from .client_host import MountLife
 from .cluster import Cluster, Lies, Server
 from .disconnection import note_states
@@ -166,6 +168,7 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
     """The life cycle of a client."""
 
     async def life(ports: Ports, serve: Callable[[FileSystem], Awaitable[None]], host: str) -> None:
+        mounted_s = trio.current_time()
         async with trio.open_nursery() as nursery:
             client = await open_client(
                 ports,
@@ -189,7 +192,13 @@ def mount(cluster: Cluster, options: "Options", lies: Lies) -> MountLife:
                 kernel = paged(client.vfs, f"{cluster.seed} {host} kernel")
                 async with kernel if options.mappers else nullcontext():
                     await serve(client.vfs)
-            await client.close()
+            try:
+                with calling("/", unreported_s=mounted_s):
+                    await client.close()
+            except TideError as error:  # the unmount reports the errors that no call has received
+                is_full = error.code in (Code.NO_SPACE, Code.OVER_QUOTA)
+                if not (is_full and cluster.conditions.excuse(error, data=True)):
+                    raise
 
     return life
 

@@ -1,8 +1,20 @@
-"""The faults that the cluster has suffered, and the errors that they justify."""
+"""The faults that the cluster has suffered, and the errors that they excuse."""
 
-from dataclasses import dataclass
+from collections.abc import Container
+from dataclasses import astuple, dataclass, field
+from math import inf
 
-from tidefs.fs.errors import Code
+import trio
+from tidefs.client.coda.disconnected.conflicts import Conflict
+from tidefs.deploy.stress.checkers.excused import EXPIRED, LATE_ERROR, NOT_CACHED
+from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
+from tidefs.deploy.stress.checkers.exposure import Exposure
+from tidefs.deploy.stress.model import Fault
+from tidefs.fs.errors import Code, TideError
+
+from .calls import call_of
+from .excused import LACK_OF_SPACE
+from .timeline import Timeline
 
 
 class ViolationError(AssertionError):
@@ -10,36 +22,108 @@ class ViolationError(AssertionError):
 
 
 @dataclass
+class Period:
+    """One fault. ``subject``: the host or the volume."""
+
+    subject: str
+    began_s: float
+    ended_s: float = inf
+
+
+class Periods(list[Period]):
+    """The faults of one kind."""
+
+    def begin(self, subject: str) -> Period:
+        self.append(Period(subject, trio.current_time()))
+        return self[-1]
+
+    def end(self, subject: str, after_s: float = 0) -> None:
+        """``after_s``: for how long the fault can still have effects."""
+        for period in self:
+            if period.subject == subject:
+                period.ended_s = min(period.ended_s, trio.current_time() + after_s)
+
+    def meet(self, began_s: float, ended_s: float, subjects: Container[str] | None = None) -> bool:
+        """Whether a fault lasted at some time in a period. ``subjects`` None: any."""
+        return any(
+            one.began_s <= ended_s and began_s <= one.ended_s
+            for one in self
+            if subjects is None or one.subject in subjects
+        )
+
+
+@dataclass
 class Conditions:
     """The faults and settings of the run so far."""
 
-    disk_was_full: bool = False
-    power_was_lost: bool = False
-    bits_rotted: bool = False
-    session_was_lost: bool = False
+    excuses: ExcuseLedger = field(default_factory=ExcuseLedger)
     has_sessions: bool = False
     """Session semantics: only a writer of a file publishes the file on close."""
     works_without_servers: bool = False
     """Mounts can work offline, and may then lack data that only the servers have."""
 
-    was_behind: bool = False
-    """Such a mount died before it had recorded its latest changes on the servers."""
+    timeline: Timeline = field(default_factory=Timeline)
+    full_disks: Periods = field(default_factory=Periods)
+    quotas: Periods = field(default_factory=Periods)
+    power_losses: Periods = field(default_factory=Periods)
+    """Of chunkservers, until they serve again."""
+    isolations: Periods = field(default_factory=Periods)
+    """Of clients, for longer than a session lease, until they have renewed a session."""
+    unsynced_chunks: dict[int, float] = field(default_factory=dict)
+    """When a power loss last took data from a replica, by the handle of the chunk."""
+    flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
+    """When a replica was damaged, by its host and the handle of the chunk."""
+    restart_conflicts: list[tuple[Conflict, Scope]] = field(default_factory=list)
+    """The conflicts that a mount listed in its first reintegration after it had died with a change
+    that the servers may have applied."""
 
-    def excuse(self, code: Code, *, data: bool) -> bool:
-        """Whether an operation may fail with this error, without effect. ``data``: the operation
-        accesses file data, any of which may then be missing."""
-        if code in {Code.NO_SPACE, Code.OVER_QUOTA}:
-            return self.disk_was_full
-        if data and code in {Code.SESSION_EXPIRED, Code.STALE_HANDLE}:
-            return self.session_was_lost
-        return data and self.power_was_lost and code in {Code.DEVICE_ERROR, Code.BAD_CHECKSUM}
+    def excuse(self, error: TideError, *, data: bool) -> bool:
+        """Whether a call may fail with this error, without effect. ``data``: the call accesses file
+        data, any of which may then be missing."""
+        call = call_of(error)
+        match error.code:
+            case Code.NO_SPACE:
+                return self._use(LACK_OF_SPACE, error, self.full_disks.meet(call.unreported_s, inf))
+            case Code.OVER_QUOTA:
+                volumes = None if call.file == "/" else call.file.split("/")
+                return self._use(
+                    LACK_OF_SPACE, error, self.quotas.meet(call.unreported_s, inf, volumes)
+                )
+            case Code.SESSION_EXPIRED | Code.STALE_HANDLE if data:
+                return self.lost_session(error)
+            case Code.DEVICE_ERROR | Code.BAD_CHECKSUM if data:
+                return self._use(LATE_ERROR, error, self.power_losses.meet(call.unreported_s, inf))
+        return False
 
-    def is_elsewhere(self, code: Code, *, data: bool) -> bool:
-        """Whether an operation may fail without effect because the mount is offline. All names stay
-        cached, but the cached data of a file may be outdated (``data``)."""
-        may_miss = self.was_behind or (data and self.works_without_servers)
-        return code is Code.NOT_CACHED and may_miss
+    def lost_session(self, error: TideError) -> bool:
+        """Whether the session may have ended during the call, or while its file was open."""
+        call = call_of(error)
+        since_s = min(call.unreported_s, call.opened_s)
+        return self._use(EXPIRED, error, self.isolations.meet(since_s, inf, [call.host]))
 
-    def unclear(self, code: Code) -> bool:
-        """Whether this error leaves the outcome of an operation in doubt."""
-        return code is Code.SESSION_EXPIRED and self.session_was_lost
+    def unclear(self, error: TideError) -> bool:
+        """Whether this error leaves the outcome of a call in doubt."""
+        return error.code is Code.SESSION_EXPIRED and self.lost_session(error)
+
+    def is_elsewhere(self, error: TideError) -> bool:
+        """Whether a call has failed without effect because its mount was offline."""
+        call = call_of(error)
+        is_offline = not self.timeline.was_connected(call.host, call.began_s, inf)
+        return self._use(NOT_CACHED, error, error.code is Code.NOT_CACHED and is_offline)
+
+    def lacked_space(self, began_s: float, ended_s: float) -> bool:
+        """Whether a disk or a volume was full at some time in a period."""
+        return self.full_disks.meet(began_s, ended_s) or self.quotas.meet(began_s, ended_s)
+
+    def exposure(self) -> Exposure:
+        """The faults of storage, for the checkers of ``tidefs stress``."""
+        full = [*self.full_disks, *self.quotas]
+        faults = [Fault("full", *astuple(one), fills_disk=True) for one in full]
+        faults += [Fault("power", *astuple(one), loses_power=True) for one in self.power_losses]
+        return Exposure(faults, ledger=self.excuses)
+
+    def _use(self, excuse: Excuse, error: TideError, applies: bool) -> bool:
+        if applies:
+            call = call_of(error)
+            self.excuses.use(excuse, Scope(call.file, call.host, call.began_s, trio.current_time()))
+        return applies

@@ -9,10 +9,14 @@ from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
+from tidefs.deploy.stress.checkers.excused import CACHED_LOSS
+from tidefs.deploy.stress.checkers.excuses import Scope
 from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
+from .excused import OWN_CONFLICT
+from .inside import chunks_of
 from .model import Path
 from .snapshot import Seen, Snapshot
 from .user import User, as_text
@@ -108,9 +112,7 @@ async def catch_up(cluster: Cluster, host: str, vfs: FileSystem) -> None:
 
 
 async def check_agreement(cluster: Cluster) -> None:
-    """Check that all mounts see the same tree. After a power loss, some may have cached data that
-    the chunkservers lost because it was never synced."""
-    has_bytes = not cluster.conditions.power_was_lost
+    """Check that all mounts see the same tree."""
     firsts: dict[Path, tuple[str, Snapshot]] = {}
     bases = sorted({root.path for root in cluster.mount_roots.values()}) or [()]
     for client in cluster.clients:
@@ -122,8 +124,9 @@ async def check_agreement(cluster: Cluster) -> None:
             snapshot = await _look_connected(cluster, client.host, user)
             user.forget()
             host, first = firsts.setdefault(base, (client.host, snapshot))
-            for wrong in _differences(first, snapshot, has_bytes=has_bytes):
-                raise ViolationError(f"{host} and {client.host} see different things: {wrong}")
+            for path in sorted({*first.seen, *snapshot.seen}):
+                both = first.seen.get(path), snapshot.seen.get(path)
+                _compare(cluster, (*base, *path), (host, client.host), both)
 
 
 async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
@@ -138,22 +141,32 @@ async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
     return await Snapshot.take(user, cluster.conditions.excuse)
 
 
-def _differences(one: Snapshot, other: Snapshot, *, has_bytes: bool) -> Iterator[str]:
-    for path in sorted({*one.seen, *other.seen}):
-        both = (one.seen.get(path), other.seen.get(path))
-        ours, theirs = (_shown(seen, has_bytes=has_bytes) for seen in both)
-        if ours != theirs:
-            yield f"{as_text(path)} is {ours}, and {theirs}"[:2000]
+def _compare(
+    cluster: Cluster, path: Path, hosts: tuple[str, str], both: tuple[Seen | None, Seen | None]
+) -> None:
+    """Only the data may differ, and only of a file whose chunks have lost unsynced data."""
+    ours, theirs = map(_shown, both)
+    if ours == theirs:
+        return
+    if ours and theirs and ours[:-1] == theirs[:-1]:
+        conditions = cluster.conditions
+        for handle in chunks_of(cluster, path):
+            if (lost_s := conditions.unsynced_chunks.get(handle)) is not None:
+                scope = Scope(as_text(path), hosts[1], lost_s, trio.current_time())
+                conditions.excuses.use(CACHED_LOSS, scope)
+                return
+    wrong = f"{as_text(path)} is {ours}, and {theirs}"[:2000]
+    raise ViolationError(f"{hosts[0]} and {hosts[1]} see different things: {wrong}")
 
 
-def _shown(seen: Seen | None, *, has_bytes: bool) -> object:
+def _shown(seen: Seen | None) -> tuple[object, ...] | None:
     """The properties that do not depend on the mount. Inode numbers differ on the creating
     mount."""
     if seen is None:
         return None
     known = seen.attributes
     shown = known.kind.name, known.mode, known.links, known.size, known.mtime_ns
-    return shown, seen.names, seen.target, seen.xattrs, seen.data if has_bytes else b""
+    return shown, seen.names, seen.target, seen.xattrs, seen.data
 
 
 def all_conflicts(cluster: Cluster) -> list[tuple[str, Conflict]]:
@@ -163,6 +176,11 @@ def all_conflicts(cluster: Cluster) -> list[tuple[str, Conflict]]:
         for host, mount in disconnections(cluster)
         for _, conflict in mount.local.conflicts.all()
     ]
+
+
+def conflicts_of(cluster: Cluster, host: str) -> list[Conflict]:
+    """The conflicts that one host reports."""
+    return [conflict for name, conflict in all_conflicts(cluster) if name == host]
 
 
 def listed_files(cluster: Cluster) -> dict[str, bytes]:
@@ -176,10 +194,17 @@ def listed_files(cluster: Cluster) -> dict[str, bytes]:
 
 
 def check_no_conflicts(cluster: Cluster) -> None:
-    """Check a run without concurrent changes for conflicts. One is allowed: a mount that had unsent
-    data of a file, and died before it recorded the file's removal, attributes the removal to
-    another client."""
+    """Check a run without concurrent changes for conflicts."""
     for host, conflict in all_conflicts(cluster):
-        if cluster.conditions.was_behind and conflict.kind in OF_REMOVED:
-            continue
-        raise ViolationError(f"{host} tells of a conflict, and there can be none: {conflict}")
+        if not is_own_conflict(cluster, host, conflict):
+            raise ViolationError(f"{host} tells of a conflict, and there can be none: {conflict}")
+
+
+def is_own_conflict(cluster: Cluster, host: str, conflict: Conflict) -> bool:
+    """Excuse a conflict of a mount that died before it had recorded its own removal or replacement
+    of the file, and attributes that change to another client."""
+    for listed, scope in cluster.conditions.restart_conflicts:
+        if (scope.mount, listed) == (host, conflict) and conflict.kind in OF_REMOVED:
+            cluster.conditions.excuses.use(OWN_CONFLICT, scope)
+            return True
+    return False

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import trio
+from tidefs.deploy.stress.checkers.excuses import Scope
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES, LAYOUT_CHUNKS_MAX
@@ -24,6 +25,7 @@ from tidefs.fs.rpc.peer import Identity, Peer, connect, no_requests
 from .admin import TRY_AGAIN
 from .cluster import Cluster, Process
 from .conditions import ViolationError
+from .excused import DAMAGED_REPLICA
 from .file_model import FileModel
 from .model import Node
 from .rivals import Rival
@@ -180,8 +182,12 @@ class Inspector:
             try:
                 _, payload = await peer.exchange(asked)
             except TideError as error:
-                if error.code is not Code.BAD_CHECKSUM or not self._cluster.conditions.bits_rotted:
+                conditions = self._cluster.conditions
+                flipped_s = conditions.flipped_bits.get((replica.host, place.handle))
+                if error.code is not Code.BAD_CHECKSUM or flipped_s is None:
                     raise
+                scope = Scope(name, replica.host, flipped_s, trio.current_time())
+                conditions.excuses.use(DAMAGED_REPLICA, scope)
                 self._rot_was_met = True
                 continue
             found = bytes(payload).ljust(len(wanted), b"\0")

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any
 
 import trio
+from tidefs.deploy.stress.checkers.exposure import RECOVERY_S
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -27,6 +28,7 @@ from tidefs.fs.messages.volumes import (
 from tidefs.fs.ports import Ports
 
 from .callers import RESTART_AFTER_S, Metaservers, Mount
+from .calls import calling
 from .cluster import Cluster, Process
 from .conditions import ViolationError
 
@@ -85,7 +87,7 @@ class Housekeeper(Process):
         await self._ask(metaservers, DrainChunkservers(self._drained, undo=True))
         for volume in await self._volumes(metaservers):
             copies = self._copies_max if volume.root == ROOT else None
-            await self._ask(metaservers, SetVolume(volume.root, Settings(None, copies, 0, 0)))
+            await self._set_quota(metaservers, volume, Settings(None, copies, 0, 0))
             if volume.name.startswith(SCRATCH):
                 await self._ask(metaservers, RemoveVolume(volume.root, force=True))
 
@@ -120,12 +122,19 @@ class Housekeeper(Process):
 
     async def _tighten(self, metaservers: Metaservers, volume: Volume) -> None:
         """Briefly set a quota that leaves almost no space."""
-        self.cluster.conditions.disk_was_full = True
         space = self._random.choice((1, 1_000, 100_000))
         tight = Settings(bytes_max=volume.stored_bytes + space, inodes_max=volume.inodes + 2)
-        await self._ask(metaservers, SetVolume(volume.root, tight))
+        await self._set_quota(metaservers, volume, tight)
         await trio.sleep(self._random.uniform(0, 2 * PAUSE_MAX_S))
-        await self._ask(metaservers, SetVolume(volume.root, Settings(bytes_max=0, inodes_max=0)))
+        await self._set_quota(metaservers, volume, Settings(bytes_max=0, inodes_max=0))
+
+    async def _set_quota(self, metaservers: Metaservers, volume: Volume, new: Settings) -> None:
+        quotas = self.cluster.conditions.quotas
+        if new.bytes_max:
+            quotas.begin(volume.name)
+        reply = await self._ask(metaservers, SetVolume(volume.root, new))
+        if reply is not None and not new.bytes_max:
+            quotas.end(volume.name, RECOVERY_S)
 
     async def _make(self, metaservers: Metaservers) -> None:
         """Create a volume with a few files and directories."""
@@ -151,11 +160,12 @@ class Housekeeper(Process):
         self.cluster.trace.note("op", self.doing())
         conditions = self.cluster.conditions
         try:
-            return await metaservers.call(request)
+            with calling(type(request).__name__):
+                return await metaservers.call(request)
         except TideError as error:
             self.cluster.trace.note("answer", f"{self.host} {error.code.name}")
-            if error.code in HARMLESS or conditions.excuse(error.code, data=False):
+            if error.code in HARMLESS or conditions.excuse(error, data=False):
                 return None
-            if conditions.unclear(error.code):
+            if conditions.unclear(error):
                 return await self._ask(metaservers, request)
             raise ViolationError(f"{self.doing()} failed with {error!r}") from None

@@ -41,6 +41,7 @@ from tidefs.client.vfs.interface import FileSystem, LeasedCaches, Opened
 from tidefs.client.vfs.vfs import Vfs
 from tidefs.fs.errors import TideError
 
+from .calls import Reports, calling, on_descriptor
 from .user import changing
 
 ALIVE = os.getpid()
@@ -138,7 +139,8 @@ class Kernel:
 
     async def open(self, inode: int, flags: int, process: int) -> "Descriptor":
         """open(2)."""
-        opened = await self.ask(Opcode.OPEN, inode, flags, 0)
+        with calling(f"#{inode}"):
+            opened = await self.ask(Opcode.OPEN, inode, flags, 0)
         if not opened.keep_cache:
             await self.drop(inode, self.inode(inode).there())
         return Descriptor(self, inode, opened, process)
@@ -237,6 +239,7 @@ class Descriptor:
 
     def __init__(self, kernel: Kernel, inode: int, opened: Opened, process: int) -> None:
         self.inode = inode
+        self.reports = Reports(kernel.vfs, inode, f"#{inode}")
         self._kernel = kernel
         self._file = kernel.inode(inode)
         self._handle = opened.handle
@@ -247,6 +250,7 @@ class Descriptor:
 
     # --- read(2) and write(2)
 
+    @on_descriptor
     async def read(self, offset: int, length: int) -> bytes:
         kernel, end = self._kernel, offset + length
         if self._direct:
@@ -267,6 +271,7 @@ class Descriptor:
             self._file.mtime_ns = known.attributes.mtime_ns
             await self._kernel.drop(self.inode, self._file.there())
 
+    @on_descriptor
     async def write(self, offset: int, data: bytes) -> None:
         pages = list(self._file.within(offset, offset + len(data)))
         async with changing(self._kernel.vfs, self.inode):
@@ -300,12 +305,14 @@ class Descriptor:
         self._users += 1
         self._file.mapped.append(self)
 
+    @on_descriptor
     async def load(self, offset: int, length: int) -> bytes:
         """Read bytes of one page through the mapping."""
         ((at, page),) = self._file.within(offset, offset + length)
         data = await self._kernel.read_in(self.inode, self._handle, at, page)
         return bytes(data[offset - at : offset - at + length])
 
+    @on_descriptor
     async def store(self, offset: int, data: bytes) -> None:
         """Write bytes of one page through the mapping. The first store after a write-back waits for
         the page lock (``fuse_page_mkwrite``)."""
@@ -321,6 +328,7 @@ class Descriptor:
                     break
         _put(page.data, at, offset, data)
 
+    @on_descriptor
     async def unmap(self) -> None:
         """munmap(2)."""
         await self._kernel.write_back(self.inode, self._file.there())
@@ -331,11 +339,13 @@ class Descriptor:
 
     async def sync(self) -> None:
         """fsync(2), and msync(2) with MS_SYNC."""
-        async with changing(self._kernel.vfs, self.inode):
-            await self._kernel.write_back(self.inode, self._file.there())
-            await self._kernel.ask(Opcode.FSYNC, self.inode, self._handle, 0)
-        self._kernel.tell_error(self.inode)
+        with self.reports.syncing():
+            async with changing(self._kernel.vfs, self.inode):
+                await self._kernel.write_back(self.inode, self._file.there())
+                await self._kernel.ask(Opcode.FSYNC, self.inode, self._handle, 0)
+            self._kernel.tell_error(self.inode)
 
+    @on_descriptor
     async def close(self) -> None:
         """close(2). A mapping outlives the descriptor."""
         try:

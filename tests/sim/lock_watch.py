@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Protocol
 
+from tidefs.fs.limits import SESSION_LEASE_MS
 from tidefs.fs.messages.base import Request
 from tidefs.fs.messages.locks import LockAnswer, SetLock, Unlock, Withdraw
 from tidefs.metaserver.state.effects import Effect, LocksGranted
@@ -67,6 +68,14 @@ class LockWatch:
         finally:
             if self._leases.get(host) is own:  # otherwise the next client has already started
                 del self._leases[host]
+
+    def has_renewed(self, host: str, within_s: float) -> bool:
+        """Whether a client runs on the host, with a session whose lease began so recently."""
+        if host not in self._leases:
+            return False
+        lease, now_ns = self._leases[host]
+        left_s = (lease.lease_until_ns - now_ns()) / 1e9
+        return bool(lease.session) and left_s > max(0, SESSION_LEASE_MS / 1000 - within_s)
 
     def has_ended(self, session: int) -> bool:
         """Whether the metaservers have ended the session."""

@@ -17,7 +17,7 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END, WRITE_BACK_MS
 
-from .appenders import HEADER, Journal, Record
+from .appenders import RECORD_MIN_BYTES, Journal
 from .cluster import Cluster
 from .conditions import ViolationError
 from .model import Path
@@ -78,7 +78,6 @@ class Mailer(Sharer):
         self._spool = spool
         self._length_max = length_max
         self._sync = sync
-        self._next = 0
         self._boxes = 0
         self._box: Journal | None = None
 
@@ -92,7 +91,7 @@ class Mailer(Sharer):
             await self._spool.check(user)
         if self._box is not None:
             _, data = await user.read_all(self._box.path)
-            self._box.check(data)
+            self._box.check(data, self._cluster.conditions.exposure())
 
     async def _step(self) -> None:
         if self._box is None:
@@ -127,12 +126,10 @@ class Mailer(Sharer):
             await self._ask(f"lock #{file.inode}", take)
         written = []
         for _ in range(self._random.randint(1, IN_A_ROW_MAX)):
-            record = Record(self._number, self._next)
-            self._next += 1
-            length = self._random.randint(HEADER.size, self._length_max)
-            box.attempt(record, length)
-            write = partial(file.write, 0, record.pack(length))
-            await self._ask(f"append #{file.inode} {record} {length}", write)
+            length = self._random.randint(RECORD_MIN_BYTES, self._length_max)
+            record = box.attempt(self.name, length)
+            write = partial(file.write, 0, record)
+            await self._ask(f"append #{file.inode} {record[:8]!r} {length}", write)
             written.append(record)
             await self._wait(BETWEEN_MAX_S)
         if self._sync or self._random.random() < 0.2:

@@ -13,12 +13,14 @@ Patched = Callable[[], AbstractContextManager[object]]
 class Mutation(NamedTuple):
     """A deliberate defect in the disks and clients, or in the product's code.
 
-    ``options``: restricts the runs to those that can reveal the defect.
+    ``options``: restricts the runs to those that can reveal the defect. ``set_up``: a patch that
+    these runs need, and that is no defect. The control run has both.
     """
 
     lies: Lies = Lies()
     patched: Patched = nullcontext
     options: Mapping[str, Any] = {}
+    set_up: Patched = nullcontext
 
 
 def patching(kind: type | ModuleType, name: str, broken: Callable[[Any], Any]) -> Patched:

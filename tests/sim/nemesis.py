@@ -60,9 +60,10 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import trio
+from tidefs.deploy.stress.checkers.exposure import RECOVERY_S
 from tidefs.fs.limits import SESSION_LEASE_MS
 
-from .cluster import DISK_LATENCY_S
+from .cluster import DISK_LATENCY_S, handle_of
 from .crash_disk import TOTAL_BYTES
 from .nemesis_base import PARTITION_MAX_S
 from .nemesis_disconnection import DisconnectionFaults
@@ -154,16 +155,14 @@ class Nemesis(DisconnectionFaults):
     def _isolate(self) -> None:
         """Isolate a client, at most once per run: its operations in doubt take a minute to
         settle."""
-        conditions = self._cluster.conditions
         clients = [client for client in self._clients() if client.up]
-        if conditions.session_was_lost or not clients or not self._cluster.admin.idle:
+        if self._cluster.conditions.isolations or not clients or not self._cluster.admin.idle:
             return
-        conditions.session_was_lost = True
         one = self._random.choice(clients).host
         others = [member.host for member in self._cluster.metaservers]
         links = [(one, other) for other in others] + [(other, one) for other in others]
         self._isolated = links[0]
-        self._cut("isolate", links, ISOLATION_MAX_S)
+        self._cut("isolate", links, ISOLATION_MAX_S, then=self._isolating(one))
 
     # --- processes and machines ----------------------------------------------------------------
 
@@ -214,12 +213,13 @@ class Nemesis(DisconnectionFaults):
         space = disk.space()
         used_bytes = space.total_bytes - space.free_bytes
         disk.capacity_bytes = used_bytes + self._random.choice((0, 50_000))
-        self._cluster.conditions.disk_was_full = True
+        self._cluster.conditions.full_disks.begin(server.host)
         self._note(f"full disk {server.host}")
 
         def make_space() -> None:
             self._note(f"room again {server.host}")
             disk.capacity_bytes = TOTAL_BYTES
+            self._cluster.conditions.full_disks.end(server.host, RECOVERY_S)
 
         self._for_a_while(4.0, make_space)
 
@@ -245,7 +245,7 @@ class Nemesis(DisconnectionFaults):
         offset, bit = self._random.randrange(len(data)), self._random.randrange(8)
         self._note(f"flip {server.host} {path} {offset}.{bit}")
         self._rotten.add(path)
-        self._cluster.conditions.bits_rotted = True
+        self._cluster.conditions.flipped_bits[server.host, handle_of(path)] = trio.current_time()
         assert server.data_start is not None
         server.disk.flip_bit(path, server.data_start + offset, bit)
 

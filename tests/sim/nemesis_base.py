@@ -2,6 +2,7 @@
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -11,6 +12,7 @@ if TYPE_CHECKING:
     from .cluster import Cluster, Process
 
 PARTITION_MAX_S = SESSION_LEASE_MS / 1000 / 3
+LOOK_AGAIN_S = 0.5
 QUIET_AFTER_PARTITION_S = SESSION_LEASE_MS / 1000
 
 
@@ -59,9 +61,15 @@ class Faults:
         self._cluster.trace.note("fault", text)
 
     def _cut(
-        self, what: str, links: Sequence[tuple[str, str]], most_s: float, *, hold: bool = False
+        self,
+        what: str,
+        links: Sequence[tuple[str, str]],
+        most_s: float,
+        *,
+        hold: bool = False,
+        then: Callable[[], None] = lambda: None,
     ) -> None:
-        """Block these directed links for at most ``most_s``."""
+        """Block these directed links for at most ``most_s``, and call ``then``."""
         self._note(f"{what} {links} {'holds' if hold else 'loses'}")
         network = self._cluster.network
         for sender, receiver in links:
@@ -71,8 +79,24 @@ class Faults:
             self._note(f"joined: {what} {links}")
             for sender, receiver in links:
                 network.open(sender, receiver)
+            then()
 
         self._for_a_while(most_s, join)
+
+    def _isolating(self, host: str) -> Callable[[], None]:
+        """Record that the session of a client can end from now on. Call the result at the repair:
+        the period ends when the client has a lease that began after the repair."""
+        cluster = self._cluster
+        period = cluster.conditions.isolations.begin(host)
+
+        def look(repaired_s: float) -> None:
+            now_s = trio.current_time()
+            if cluster.watch.locks.has_renewed(host, now_s - repaired_s):
+                period.ended_s = now_s
+            else:
+                cluster.postman.after(LOOK_AGAIN_S, partial(look, repaired_s))
+
+        return lambda: look(trio.current_time())
 
     def _clients(self) -> "list[Process]":
         """The processes that have sessions."""

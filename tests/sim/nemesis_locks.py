@@ -31,9 +31,10 @@ class LockFaults(GroupFaults):
             return
         self._note(f"freeze {process.host}")
         process.pause()
-        life = process.lives
+        life, repaired = process.lives, self._isolating(process.host)
 
         def go_on() -> None:
+            repaired()
             self._is_back(process.host)
             if process.lives == life:
                 self._note(f"{process.host} goes on")
@@ -76,11 +77,13 @@ class LockFaults(GroupFaults):
         back = [(other, host) for other in others]
         links = self._random.choice((to, to + back, to + back, back))
         self._note(f"strand {links}")
+        repaired = self._isolating(host)
         for link in links:
             network.block(*link, hold=True)
 
         def join() -> None:
             self._note(f"{host} is found again")
+            repaired()
             self._is_back(host)
             for link in links:
                 network.open(*link)
@@ -100,7 +103,6 @@ class LockFaults(GroupFaults):
             return None
         client = self._random.choice(possible)
         self._stranded.add(client.host)
-        self._cluster.conditions.session_was_lost = True
         return client
 
     def _is_back(self, host: str) -> None:

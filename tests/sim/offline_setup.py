@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 import trio
 from tidefs.fs.ids import ROOT
-from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
+from tidefs.fs.messages.volumes import CreateVolume, Settings
 
 from .authors import SUBDIRECTORY
 from .callers import Metaservers
@@ -80,18 +80,17 @@ class QuotaKeeper(Housekeeper):
         while True:
             volumes = [one for one in await self._volumes(metaservers) if one.root != ROOT]
             for volume in volumes:
-                await self._ask(metaservers, SetVolume(volume.root, _UNLIMITED))
+                await self._set_quota(metaservers, volume, _UNLIMITED)
             if trio.current_time() > QUOTAS_UNTIL_S:
                 await trio.sleep(REPUBLISH_S)
                 return
             await trio.sleep(self._random.uniform(0, 15))
-            self.cluster.conditions.disk_was_full = True
             for volume in await self._volumes(metaservers):
                 if volume.root != ROOT:
                     space = self._random.choice((1, 5_000, 30_000, 100_000))
                     inodes = self._random.choice((0, 0, volume.inodes + 1))
                     full = Settings(bytes_max=volume.stored_bytes + space, inodes_max=inodes)
-                    await self._ask(metaservers, SetVolume(volume.root, full))
+                    await self._set_quota(metaservers, volume, full)
             await trio.sleep(self._random.uniform(5, 40))
 
 

@@ -328,8 +328,7 @@ class Options:
         )
 
     def with_mail(self, chance: random.Random) -> "Options":
-        """A run with only mail delivery and short sessions. No packet is lost, because the loss of
-        a Recall, which TCP would have retransmitted, ends a session."""
+        """A run with only mail delivery and short sessions, without the fault ``weather``."""
         nobody = dict.fromkeys(WORKERS, 0)
         faults = _draw_faults(chance, mounting=True)
         lost = chance.sample(LOCK_FAULTS, chance.choice((0, 1, len(LOCK_FAULTS))))

@@ -111,10 +111,9 @@ class Rival:
             answer = await ask()
         except TideError as error:
             self._trace.note("answer", f"{self.name} {error.code.name}")
-            conditions = self._conditions
-            if conditions.excuse(error.code, data=data) or conditions.unclear(error.code):
-                return None
             if error.code in EXPLAINED:
+                return None
+            if self._conditions.excuse(error, data=data) or self._conditions.unclear(error):
                 return None
             raise ViolationError(f"{self.name}: {text} failed with {error!r}") from None
         self._trace.note("answer", f"{self.name} ok")

@@ -40,6 +40,7 @@ from .objects import tree
 from .offline_setup import OfflineSetup, slow_down
 from .options import Options
 from .passersby import Passerby
+from .resent_writes import ResentWrites
 from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
@@ -52,7 +53,7 @@ from .user import User
 from .versions import Versions
 from .visitors import Ledger
 from .walkers import make_walkers
-from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
+from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart, with_repetitions
 from .workload import Worker
 
 SAFETY_MAX_S = 60.0
@@ -111,11 +112,15 @@ class Scenario:
             self._seed, self._options, self._trace, self._watch, self._lies, nursery
         )
         mode = mode_named(self._options.mode)
+        cluster.conditions.excuses = self.excuses
         cluster.conditions.has_sessions = mode.sessions
         cluster.conditions.works_without_servers = mode.disconnects
         for server in cluster.servers():
             server.start()
         clients = self._make_clients(cluster)
+        resent = ResentWrites([client.host for client in clients])
+        if self._options.byte_witnesses:
+            cluster.network.on_packet = resent.sent
         if self._options.slow_link:
             slow_down(cluster, clients[0].host)
         self._make_applications(cluster.conditions, clients)
@@ -135,7 +140,7 @@ class Scenario:
             nemesis = await self._work_under_faults(cluster)
             await self._majority_goes_on(cluster, nemesis)
             await self._finish(cluster)
-        self._check_history()
+        self._check_history(resent)
         await self._check(cluster)
 
     # --- workloads -----------------------------------------------------------------------------
@@ -181,11 +186,11 @@ class Scenario:
         witnesses = make_witnesses(cluster, self._options, self._history)
         visitors = make_visitors(cluster, self._options, self._ledger)
         mappers = make_mappers(cluster, self._options, self._ledger)
-        updates = Updates()
+        updates = Updates(cluster.conditions.timeline, self.excuses)
         travellers = [
             Traveller(cluster, number, updates) for number in range(self._options.travellers)
         ]
-        versions = Versions(Timeline(cluster.states))
+        versions = Versions(Timeline(cluster.states), self.excuses, cluster.conditions.lacked_space)
         authors = [
             Author(cluster, number, self._options, versions)
             for number in range(self._options.authors)
@@ -373,8 +378,9 @@ class Scenario:
 
     # --- checks --------------------------------------------------------------------------------
 
-    def _check_history(self) -> None:
+    def _check_history(self, resent: ResentWrites) -> None:
         operations, lives = self._history.operations(), self._history.lives
+        operations = with_repetitions(operations, self._options, resent, self.excuses)
         visits, known = self._ledger.operations(), Known()
 
         def judge(some: Sequence[Operation]) -> Verdict:

@@ -136,8 +136,8 @@ class Sharer(ABC):
             trace.note("answer", f"{self.name} {error.code.name}: {error.detail[:90]}")
             if error.code in (Code.WOULD_BLOCK, Code.DEADLOCK):
                 raise
-            lost = error.code in self.lost and conditions.session_was_lost
-            if lost or conditions.excuse(error.code, data=True):
+            lost = error.code in self.lost and conditions.lost_session(error)
+            if lost or conditions.excuse(error, data=True):
                 raise LostError from error
             raise ViolationError(f"{self.name}: {text} failed with {error!r}") from None
         trace.note("answer", f"{self.name} ok")

@@ -9,6 +9,7 @@ from typing import IO, Any, NamedTuple
 
 import msgspec
 from tidefs.client.modes import mode_named
+from tidefs.deploy.stress import model
 from tidefs.deploy.stress.checkers.excuses import Usage
 
 from . import determinism
@@ -65,7 +66,7 @@ def excuses_in_words(usages: Sequence[Usage]) -> list[str]:
     lines = ["excuses used:" if usages else "no excuse was used"]
     for usage in usages:
         excuse = usage.excuse
-        mark = " (a bug of TideFS)" if excuse.bug_test else ""
+        mark = " (known bug)" if excuse.bug_test else ""
         lines.append(f"{usage.count:7}  {excuse.name}{mark}: {excuse.allows}")
     return lines
 
@@ -77,34 +78,16 @@ class How(NamedTuple):
     faults: str | None = None
     changes: str | None = None
     mutation: str | None = None
+    control: bool = False
 
 
 def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     """Run one seed."""
     chance = random.Random(f"{seed} options")
     broken = MUTATIONS[how.mutation] if how.mutation else Mutation()
-    # A mutation's own options specify the locks or mounts that it needs.
-    of_locks = None if how.mutation else random.Random(f"{seed} locks")
-    of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
-    if how.mode:
-        options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
-        options = options.with_offline_features(random.Random(f"{seed} offline"))
-    else:
-        options = Options.draw(chance, of_locks, of_mounts)
-    if options.applications and not (how.mutation or mode_named(options.mode).disconnects):
-        options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)
-    of_mail = random.Random(f"{seed} mail")
-    if not (how.mode or how.mutation) and of_mail.random() < MAIL_IN:
-        options = options.with_mail(of_mail)
-    elif not (how.mode or how.mutation):
-        of_mappings = random.Random(f"{seed} mappings")
-        if of_mappings.random() < MAPPINGS_IN:
-            options = options.with_mappings(of_mappings)
-    options = replace(options, **broken.options)
-    if how.faults:
-        options = options.with_faults(how.faults)
-    if how.changes:
-        options = options.changed(how.changes)
+    if how.control:
+        broken = Mutation(options=broken.options, set_up=broken.set_up)
+    options = _options(seed, how, chance, broken)
     trace = Trace(copy_to)
     log = ErrorLog(trace)
     root = logging.getLogger()
@@ -113,7 +96,7 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     scenario = Scenario(seed, options, chance, trace, watch, broken.lies)
     violation = ""
     try:
-        with observed(watch), broken.patched():
+        with observed(watch), broken.set_up(), broken.patched():
             determinism.run(scenario.run, seed)
     except BaseException as error:
         if _has(error, (KeyboardInterrupt, SystemExit)):
@@ -136,6 +119,32 @@ def simulate(seed: int, how: How, copy_to: IO[str] | None = None) -> Outcome:
     )
 
 
+def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Options:
+    # A mutation's own options specify the locks or mounts that it needs.
+    of_locks = None if how.mutation else random.Random(f"{seed} locks")
+    of_mounts = None if how.mutation else random.Random(f"{seed} mounts")
+    if how.mode:
+        options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
+        options = options.with_offline_features(random.Random(f"{seed} offline"))
+    else:
+        options = Options.draw(chance, of_locks, of_mounts)
+    if options.applications and not (how.mutation or mode_named(options.mode).disconnects):
+        options = replace(options, volumes=random.Random(f"{seed} volumes").random() < VOLUMES_IN)
+    of_mail = random.Random(f"{seed} mail")
+    if not (how.mode or how.mutation) and of_mail.random() < MAIL_IN:
+        options = options.with_mail(of_mail)
+    elif not (how.mode or how.mutation):
+        of_mappings = random.Random(f"{seed} mappings")
+        if of_mappings.random() < MAPPINGS_IN:
+            options = options.with_mappings(of_mappings)
+    options = replace(options, **broken.options)
+    if how.faults:
+        options = options.with_faults(how.faults)
+    if how.changes:
+        options = options.changed(how.changes)
+    return options
+
+
 def _has(error: BaseException, kinds: tuple[type[BaseException], ...]) -> bool:
     if isinstance(error, BaseExceptionGroup):
         return any(_has(inner, kinds) for inner in error.exceptions)
@@ -146,6 +155,8 @@ def _in_words(error: BaseException) -> str:
     """The message of a sole violation, otherwise the full traceback."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
+    if isinstance(error, model.ViolationError):
+        return "\n  ".join([f"{error.guarantee}: {error.detail}", *map(repr, error.steps)])
     if isinstance(error, ViolationError):
         return str(error)
     return "".join(traceback.format_exception(error))

@@ -4,16 +4,16 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from tidefs.fs.attributes import Attributes, Kind
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import TideError
 
 from .model import Node, Path, Tree
 from .user import User, as_text
 
 
-class Excuse(Protocol):
-    """Whether the faults so far justify an error."""
+class Excusing(Protocol):
+    """Whether a fault excuses an error."""
 
-    def __call__(self, code: Code, *, data: bool) -> bool: ...
+    def __call__(self, error: TideError, *, data: bool) -> bool: ...
 
 
 class Seen(NamedTuple):
@@ -34,7 +34,7 @@ class Snapshot:
         self.seen: dict[Path, Seen] = {}
 
     @classmethod
-    async def take(cls, user: User, excuse: Excuse) -> "Snapshot":
+    async def take(cls, user: User, excuse: Excusing) -> "Snapshot":
         """List and read everything. Errors that ``excuse`` does not justify propagate."""
         snapshot = cls()
         todo: list[Path] = [()]
@@ -46,7 +46,7 @@ class Snapshot:
         return snapshot
 
 
-async def _look(user: User, path: Path, excuse: Excuse) -> Seen:
+async def _look(user: User, path: Path, excuse: Excusing) -> Seen:
     attributes = await user.look(path)
     names: list[bytes] = []
     target = b""
@@ -61,7 +61,7 @@ async def _look(user: User, path: Path, excuse: Excuse) -> Seen:
         try:
             attributes, data = await user.read_all(path)
         except TideError as error:
-            if not excuse(error.code, data=True):
+            if not excuse(error, data=True):
                 raise
             data, reason = None, str(error)
     xattrs = {name: await user.get_xattr(path, name) for name in await user.list_xattrs(path)}

@@ -1,21 +1,26 @@
 """Counter files that several applications increment by read-modify-write under a lock.
 
-Every acknowledged increment must count exactly once. A file has one counter for each application,
-and their sum, so a lost update is detected at once and can be attributed. An unacknowledged
-increment (the client died, or lost its session) may or may not count.
+A file has one counter for each application, and their sum, so that an increment in doubt cannot
+hide the loss of another. ``deploy/stress/checkers/locked_counter.py`` checks each counter.
 """
 
 import struct
+from dataclasses import replace
 from functools import partial
 
 from tidefs.client.vfs.interface import LockRange
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.stress.checkers.exposure import Change, Exposure
+from tidefs.deploy.stress.checkers.locked_counter import Increment, check_counter
+from tidefs.deploy.stress.model import Mount
 from tidefs.fs.limits import INLINE_MAX_BYTES, LOCK_END
 
 from .cluster import Cluster
 from .conditions import ViolationError
 from .model import Path
 from .sharers import Sharer
-from .user import OpenFile, User
+from .steps import Steps
+from .user import OpenFile, User, as_text
 
 HOLD_MAX_S = 0.3
 FIRST_PROCESS = 1_000
@@ -34,8 +39,9 @@ class Tally:
         self.sync = sync
         self.offset = INLINE_MAX_BYTES + 100 if on_chunks else 0
         self._format = struct.Struct(f">{counters + 1}Q")
-        self._acknowledged = [0] * counters
-        self._attempted = [0] * counters
+        self._counters = counters
+        self.steps = Steps()
+        self._increments: list[tuple[int | None, list[int] | None, Increment]] = []
 
     @property
     def length(self) -> int:
@@ -50,27 +56,39 @@ class Tally:
         """The data to write after ``data`` was read: counter ``number`` incremented."""
         *values, _ = self._format.unpack(data)
         values[number] += 1
-        self._attempted[number] = max(self._attempted[number], values[number])
         return self._format.pack(*values, sum(values))
 
-    def see(self, data: bytes) -> list[int]:
-        """Check and return the counters that were read under the lock."""
+    def begin(self, name: str) -> Increment:
+        """Record a granted lock. The increment counts as failed until it is acknowledged."""
+        lock = self.steps.now(name, "lock")
+        return Increment(Change(Mount(name, "", ""), lock.began_s, failed=True), lock)
+
+    def see(self, increment: Increment, number: int | None, data: bytes) -> None:
+        """Record the data that the holder of counter ``number`` has read."""
         if len(data) != self.length:
             raise ViolationError(f"{self.path}: {len(data)} bytes instead of {self.length}")
         *values, total = self._format.unpack(data)
-        bounds = zip(self._acknowledged, values, self._attempted, strict=True)
-        if total != sum(values) or not all(low <= value <= high for low, value, high in bounds):
-            raise ViolationError(
-                f"{self.path} has {values}, sum {total}; acknowledged are {self._acknowledged},"
-                f" attempted {self._attempted}"
-            )
-        return values
+        self._increments.append((number, values if total == sum(values) else None, increment))
 
-    def acknowledge(self, number: int, data: bytes) -> None:
-        """Record that the write of ``data`` was acknowledged."""
-        value = self._format.unpack(data)[number]
-        self._acknowledged[number] = value
-        self._attempted[number] = value
+    def check(self, ledger: ExcuseLedger) -> None:
+        """Check each counter: the other applications only read it."""
+        for counter in range(self._counters):
+            increments = (
+                replace(
+                    one,
+                    value=values[counter] if values else None,
+                    write=one.write if number == counter else None,
+                )
+                for number, values, one in self._increments
+            )
+            check_counter(as_text(self.path), increments, Exposure(ledger=ledger))
+
+    def check_end(self, data: bytes, ledger: ExcuseLedger) -> None:
+        """Check the final contents."""
+        last = self.begin("last")
+        last.read = self.steps.now("last", "read")
+        self.see(last, None, data)
+        self.check(ledger)
 
 
 class Counter(Sharer):
@@ -93,7 +111,7 @@ class Counter(Sharer):
     async def check_all(self, user: User) -> None:
         for tally in self._tallies:
             _, data = await user.read_all(tally.path)
-            tally.see(data[tally.offset :])
+            tally.check_end(data[tally.offset :], self._cluster.conditions.excuses)
 
     async def _step(self) -> None:
         tally = self._random.choice(self._tallies)
@@ -108,18 +126,25 @@ class Counter(Sharer):
             await self._close_all()
 
     async def _count(self, file: OpenFile, tally: Tally, session: int) -> None:
-        read = partial(file.read, tally.offset, tally.length)
-        data = await self._ask(f"read #{file.inode}", read)
+        increment, step = tally.begin(self.name), partial(tally.steps.now, self.name)
+        data = await self._ask(
+            f"read #{file.inode}", partial(file.read, tally.offset, tally.length)
+        )
+        read = step("read")
+        tally.see(increment, self._number, data)
         # otherwise it was paused, and has not detected the loss yet
         if self._client().counts(session):
-            self._cluster.trace.note("count", f"{self.name} {tally.see(data)}")
+            increment.read = read
+            tally.check(ExcuseLedger())  # only the final check counts excuses
         await self._wait(HOLD_MAX_S)
-        more = tally.one_more(data, self._number)
+        more, increment.write = tally.one_more(data, self._number), step("write")
         await self._ask(f"write #{file.inode}", partial(file.write, tally.offset, more))
         await self._wait(HOLD_MAX_S)
         if tally.sync:
             await self._ask(f"fsync #{file.inode}", file.fsync)
-            tally.acknowledge(self._number, more)
+            increment.read, increment.change.failed = read, False
+        if self._client().counts(session):
+            increment.unlock = step("unlock")
         unlock = partial(file.unlock, self._process, 0, LOCK_END, flock=tally.flock)
         await self._ask(f"unlock #{file.inode}", unlock)
-        tally.acknowledge(self._number, more)
+        increment.read, increment.change.failed = read, False

@@ -1,6 +1,7 @@
 """Tests of mounts that are partitioned from all servers, killed, and restarted offline."""
 
 import random
+from math import inf
 
 import pytest
 from tidefs.client.coda.disconnected.connectivity import State
@@ -13,7 +14,7 @@ def updates(*changes):
     """Build updates from (host, since, answered, seen); ``answered`` None is an instant removal."""
     book = Updates()
     for host, since, answered, seen in changes:
-        change = book.begin(host, since, seen, removes=answered is None)
+        change = book.begin(host, "/a", since, seen, removes=answered is None)
         change.answered = since if answered is None else answered
     return book
 
@@ -34,11 +35,33 @@ def test_the_last_of_two_concurrent_writers_wins():
     assert not list(updates(("c0", 1, 4, ()), ("c1", 2, 3, ())).wrong({"/a": [1]}))
 
 
+def test_a_simultaneous_change_of_another_file_or_offline_explains_no_loss():
+    book = updates(("c0", 1, 4, ()), ("c1", 2, 3, ()))
+    book.changes[1].path = "/b"
+    assert "update 2 of c1 is nowhere" in next(book.wrong({"/a": [1]}))
+    book.changes[1].path = "/a"
+    book.timeline.states = [(0, "c0", State.DISCONNECTED)]
+    assert "update 2 of c1 is nowhere" in next(book.wrong({"/a": [1]}))
+
+
+def test_a_change_that_failed_long_ago_explains_no_loss():
+    book = updates(("c0", 1, inf, ()), ("c1", 50, 51, ()))
+    book.end("c0", 2)
+    assert "update 2 of c1 is nowhere" in next(book.wrong({}))
+
+
+def test_a_power_loss_excuses_zeros_only_in_the_file_that_was_being_written():
+    book = updates(("c0", 1, 2, ()), ("c0", 3, 4, ()), ("c0", 5, inf, (2,)))
+    book.lose_power("c0", lambda _inode: True)
+    assert book.excuse_zeros([2])
+    assert not book.excuse_zeros([1])
+
+
 def test_a_connected_writer_may_win_during_a_reintegration():
     changes = ("c1", 1, 2, ()), ("c0", 5, 6, (1,)), ("c1", 21, 23, (1,))
     book = updates(*changes)
-    book.states = [(3, "c0", State.DISCONNECTED), (20, "c0", State.REINTEGRATING)]
-    book.states += [(22, "c0", State.CONNECTED)]
+    book.timeline.states = [(3, "c0", State.DISCONNECTED), (20, "c0", State.REINTEGRATING)]
+    book.timeline.states += [(22, "c0", State.CONNECTED)]
     assert not list(book.wrong({"/a": [1, 3]}))
     book.changes[2].since = 22.5
     assert "update 2 of c0 is nowhere" in next(book.wrong({"/a": [1, 3]}))

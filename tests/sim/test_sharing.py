@@ -1,9 +1,15 @@
-"""Tests of the checkers of counter files and journals, with contents known to be wrong."""
+"""Counter files and journals with contents known to be wrong reach the checkers of ``tidefs
+stress`` as violations."""
 
 import pytest
-from tidefs.tests.sim.appenders import Journal, Record, parse
-from tidefs.tests.sim.conditions import ViolationError
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
+from tidefs.deploy.stress.checkers.exposure import Exposure
+from tidefs.deploy.stress.model import Fault, ViolationError
+from tidefs.tests.sim import conditions
+from tidefs.tests.sim.appenders import Journal
 from tidefs.tests.sim.tallies import Tally
+
+pytestmark = pytest.mark.usefixtures("mock_clock")  # time stands still, as it often does in a run
 
 
 @pytest.fixture
@@ -11,75 +17,76 @@ def tally():
     return Tally((b"t",), 2, on_chunks=False, flock=True, sync=False)
 
 
-def test_counting(tally):
-    one = tally.one_more(tally.empty, 0)
-    tally.acknowledge(0, one)
-    assert tally.see(one) == [1, 0]
-    two = tally.one_more(one, 1)
-    assert tally.see(two) == [1, 1]
-    assert tally.see(one) == [1, 0]  # not acknowledged yet
-    tally.acknowledge(1, two)
-    with pytest.raises(ViolationError, match="acknowledged are"):
-        tally.see(one)
+def count(tally, number, data, *, acknowledged=True):
+    increment = tally.begin(f"n{number}")
+    tally.see(increment, number, data)
+    increment.write = tally.steps.now(f"n{number}", "write")
+    if acknowledged:
+        increment.read, increment.change.failed = increment.lock, False
+    return tally.one_more(data, number)
 
 
-def test_a_lost_update_is_detected(tally):
-    mine, other = tally.one_more(tally.empty, 0), tally.one_more(tally.empty, 1)
-    tally.acknowledge(0, mine)
-    tally.acknowledge(1, other)
-    for data in (mine, other, tally.empty):
-        with pytest.raises(ViolationError):
-            tally.see(data)
+@pytest.mark.parametrize("applies", [False, True])
+async def test_an_increment_in_doubt_may_count(tally, applies):
+    one = count(tally, 0, tally.empty)
+    two = count(tally, 1, one, acknowledged=False)
+    tally.check_end(two if applies else one, ExcuseLedger())
 
 
-def test_a_count_that_was_never_written_is_detected(tally):
-    with pytest.raises(ViolationError):
-        tally.see(tally.one_more(tally.empty, 0)[:-1])
-    other = Tally((b"u",), 2, on_chunks=False, flock=True, sync=False)
-    with pytest.raises(ViolationError):
-        tally.see(other.one_more(other.empty, 1))
+@pytest.mark.parametrize("acknowledged", [False, True])
+async def test_no_increment_hides_the_loss_of_another(tally, acknowledged):
+    count(tally, 0, tally.empty)
+    other = count(tally, 1, tally.empty, acknowledged=acknowledged)
+    with pytest.raises(ViolationError, match="which had reached 1"):
+        tally.check_end(other, ExcuseLedger())
 
 
-A, B, C = Record(0, 0), Record(0, 1), Record(1, 0)
+@pytest.mark.parametrize("is_torn", [False, True])
+async def test_a_count_that_was_never_written_is_detected(tally, is_torn):
+    one = count(tally, 0, tally.empty)
+    with pytest.raises(ViolationError, match="nobody wrote"):
+        tally.check_end(one[:-1] + b"\0" if is_torn else tally.one_more(one, 1), ExcuseLedger())
 
 
-@pytest.fixture
-def journal():
+def journal_of_three():
+    """The first writer's second record is in doubt."""
     journal = Journal((b"j",), sync=False)
-    for record in (A, B, C):
-        journal.attempt(record, 50)
-    journal.acknowledge([A, C])
-    return journal
+    a, b, c = (journal.attempt(writer, 50) for writer in ("a0", "a0", "a1"))
+    journal.acknowledge([a, c])
+    return journal, a, b, c
 
 
-def packed(*records):
-    return b"".join(record.pack(50) for record in records)
+async def test_a_record_in_doubt_may_be_missing():
+    journal, a, b, c = journal_of_three()
+    for data, uses in ((c + a + b, 0), (a + c, 1), (a + c + bytes(50), 1)):
+        exposure = Exposure()
+        journal.check(data, exposure)
+        assert len(exposure.ledger.usages()) == uses
 
 
-def test_records_are_parsed():
-    assert parse(packed(A, C)) == ([A, C], 0)
-    assert parse(packed(A)[:-1] + packed(C)) == ([C], 49)
-    assert parse(bytes(7) + packed(C) + b"\xab") == ([C], 8)
+async def test_no_fault_excuses_wrong_records():
+    journal, a, b, c = journal_of_three()
+    wrong = {
+        a: "record 2 is not in",
+        a + c + a: "twice",
+        a[:40] + c: "record 0 is not in",
+        a[:10] + b[10:20] + a[20:] + c: "record 0 is not in",
+        a + bytes(51) + c: "51 bytes at offset 50",
+        a + bytes(1) + c + b: "1 bytes at offset 50",
+        b + c + a: "before the earlier record",
+    }
+    for data, message in wrong.items():
+        with pytest.raises(ViolationError, match=message):
+            journal.check(data, Exposure([Fault("power", "s1", 0, loses_power=True)]))
 
 
-def test_an_acknowledged_record_must_be_present_once(journal):
-    journal.check(packed(A, C))
-    journal.check(packed(C, A, B))
-    journal.check(packed(A, C) + bytes(50))  # B, whose client died
-    for wrong in (packed(A), packed(A, C, A), packed(A, C, Record(9, 9))):
-        with pytest.raises(ViolationError, match="records twice"):
-            journal.check(wrong)
-
-
-def test_overlapping_records_are_detected(journal):
-    with pytest.raises(ViolationError, match="missing"):
-        journal.check(packed(A)[:40] + packed(C))
-
-
-def test_gaps_and_reordering_are_detected(journal):
-    with pytest.raises(ViolationError, match="a hole at 50"):
-        journal.check(packed(A) + bytes(51) + packed(C))
-    with pytest.raises(ViolationError, match="belong to no record"):
-        journal.check(packed(A) + bytes(1) + packed(C, B))
-    with pytest.raises(ViolationError, match="another order"):
-        journal.check(packed(B, C, A))
+async def test_a_truncation_removes_the_acknowledged_records():
+    journal, a, b, _ = journal_of_three()
+    with journal.emptying():
+        journal.acknowledge([b])
+    journal.check(b"", Exposure())
+    journal.check(b, Exposure())
+    with pytest.raises(conditions.ViolationError, match="was truncated"):
+        journal.check(a, Exposure())
+    with pytest.raises(ViolationError, match="are no record"):
+        journal.check(bytes(50) + b, Exposure())

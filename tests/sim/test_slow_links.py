@@ -45,7 +45,7 @@ class Laptop:
 
     async def restart(self) -> None:
         """kill -9, and a new mount on the same disk."""
-        self.stage._hosts["laptop"].stop(machine=False)
+        self.stage.remount("laptop")
         await trio.sleep(RESTART_AFTER_S + 5)
 
     def delay_s(self, direction: str, length: int) -> float:

@@ -25,6 +25,7 @@ from tidefs.tests.three_users.system import QUOTA_BYTES, Status, decode_acl
 from tidefs.tests.three_users.workload import Workload
 
 from .final_checks import check_servers
+from .simulation import excuses_in_words
 from .stage import Stage, play
 from .user import User, settled
 
@@ -292,6 +293,7 @@ def run(seed, monkeypatch, *, migrates=False):
         await faults.healed()
         await check_servers(stage.cluster, [])
         assert check(state()) == []
+        print(*excuses_in_words(workload.excuses.usages()), sep="\n")  # noqa: T201 - pytest -rP
 
     servers = {"members": 3, "chunkservers": 2, "replicas": 2}
     play(scene, **servers, checkpoint_entries=100, kept_state=seed % 2 == 1)
@@ -316,11 +318,16 @@ def test_each_user_sees_what_the_model_has_after_a_migration_under_load(seed, mo
     "mutate", [MUTATIONS[0], *map(tiers.full, MUTATIONS[1:])], ids=lambda one: one.__name__
 )
 def test_a_broken_metaserver_is_caught(mutate, monkeypatch):
-    def search():
-        for seed in range(SEARCHED_SEEDS):
-            run(seed, monkeypatch)
-
-    mutate(monkeypatch.setattr)
-    with pytest.raises(ExceptionGroup) as raised:
-        search()
-    assert raised.group_contains(MismatchError)
+    for seed in range(SEARCHED_SEEDS):
+        with monkeypatch.context() as patch:
+            mutate(patch.setattr)
+            try:
+                run(seed, patch)
+            except ExceptionGroup as group:
+                _, others = group.split(MismatchError)
+                if others:
+                    raise
+                break
+    else:
+        pytest.fail(f"{SEARCHED_SEEDS} seeds did not detect the mutation")
+    run(seed, monkeypatch)  # the control run

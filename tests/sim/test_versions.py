@@ -2,9 +2,11 @@
 
 import pytest
 from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
 
+from .conditions import Period, Periods
 from .timeline import Timeline
-from .versions import Causes, Listed, Style, Versions, lineage
+from .versions import Listed, Style, Versions, lineage
 
 OFFLINE = [
     (10.0, "laptop", State.DISCONNECTED),
@@ -19,7 +21,8 @@ class History:
 
     def __init__(self, document="doc0"):
         self.document = document
-        self.versions = Versions(Timeline(list(OFFLINE)))
+        self.ledger, self.full = ExcuseLedger(), Periods()
+        self.versions = Versions(Timeline(list(OFFLINE)), self.ledger, self.full.meet)
         self.first = self.save("", b"", 0, 0)
 
     def save(self, host, read, opened, ended, style=Style.IN_PLACE, main=b""):
@@ -30,11 +33,14 @@ class History:
         self.versions.closed(edit)
         return version.content
 
-    def wrong(self, tree, kept=(), conflicts=(), **causes):
+    def wrong(self, tree, kept=(), conflicts=()):
         names = {self.document: f"/{self.document}"}
-        listed = [Listed("laptop", kind, path) for kind, path in conflicts]
+        listed = [Listed("laptop", *conflict) for conflict in conflicts]
         cache = {f"aside/{number}": content for number, content in enumerate(kept)}
-        return "; ".join(self.versions.wrong(names, tree, cache, listed, Causes(**causes)))
+        return "; ".join(self.versions.wrong(names, tree, cache, listed))
+
+    def excuses(self):
+        return [usage.excuse.name for usage in self.ledger.usages()]
 
 
 def test_a_file_that_was_open_across_a_disconnection_overwrites_nothing():
@@ -58,7 +64,10 @@ def test_a_connected_client_overwrites_only_what_arrives_during_its_edit(opened,
 def test_a_refused_save_leaves_the_old_content_under_the_name():
     history = History()
     laptop = history.save("laptop", history.first, 20, 20, Style.BACKUP)
-    refused = {"kept": [laptop], "conflicts": [("refused", "/doc0")], "no_space": True}
+    refused = {"kept": [laptop], "conflicts": [("refused", "/doc0")]}
+    history.full.append(Period("work", 1, 30))
+    assert "has no cause" in history.wrong({"/doc0": history.first}, **refused)
+    history.full.append(Period("work", 45, 60))
     assert not history.wrong({"/doc0": history.first}, **refused)
     assert "/doc0 is empty" in history.wrong({"/doc0": b"", "/doc0~": history.first}, **refused)
     assert "version 1 is lost" in history.wrong({}, **refused)
@@ -73,6 +82,48 @@ def test_offline_only_a_power_loss_soon_after_the_close_loses_a_version(power, c
     history.save("laptop", history.first, 20, 20, Style.RENAME)
     history.versions.crash("laptop", crashed, power=power)
     assert bool(history.wrong({"/doc0": history.first})) is not is_allowed
+
+
+def test_a_split_save_excuses_a_missing_name_only_if_space_lacked():
+    history = History()
+    laptop = history.save("laptop", history.first, 9, 11, Style.BACKUP)
+    assert "/doc0 is missing" in history.wrong({}, kept=[laptop])
+    history.full.append(Period("work", 45, 60))
+    assert not history.wrong({}, kept=[laptop])
+    assert history.excuses() == ["split-save"]
+    office = history.save("office", laptop, 90, 91)
+    assert "/doc0 is missing" in history.wrong({"/doc0~": office})
+
+
+def test_a_crash_excuses_only_parts_of_the_write_that_it_has_torn():
+    history = History()
+    torn = history.save("laptop", history.first, 20, 20)
+    history.versions.crash("laptop", 21, power=True)
+    later = history.save("office", torn, 90, 91)
+    assert history.versions.is_possible("doc0", torn[:50] + bytes(9) + history.first[59:])
+    assert not history.versions.is_possible("doc0", later[:-1])
+    assert "/doc0 is empty" in history.wrong({"/doc0": b"", "/doc0~": later})
+
+
+def test_a_restart_excuses_only_conflicts_of_documents_with_unsent_edits():
+    history = History()
+    tree = {"/doc0": history.save("laptop", history.first, 60, 61)}
+    history.versions.crash("laptop", 61, power=False)
+    assert "has no cause" in history.wrong(tree, conflicts=[("update/update", "/doc0", False)])
+    assert "has no cause" in history.wrong(tree, conflicts=[("update/update", "/doc1", True)])
+    assert not history.wrong(tree, conflicts=[("update/update", "/doc0", True)])
+    assert history.excuses() == ["own-conflict"]
+
+
+def test_an_earlier_race_excuses_no_foreign_companion():
+    history = History("db0")
+    history.save("laptop", history.first, 1, 3, Style.DATABASE)
+    base = history.save("office", history.first, 2, 4, Style.DATABASE)
+    for edit in history.versions.edits:
+        edit.synced = edit.ended
+    office = history.save("office", base, 20, 21, Style.DATABASE)
+    wal = history.save("laptop", base, 30, 30, Style.DATABASE, main=base)
+    assert "is mixed" in history.wrong({"/db0": office, "/db0-wal": wal})
 
 
 def test_a_file_holds_exactly_one_version():

@@ -70,14 +70,11 @@ def test_a_write_that_is_sent_twice_may_be_seen_again_until_it_returned():
     looks = [(15, (1,)), (25, ()), (40, (1,))]
     seen = [Operation("c", Get("f", 0, 1), at, at + 1, tags) for at, tags in looks]
 
-    def repeated(*history, fail=False):
-        return sent_twice(history, {"f"}, servers_fail=fail)
-
     assert wrong(put, cut, *seen, in_parts=True)
-    assert right(*repeated(put, cut, *seen), in_parts=True)
+    assert right(*sent_twice([put, cut, *seen], [put.what]), in_parts=True)
+    assert wrong(*sent_twice([put, cut, *seen], [Put("f", 0, 1, 2)]), in_parts=True)
     late = Operation("b", Cut("f", 0), 60, 62, OK), Operation("c", Get("f", 0, 1), 70, 71, (1,))
-    assert wrong(*repeated(put, *late), in_parts=True)
-    assert wrong(*repeated(put, *late, fail=True), in_parts=True)
+    assert wrong(*sent_twice([put, *late], [put.what]), in_parts=True)
 
 
 def test_appends_go_to_the_end():

@@ -1,6 +1,6 @@
 """The connectivity of each client over time, and when its changes can reach the servers. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
 from typing import NamedTuple
@@ -45,8 +45,21 @@ class Timeline:
     def states_in(self, host: str, start: float, end: float) -> set[State | None]:
         return {span.state for span in self.spans(host, start, end)}
 
+    def was_connected(self, host: str, start: float, end: float) -> bool:
+        """Whether a host was connected throughout a period."""
+        return self.states_in(host, start, end) == {State.CONNECTED}
+
     def connected(self, host: str, start: float, end: float) -> list[Span]:
         return [span for span in self.spans(host, start, end) if span.state is State.CONNECTED]
+
+    def online(self, host: str, start: float, end: float) -> list[Span]:
+        """The parts of a period in which the changes of a host can reach the servers."""
+        return [span for span in self.spans(host, start, end) if span.is_online]
+
+    def is_connected_in(self, spans: Iterable[Span], host: str, start: float, end: float) -> bool:
+        """Whether a host is connected at a time that is in a period, and in one of the spans."""
+        connected = self.connected(host, start, end)
+        return any(one.overlaps(other) for one in spans for other in connected)
 
     def uptime_s(self, host: str, start: float, end: float) -> float:
         """How long the mount process ran in a period."""

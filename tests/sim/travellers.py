@@ -16,7 +16,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import RenameFlags
 
 from .cluster import Cluster
-from .conditions import ViolationError
+from .conditions import Conditions, ViolationError
 from .disconnection import all_conflicts, died_taking_over, listed_files
 from .model import Path
 from .sharers import Sharer
@@ -38,21 +38,13 @@ REPLACEMENT = re.compile(rb"new(\d+)")
 
 DOINGS = ("update", "update", "update", "replace", "remove", "move", "link")
 
-NOT_NOW = frozenset(
-    {
-        *(Code.NOT_CACHED, Code.NO_ENTRY, Code.EXISTS, Code.STALE_HANDLE, Code.NOT_A_DIRECTORY),
-        Code.SESSION_EXPIRED,
-    }
-)
-"""The expected errors: other clients have changed the names, or the data is not cached. Or the
-session has ended because a Recall was lost with the link, and the change is in doubt. An open file
-that another client has removed cannot be synced or closed offline: that is a known defect."""
+NOT_NOW = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.STALE_HANDLE, Code.NOT_A_DIRECTORY})
+"""The errors after other clients have changed the names."""
 
 
-def is_not_now(error: TideError) -> bool:
-    """Whether an error is expected. ``DEVICE_ERROR``: a session with an append lock has expired."""
-    is_lost_turn = error.code is Code.DEVICE_ERROR and "has expired" in error.detail
-    return error.code in NOT_NOW or is_lost_turn
+def is_not_now(error: TideError, conditions: Conditions) -> bool:
+    """Whether other clients or a disconnection explain an error."""
+    return error.code in NOT_NOW or conditions.is_elsewhere(error)
 
 
 def _is_unfinished(path: Path, numbers: Collection[int]) -> bool:
@@ -75,7 +67,6 @@ class Traveller(Sharer):
         self._is_first = number == 0
         self._host = f"c{number}"
         self._updates = updates
-        updates.states = cluster.states
         self._has_looked = False
 
     async def prepare(self, user: User) -> None:
@@ -89,7 +80,7 @@ class Traveller(Sharer):
             try:
                 await Snapshot.take(user, self._cluster.conditions.excuse)
             except TideError as error:
-                if error.code not in NOT_NOW:
+                if not is_not_now(error, self._cluster.conditions):
                     raise
                 await self._wait(1.0)
             else:
@@ -151,6 +142,7 @@ class Traveller(Sharer):
     async def _step(self) -> None:
         with suppress(NotNowError):
             await getattr(self, f"_{self._random.choice(DOINGS)}")()
+        self._updates.end(self._host, trio.current_time())
         if self._random.random() < 0.1:
             self.user.forget()
 
@@ -168,7 +160,7 @@ class Traveller(Sharer):
         try:
             size = (await self._ask("fstat", file.attributes)).size
             found = await self._ask("read", partial(file.read, 0, size)) if size else b""
-            change = self._begin(since, found)
+            change = self._begin(path, since, found)
             change.inode = file.inode
             data = found + self._unit(change)
             await self._ask(f"write {change.number}", partial(file.write, 0, data))
@@ -187,7 +179,7 @@ class Traveller(Sharer):
             _, found = await self._try(f"read {as_text(path)}", partial(self.user.read_all, path))
         except NotNowError:
             return
-        change = self._begin(since, found)
+        change = self._begin(path, since, found)
         new = (*path[:-1], b"new%d" % change.number)
         file = await self._try(f"create {as_text(new)}", partial(self.user.create, new, 0o644))
         change.inode = file.inode
@@ -199,7 +191,7 @@ class Traveller(Sharer):
         # From here on the update counts as made, under whichever name.
         self._answered(change)
         self._check_same_names(since)
-        removal = self._begin(since, found, removes=True)
+        removal = self._begin(path, since, found, removes=True)
         move = partial(self.user.rename, new, path, RenameFlags.NONE)
         await self._try(f"rename {as_text(new)} {as_text(path)}", move)
         self._answered(removal)
@@ -208,7 +200,7 @@ class Traveller(Sharer):
         path, since = self._some_path(), trio.current_time()
         _, found = await self._try(f"read {as_text(path)}", partial(self.user.read_all, path))
         self._check_same_names(since)
-        removal = self._begin(since, found, removes=True)
+        removal = self._begin(path, since, found, removes=True)
         await self._try(f"unlink {as_text(path)}", partial(self.user.unlink, path))
         self._answered(removal)
 
@@ -216,11 +208,13 @@ class Traveller(Sharer):
         path, new_path = self._some_path(), self._some_path()
         move = partial(self.user.rename, path, new_path, RenameFlags.NOREPLACE)
         await self._try(f"move {as_text(path)} {as_text(new_path)}", move)
+        self._updates.moves.append((trio.current_time(), as_text(path), as_text(new_path)))
 
     async def _link(self) -> None:
         path, new_path = self._some_path(), self._some_path()
         link = partial(self.user.link, path, new_path)
         await self._try(f"link {as_text(path)} {as_text(new_path)}", link)
+        self._updates.moves.append((trio.current_time(), as_text(path), as_text(new_path)))
 
     async def _look_again(self, path: Path, change: Change) -> None:
         """Check that an update is visible to its writer, unless another client has just replaced
@@ -232,9 +226,8 @@ class Traveller(Sharer):
         if change.number not in self._numbers_in(found):
             mount = self._cluster.mounts[self._host]
             assert mount.disconnection is not None
-            if not mount.disconnection.servers.emulates:
-                change.excused = True
-            elif self._updates.state_at(self._host, change.since) is not State.CONNECTED:
+            was_connected = self._updates.timeline.connected(self._host, change.since, change.since)
+            if mount.disconnection.servers.emulates and not was_connected:
                 raise ViolationError(f"{self.name} does not see its update {change.number}")
 
     # --- helpers -------------------------------------------------------------------------------
@@ -252,8 +245,11 @@ class Traveller(Sharer):
     def _unit(self, change: Change) -> bytes:
         return b"<%d>" % change.number + b"." * self._random.choice(UNIT_BYTES) + b"\n"
 
-    def _begin(self, since: float, found: bytes, *, removes: bool = False) -> Change:
-        return self._updates.begin(self._host, since, self._numbers_in(found), removes=removes)
+    def _begin(self, path: Path, since: float, found: bytes, *, removes: bool = False) -> Change:
+        seen = self._numbers_in(found)
+        change = self._updates.begin(self._host, as_text(path), since, seen, removes=removes)
+        change.may_have_zeros = b"\0" in found
+        return change
 
     def _answered(self, change: Change) -> None:
         change.answered = trio.current_time()
@@ -266,7 +262,7 @@ class Traveller(Sharer):
             try:
                 return await ask()
             except TideError as error:
-                if not is_not_now(error):
+                if not is_not_now(error, self._cluster.conditions):
                     raise
                 self._cluster.trace.note("answer", f"{self.name} {error.code.name}")
                 raise NotNowError from error
@@ -280,7 +276,8 @@ class Traveller(Sharer):
 
     def _numbers_in(self, data: bytes) -> list[int]:
         """The updates that a file contains. An update may be torn if its writer was killed."""
-        if b"\0" in data and not self._updates.may_be_torn:
+        numbers = [int(number) for number in UNIT.findall(data)]
+        if b"\0" in data and not self._updates.excuse_zeros(numbers):
             zeros = f"{data.count(0)} zeros in {len(data)} bytes"
             raise ViolationError(f"nobody has written this: {zeros}")
-        return [int(number) for number in UNIT.findall(data)]
+        return numbers

@@ -6,8 +6,8 @@ every acknowledged update must be in some file, which may be a conflict copy, or
 of a machine whose conflict list names it. An update may be missing only if:
 
 - a client that had seen the update in the file removed the file;
-- a client replaced or removed the file concurrently: the last close wins, as in AFS. An offline
-  write is concurrent with the writes made during its reintegration;
+- a connected client replaced or removed the same file concurrently: the last close wins, as in AFS.
+  An offline write is concurrent with the writes made during its reintegration;
 - its machine lost power before a sync, and before the servers had the update. All later updates of
   that machine are then missing as well.
 
@@ -17,9 +17,14 @@ the newest in two files was applied twice.
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 
-from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.deploy.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger, Scope
+from tidefs.deploy.stress.checkers.survival import Loss, lost_versions
+
+from .timeline import SETTLED_S, Timeline
 
 
 @dataclass(eq=False)
@@ -28,14 +33,18 @@ class Change:
 
     number: int
     host: str
+    path: str
     since: float
     """The time at which the application began to read the file."""
     seen: Collection[int] = ()
     answered: float = inf
     """The time at which the change was acknowledged."""
-    excused: bool = False
-    """Whether it may be lost: it was replaced at once, or was only in memory when the mount
-    died."""
+    ended: float = inf
+    """The latest time at which a change that failed, or whose mount died, can take effect."""
+    is_volatile: bool = False
+    """Whether it was only in memory when the mount died."""
+    may_have_zeros: bool = False
+    """Whether a power loss may have torn this write in place, or the data that it has read."""
     inode: int = 0
     """The file, by its number on that machine."""
     synced: bool = False
@@ -44,33 +53,52 @@ class Change:
     """The end of the mount's write-back log after this change. (The log is in memory, as in other
     write-back modes, until the servers or the offline log have its changes.)"""
 
-    def meets(self, other: "Change") -> bool:
-        return self.since <= other.answered and other.since <= self.answered
+    @property
+    def until(self) -> float:
+        return min(self.answered, self.ended)
+
+    @property
+    def numbers(self) -> set[int]:
+        """The updates in the file."""
+        return {*self.seen, self.number} - {0}
+
+    @property
+    def scope(self) -> Scope:
+        return Scope(
+            self.path, self.host, self.since, self.since if self.until == inf else self.until
+        )
 
 
 @dataclass
 class Updates:
     """All changes of one run."""
 
+    timeline: Timeline = field(default_factory=Timeline)
+    ledger: ExcuseLedger = field(default_factory=ExcuseLedger)
     changes: list[Change] = field(default_factory=list)
     count: int = 0
-    states: list[tuple[float, str, State]] = field(default_factory=list)
-    """The connectivity transitions: (time, host, new state)."""
+    moves: list[tuple[float, str, str]] = field(default_factory=list)
+    """The renames and links: (time of the return, path, new path)."""
     cuts: list[list[Change]] = field(default_factory=list)
     """For each power loss, the updates at risk, in order: any suffix of them may be lost."""
-    may_be_torn: bool = False
-    """Whether a machine lost power after an unsynced write in place. As on any disk, the file may
-    then contain zeros."""
 
-    def begin(self, host: str, now: float, seen: Collection[int], *, removes: bool) -> Change:
+    def begin(
+        self, host: str, path: str, now: float, seen: Collection[int], *, removes: bool
+    ) -> Change:
         """Record the start of a change to a file that contained the updates ``seen``."""
         number = 0
         if not removes:
             self.count += 1
             number = self.count
-        change = Change(number, host, now, tuple(seen))
+        change = Change(number, host, path, now, tuple(seen))
         self.changes.append(change)
         return change
+
+    def end(self, host: str, now: float) -> None:
+        """Record that the application on a host has no change in progress."""
+        for change in self.changes:
+            if change.host == host and change.until == inf:
+                change.ended = now + SETTLED_S
 
     def sync(self, own: Change, began: float) -> None:
         """A sync of the file with this update has returned."""
@@ -88,16 +116,27 @@ class Updates:
             if change.synced:
                 change.answered = min(change.answered, now)
             elif change.logged > taken:
-                change.excused = True
+                change.is_volatile = True
             change.logged = 0
+        self.end(host, now)
 
     def lose_power(self, host: str, is_local_only: Callable[[int], bool]) -> None:
         """Record a power loss. ``is_local_only``: whether no server has the data of an inode."""
         unsynced = [one for one in self.changes if one.host == host and not one.synced]
         done = [one for one in unsynced if one.number and one.answered < inf]
         self.cuts.append([one for one in done if is_local_only(one.inode)])
-        is_writing = bool(unsynced) and unsynced[-1].answered == inf
-        self.may_be_torn |= is_writing or any(map(self._is_in_place, self.cuts[-1]))
+        writing = [one for one in unsynced[-1:] if one.answered == inf]
+        for change in (*writing, *filter(self._is_in_place, self.cuts[-1])):
+            change.may_have_zeros = True
+
+    def excuse_zeros(self, numbers: Collection[int]) -> bool:
+        """Whether the file with these updates may contain zeros, as after a power loss on any
+        disk."""
+        for change in self.changes:
+            if change.may_have_zeros and {*numbers} <= change.numbers:
+                self.ledger.use(LOST_CHANGE, change.scope)
+                return True
+        return False
 
     def wrong(
         self, files: Mapping[str, Collection[int]], listed: Collection[int] = ()
@@ -105,13 +144,13 @@ class Updates:
         """One sentence for each violation. ``files``: the updates in each file, by its name;
         ``listed``: the updates in files that are in a conflict list and not in the tree."""
         there = {number for numbers in files.values() for number in numbers}
-        lost = self._lost(there)
-        for change in self.changes:
-            is_certain = change.number and change.answered < inf and not change.excused
-            if change.number in {*there, *listed} or not is_certain or change in lost:
-                continue
-            if not self._is_explained(change):
-                yield f"update {change.number} of {change.host} is nowhere: {change}"
+        removed = {number for one in self.changes if not one.number for number in one.seen}
+        accounted = {*there, *listed, *removed}
+        updates = [one for one in self.changes if one.number and one.answered < inf]
+        surviving = [one for one in updates if one.number in accounted]
+        explain = partial(self._explain, self._lost(there))
+        for change in lost_versions(updates, surviving, explain, self.ledger):
+            yield f"update {change.number} of {change.host} is nowhere: {change}"
         yield from self._twice(files)
 
     def _lost(self, there: Collection[int]) -> set[Change]:
@@ -133,39 +172,33 @@ class Updates:
             for one in self.changes[: self.changes.index(change)]
         )
 
-    def _is_explained(self, lost: Change) -> bool:
+    def _explain(self, cut: Collection[Change], lost: Change) -> Loss[Change] | None:
+        if lost.is_volatile or lost in cut:
+            return Loss(LOST_CHANGE, lost.scope)
         for other in self.changes:
-            if other is lost:
+            if other.host == lost.host or not self._is_same_file(other, lost):
                 continue
-            if other.meets(lost) or (not other.number and lost.number in other.seen):
-                return True
-            if self._is_late(other, lost):
-                return True
-        return False
+            # As in POSIX, a connected client's writes to a file without a name are discarded.
+            unlinks = not other.number and self._arrives_during(other, lost)
+            if unlinks or self._arrives_during(lost, other):
+                return Loss(UNLOCKED_EDIT, lost.scope)
+        return None
 
-    def _is_late(self, other: Change, lost: Change) -> bool:
-        """Whether ``other`` changed the same file, connected, while ``lost`` was being
-        reintegrated."""
-        at_close, _ = self._since(other.host, other.answered)
-        if at_close is not State.CONNECTED or not {*other.seen} & {*lost.seen}:
-            return False
-        state, following = self._since(lost.host, lost.answered)
-        if state is State.CONNECTED:
-            return False
-        following = [(lost.answered, state), *following]
-        begun = next((at for at, state in following if state is not State.DISCONNECTED), inf)
-        sent = next((at for at, state in following if state is State.CONNECTED), inf)
-        return other.since <= sent and other.answered >= begun
+    def _is_same_file(self, other: Change, lost: Change) -> bool:
+        """Whether both have used one file or name, or the file of ``lost`` received the name of
+        ``other`` meanwhile."""
+        names = {lost.path}
+        for at, path, new_path in self.moves:
+            if path in names and lost.since <= at <= other.until:
+                names.add(new_path)
+        return other.path in names or bool(other.numbers & lost.numbers)
 
-    def state_at(self, host: str, moment: float) -> State:
-        """The connectivity state of a host at a given time."""
-        return self._since(host, moment)[0]
-
-    def _since(self, host: str, moment: float) -> tuple[State, list[tuple[float, State]]]:
-        """The state of a host at a given time, and its later transitions."""
-        known = [(since, state) for since, name, state in self.states if name == host]
-        before = [state for since, state in known if since <= moment]
-        return before[-1] if before else State.CONNECTED, known[len(before) :]
+    def _arrives_during(self, arriving: Change, change: Change) -> bool:
+        """Whether ``arriving`` may reach the servers while a connected client makes ``change``."""
+        timeline, host, until = self.timeline, arriving.host, arriving.until
+        sent = next((span.start for span in timeline.connected(host, until, inf)), inf)
+        arrival = timeline.online(host, arriving.since, sent)
+        return timeline.is_connected_in(arrival, change.host, change.since, change.until)
 
     def _twice(self, files: Mapping[str, Collection[int]]) -> Iterator[str]:
         seen = {change.number: change.seen for change in self.changes if change.number}

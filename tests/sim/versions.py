@@ -11,11 +11,13 @@ rules, after all logs have drained:
 3. Every file holds exactly one version, unless a crash interrupted a write in place.
 4. A companion is next to the main file that it was written for, also in a conflict copy.
 5. Every conflict has a cause, and a database has its conflicts on the main file.
+
+Each excuse belongs to one edit, and covers only what that edit has read or written.
 """
 
 import random
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from math import inf
@@ -23,12 +25,16 @@ from typing import NamedTuple
 
 from tidefs.client.coda.disconnected.conflicts import Kind
 from tidefs.client.coda.disconnected.connectivity import State
+from tidefs.deploy.stress.checkers.excused import LOST_CHANGE, UNLOCKED_EDIT
+from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger, Scope
+from tidefs.deploy.stress.checkers.survival import Loss, lost_versions
 
+from .excused import INTERRUPTED_SAVE, LACK_OF_SPACE, OWN_CONFLICT, RETAINED_CHANGE, SPLIT_SAVE
 from .timeline import SETTLED_S, Span, Timeline
 
 COMPANION = "-wal"
 _HEADER = re.compile(rb"versions((?: \d+)+)\n")
-_DOCUMENT = re.compile(r"(?:doc|db|large)\d+")
+_DOCUMENT = re.compile(r"(?:doc|db|large|scratch-c\d+-)\d+")
 
 
 class Style(Enum):
@@ -58,6 +64,16 @@ class Edit:
     """All calls succeeded."""
     synced: float = inf
     """When an fsync returned that began after the end."""
+    has_crashed: bool = False
+    """The mount died before the edit had to be on a disk."""
+    is_torn: bool = False
+    """That crash may have left a part of a write."""
+    is_half_saved: bool = False
+    """After an error, a connected client may have published one file of a database."""
+
+    @property
+    def scope(self) -> Scope:
+        return Scope(self.document, self.host, self.opened, self.ended)
 
 
 @dataclass(eq=False)
@@ -83,14 +99,8 @@ class Listed(NamedTuple):
     host: str
     kind: str
     path: str
-
-
-class Causes(NamedTuple):
-    """What explains a conflict, apart from concurrent edits."""
-
-    no_space: bool = False
-    lost_replies: bool = False
-    """A mount died before it had recorded what the servers had applied."""
+    follows_restart: bool = False
+    """The mount had just died before it had recorded what the servers had applied."""
 
 
 def lineage(content: bytes) -> tuple[int, ...]:
@@ -108,13 +118,15 @@ def document_of(path: str) -> str:
 class Versions:
     """All edits of one run."""
 
-    def __init__(self, timeline: Timeline) -> None:
+    def __init__(
+        self, timeline: Timeline, ledger: ExcuseLedger, lacked_space: Callable[[float, float], bool]
+    ) -> None:
+        """``lacked_space``: whether a disk or a volume was full at some time in a period."""
         self.timeline = timeline
         self.edits: list[Edit] = []
         self.versions: dict[int, Version] = {}
-        self._torn: set[str] = set()
-        """Documents that may hold a part of a write."""
-        self._half_saved: set[str] = set()
+        self._ledger = ledger
+        self._lacked_space = lacked_space
 
     # --- recording -----------------------------------------------------------------------------
 
@@ -141,7 +153,7 @@ class Versions:
         for version in self._of(edit):
             is_connected = self.timeline.connected(edit.host, version.written, version.written)
             if is_connected and edit.style is Style.DATABASE:
-                self._half_saved.add(edit.document)
+                edit.is_half_saved = True
 
     def crash(self, host: str, now: float, *, power: bool) -> None:
         """The mount process was killed, or its machine lost power."""
@@ -153,11 +165,11 @@ class Versions:
             in_memory = State.CONNECTED in self.timeline.states_in(host, edit.ended, edit.ended)
             if not (is_running or power or in_memory):
                 continue
-            edit.is_complete = False
+            edit.is_complete, edit.has_crashed = False, True
             for version in self._of(edit):
                 version.is_volatile = not version.is_synced
                 if version.is_volatile and (power or is_running):
-                    self._torn.add(edit.document)
+                    edit.is_torn = True
         self.timeline.deaths.append((now, host))
 
     def _of(self, edit: Edit) -> list[Version]:
@@ -171,7 +183,6 @@ class Versions:
         tree: Mapping[str, bytes],
         kept: Mapping[str, bytes],
         conflicts: Iterable[Listed],
-        causes: Causes,
     ) -> Iterator[str]:
         """One sentence for each violation. ``names``: the path of each document. ``tree``: the
         files on the servers; ``kept``: the files in caches that conflicts name."""
@@ -182,12 +193,37 @@ class Versions:
         yield from self._mixed(tree)
         yield from self._lost(tree.values(), kept.values())
         for conflict in conflicts:
-            if not self._has_cause(conflict, causes):
+            if not self._has_cause(conflict):
                 yield f"{conflict} has no cause"
 
     def is_possible(self, document: str, content: bytes) -> bool:
         """Whether a file of this document may have this content."""
-        return not content or document in self._torn or self.version_in(content) is not None
+        if not content or self.version_in(content) is not None:
+            return True
+        torn = (one for one in self._edits_of(document) if one.is_torn)
+        return self._excuse(LOST_CHANGE, (one for one in torn if self._may_leave(one, content)))
+
+    def _may_leave(self, edit: Edit, content: bytes) -> bool:
+        """Whether each byte is zero, or from a version that an edit has read or written."""
+        read = (self.versions[number] for number in edit.seen if number in self.versions)
+        sources = [version.content for version in (*self._of(edit), *read)]
+        return all(
+            not byte or any(at < len(one) and one[at] == byte for one in sources)
+            for at, byte in enumerate(content)
+        )
+
+    def was_refused(self, host: str, document: str) -> bool:
+        """Excuse a repeated upload of a document for which the servers lacked space."""
+        return self._excuse(
+            LACK_OF_SPACE, filter(self._met_no_space, self._edits_of(document, host))
+        )
+
+    def _excuse(self, excuse: Excuse, causes: Iterable[Edit]) -> bool:
+        """Use an excuse for the last of the edits, if there is one."""
+        last = [*causes][-1:]
+        for edit in last:
+            self._ledger.use(excuse, edit.scope)
+        return bool(last)
 
     def version_in(self, content: bytes) -> Version | None:
         """The version that has exactly this content."""
@@ -201,14 +237,30 @@ class Versions:
 
     def _emptied(self, names: Mapping[str, str], tree: Mapping[str, bytes]) -> Iterator[str]:
         for document, path in names.items():
-            edits = self._edits_of(document)
-            is_excused = document in self._torn or any(map(self._may_vacate_name, edits))
-            if not tree.get(path) and not is_excused:
+            last = (one for one in self._edits_of(document) if not self._was_read_after(one))
+            if not tree.get(path) and not self._excuse_vacancy(last):
                 yield f"{path} is {'empty' if path in tree else 'missing'}: nobody removed it"
 
-    def _may_vacate_name(self, edit: Edit) -> bool:
+    def _was_read_after(self, edit: Edit) -> bool:
+        """Whether a connected client found the document after an edit had reached the servers."""
+        arrived = self.timeline.sent_by(edit.host, edit.ended) + SETTLED_S
+        return any(
+            self.timeline.was_connected(one.host, one.opened, one.ended + SETTLED_S)
+            for one in self._edits_of(edit.document)
+            if one.seen and one.opened > arrived
+        )
+
+    def _excuse_vacancy(self, edits: Iterable[Edit]) -> bool:
         """A save with a backup has no file under the name for a moment."""
-        return edit.style is Style.BACKUP and (not edit.is_complete or self._is_split(edit))
+        saves = [edit for edit in edits if edit.style is Style.BACKUP]
+        split = (one for one in saves if self._is_split(one) and self._met_no_space(one))
+        interrupted = (one for one in saves if not one.is_complete)
+        return self._excuse(SPLIT_SAVE, split) or self._excuse(INTERRUPTED_SAVE, interrupted)
+
+    def _met_no_space(self, edit: Edit) -> bool:
+        return any(
+            self._lacked_space(one.start, one.end + SETTLED_S) for one in self._arrival(edit)
+        )
 
     def _is_split(self, edit: Edit) -> bool:
         """Whether the servers may have applied the start of a save before its end was logged."""
@@ -217,38 +269,62 @@ class Versions:
 
     def _mixed(self, tree: Mapping[str, bytes]) -> Iterator[str]:
         for path, content in tree.items():
-            document = document_of(path)
-            is_excused = document in self._torn | self._half_saved or self._is_raced(document)
-            if COMPANION not in path or is_excused:
+            if COMPANION not in path:
                 continue
             main = tree.get(path.removesuffix(COMPANION)) if path.endswith(COMPANION) else None
+            if main is not None and self.belong_together(main, content):
+                continue
+            if self._excuse_mixture(document_of(path), main or b"", content):
+                continue
             if main is None:
                 yield f"{path} has no main file"
-            elif not self.belong_together(main, content):
+            else:
                 yield f"{path} {lineage(content)} is mixed with the main file {lineage(main)}"
+
+    def _excuse_mixture(self, document: str, main: bytes, companion: bytes) -> bool:
+        """Only the edits count that wrote one of the two files, or a version that only one of them
+        is based on."""
+        numbers = {*lineage(main)} ^ {*lineage(companion)}
+        edits = [
+            edit
+            for edit in self._edits_of(document)
+            if any(version.number in numbers for version in self._of(edit))
+            or (edit.creates_companion and not companion)
+        ]
+        interrupted = (one for one in edits if one.is_torn or one.is_half_saved)
+        raced = filter(self._is_raced, edits)
+        return self._excuse(UNLOCKED_EDIT, raced) or self._excuse(INTERRUPTED_SAVE, interrupted)
 
     def _lost(self, tree: Iterable[bytes], kept: Iterable[bytes]) -> Iterator[str]:
         safe = {number for content in tree for number in lineage(content)}
-        for content in kept:
-            safe |= self._replaced_by_refused(lineage(content))
-        for version in reversed(self.versions.values()):
-            if version.number in safe:
-                continue
-            if self._is_overwritten(version):
-                safe.update(version.ancestors)
-            elif version.is_volatile and version.edit.style in (Style.IN_PLACE, Style.DATABASE):
-                safe |= self._own(version.edit.host, version.ancestors)  # as on a local disk
-            elif version.is_synced or (version.is_closed and not version.is_volatile):
-                yield f"version {version.number} is lost: {version}"
+        refused = [
+            numbers for numbers in map(lineage, kept) if numbers and numbers[0] in self.versions
+        ]
+        replacers: dict[int, list[Edit]] = {}
+        for numbers in refused:  # a version in a cache stands for earlier ones of its writer only
+            own = self._own(self.versions[numbers[0]].edit.host, numbers)
+            safe |= own
+            for number in numbers:
+                replacers.setdefault(number, []).extend(
+                    self.versions[one].edit for one in sorted(own)
+                )
+        for number in lost_versions([*self.versions], safe, self._explain, self._ledger):
+            version = self.versions[number]
+            is_saved = version.is_synced or version.is_closed
+            if is_saved and not self._excuse_vacancy(replacers.get(number, ())):
+                yield f"version {number} is lost: {version}"
 
-    def _replaced_by_refused(self, numbers: Collection[int]) -> set[int]:
-        """A version in a cache stands for the earlier ones of its writer only."""
-        edits = [self.versions[number].edit for number in numbers if number in self.versions]
-        if not edits:
-            return set()
-        own = self._own(edits[0].host, numbers)
-        is_split = any(self._may_vacate_name(self.versions[number].edit) for number in own)
-        return set(numbers) if is_split else own
+    def _explain(self, number: int) -> Loss[int] | None:
+        version = self.versions[number]
+        edit = version.edit
+        if self._is_overwritten(version):
+            return Loss(UNLOCKED_EDIT, edit.scope, version.ancestors)
+        if not version.is_volatile:
+            return None
+        in_place = edit.style in (Style.IN_PLACE, Style.DATABASE)  # as on a local disk
+        return Loss(
+            LOST_CHANGE, edit.scope, self._own(edit.host, version.ancestors) if in_place else ()
+        )
 
     def _own(self, host: str, numbers: Iterable[int]) -> set[int]:
         known = (self.versions[number] for number in numbers if number in self.versions)
@@ -257,7 +333,7 @@ class Versions:
     def _is_overwritten(self, version: Version) -> bool:
         """Whether session semantics allow another edit to have replaced the version unseen."""
         edit = version.edit
-        if edit.style is Style.DATABASE and self._is_raced(edit.document):
+        if edit.style is Style.DATABASE and self._is_raced(edit):
             return True
         return any(
             self._overwrites(other, edit) or self._unlinks(other, edit)
@@ -283,21 +359,19 @@ class Versions:
         discarded."""
         return other.style in (Style.RENAME, Style.BACKUP) and self._arrives_during(other, edit)
 
-    def _is_raced(self, document: str) -> bool:
-        """Whether a database changed on the servers while a connected client had it open."""
-        edits = self._edits_of(document)
-        return any(
-            one.host != other.host and self._arrives_during(one, other)
-            for one in edits
-            if self._is_change(one)
-            for other in edits
-            if self._is_change(other)
+    def _is_raced(self, edit: Edit) -> bool:
+        """Whether this change of a database or another one reached the servers while a connected
+        client made the other."""
+        return self._is_change(edit) and any(
+            self._arrives_during(edit, other) or self._arrives_during(other, edit)
+            for other in self._edits_of(edit.document)
+            if other.host != edit.host and self._is_change(other)
         )
 
     def _arrives_during(self, arriving: Edit, edit: Edit) -> bool:
         """Whether ``arriving`` may reach the servers while ``edit`` runs on a connected client."""
-        connected = self.timeline.connected(edit.host, edit.opened, edit.ended)
-        return any(one.overlaps(other) for one in self._arrival(arriving) for other in connected)
+        arrival = self._arrival(arriving)
+        return self.timeline.is_connected_in(arrival, edit.host, edit.opened, edit.ended)
 
     def _arrival(self, edit: Edit) -> list[Span]:
         """The periods in which the changes of an edit may reach the servers."""
@@ -310,29 +384,36 @@ class Versions:
             latest = inf  # what was synced is published when there is space
         else:
             latest = timeline.sent_by(host, edit.ended)
-        return [span for span in timeline.spans(host, edit.opened, latest) if span.is_online]
+        return timeline.online(host, edit.opened, latest)
 
-    def _has_cause(self, conflict: Listed, causes: Causes) -> bool:
-        has_died = any(host == conflict.host for _, host in self.timeline.deaths)
-        is_kept = conflict.kind in (Kind.REFUSED, Kind.DAMAGED)
-        if causes.lost_replies or (is_kept and (causes.no_space or has_died)):
-            return True
+    def _has_cause(self, conflict: Listed) -> bool:
         document = document_of(conflict.path)
-        if conflict.kind == Kind.REFUSED and document:
-            return False
-        if causes.no_space and any(map(self._may_vacate_name, self._edits_of(document))):
-            return True  # the servers have applied the start of a save, and refused its end
-        if COMPANION in conflict.path:
-            return self._is_raced(document)
-        is_nameless = conflict.path.startswith("(inode")  # others replaced it while it was open
-        edits = self.edits if is_nameless else self._edits_of(document)
-        return any(
-            ours.document == theirs.document and self._are_concurrent(ours, theirs)
-            for ours in edits
-            if ours.host == conflict.host
-            for theirs in edits
-            if theirs.host not in (conflict.host, "")
+        # A conflict has no document if others have replaced the file, or if a crash took its name.
+        ours = self._edits_of(document, conflict.host)
+        if conflict.kind != Kind.REFUSED or not document:
+            if COMPANION in conflict.path:
+                if self._excuse(UNLOCKED_EDIT, filter(self._is_raced, ours)):
+                    return True
+            elif (document or conflict.path.startswith("(inode")) and any(
+                map(self._has_rival, ours)
+            ):
+                return True
+        dying = [edit for edit in ours if self._was_unsent_at_death(edit)]
+        if conflict.kind in (Kind.REFUSED, Kind.DAMAGED):
+            return self._excuse(RETAINED_CHANGE, [*dying, *filter(self._met_no_space, ours)])
+        if conflict.follows_restart and self._excuse(OWN_CONFLICT, dying):
+            return True
+        return bool(document) and self._excuse_vacancy(
+            filter(self._met_no_space, self._edits_of(document))
         )
+
+    def _was_unsent_at_death(self, edit: Edit) -> bool:
+        sent = self.timeline.sent_by(edit.host, edit.ended)
+        return edit.has_crashed or None in self.timeline.states_in(edit.host, edit.opened, sent)
+
+    def _has_rival(self, edit: Edit) -> bool:
+        others = (one for one in self._edits_of(edit.document) if one.host != edit.host)
+        return any(self._are_concurrent(edit, other) for other in others)
 
     def _are_concurrent(self, one: Edit, other: Edit) -> bool:
         """Whether both changed the document, and neither had read the other's last version. An open
@@ -346,5 +427,10 @@ class Versions:
     def _is_change(self, edit: Edit) -> bool:
         return edit.creates_companion or bool(self._of(edit))
 
-    def _edits_of(self, document: str) -> list[Edit]:
-        return [edit for edit in self.edits if edit.document == document and edit.host]
+    def _edits_of(self, document: str, host: str = "") -> list[Edit]:
+        """The edits by authors. An empty argument matches all."""
+        return [
+            edit
+            for edit in self.edits
+            if edit.host and document in ("", edit.document) and host in ("", edit.host)
+        ]

@@ -152,8 +152,8 @@ class Witness(Sharer):
             self._history.returned(number, refusal)
             return
         conditions = self._cluster.conditions
-        lost = error.code in LOST and conditions.session_was_lost
-        if not lost and not conditions.excuse(error.code, data=True):
+        lost = error.code in LOST and conditions.lost_session(error)
+        if not lost and not conditions.excuse(error, data=True):
             raise ViolationError(f"{self.name}: {what} failed with {error!r}") from None
         if only_looks(what) or (error.code is Code.NO_SPACE and not self.may_be_done_in_part):
             self._history.came_to_nothing(number)

@@ -154,7 +154,7 @@ class WorkOnBytes(Work):
         await self._data_step(
             f"copy #{source.node.inode} {offset}+{length} to #{target.node.inode} {to}",
             target,
-            lambda: source.file.copy_to(offset, target.file, to, data),
+            lambda: target.file.copy_from(source.file, offset, to, data),
         )
 
     async def _fsync(self) -> None:
@@ -185,7 +185,7 @@ class WorkOnBytes(Work):
             await ask()
         except TideError as error:
             self._trace.note("answer", f"{self.name} {error.code.name}")
-            if not self._conditions.excuse(error.code, data=True):
+            if not self._conditions.excuse(error, data=True):
                 self._fail(f"{text} failed with {error!r}")
             handle.node.file.failed()
             return False

@@ -11,6 +11,7 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from tidefs.fs.snapshot_inodes import NAME
 
+from .calls import calling
 from .model import Tree
 from .snapshot import Snapshot, differences
 from .user import User, as_text
@@ -75,15 +76,13 @@ class WorkOnSnapshots(Work):
     async def _ask(self, request: CreateSnapshot | RemoveSnapshot) -> bool:
         """Send a request; return True if it was applied, False if its outcome is unknown."""
         try:
-            await self.user.vfs.core.meta.call(request)
+            with calling(as_text(self.base)):
+                await self.user.vfs.core.meta.call(request)
         except TideError as error:
-            if error.code not in UNKNOWN or not self._is_excused(error.code):
+            if error.code not in UNKNOWN or not self._conditions.excuse(error, data=True):
                 self._fail(f"{type(request).__name__} in {as_text(self.base)} failed: {error!r}")
             return False
         return True
-
-    def _is_excused(self, code: Code) -> bool:
-        return self._conditions.excuse(code, data=True) or self._conditions.unclear(code)
 
     async def check_all(self, user: User) -> Snapshot:
         """Compare the tree and all its snapshots with the model."""

@@ -17,6 +17,7 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.limits import NFS_TTL_MAX_MS
 
 from .conditions import Conditions, ViolationError
+from .determinism import HOST
 from .model import Node, Path, Tree
 from .snapshot import Snapshot, differences
 from .taste import Taste
@@ -163,13 +164,21 @@ class Work:
 
     async def _settle_shape(self, when: str) -> None:
         while reasons := self._differences(snapshot := await self._take_snapshot()):
-            if not self._conditions.was_behind:
+            copies = [path for path in snapshot.seen if self._is_false_copy(path)]
+            if not copies:
                 self._fail(f"{when}: " + "; or ".join(reasons))
-            self._doing = f"does not find what it did: {reasons}"
-            for path in snapshot.seen:
-                if path and b" (conflict, " in path[-1]:  # a conflict with its own replacement
-                    await self.user.unlink(path)
+            for path in copies:
+                await self.user.unlink(path)
             await trio.sleep(LOOK_AGAIN_S)
+
+    def _is_false_copy(self, path: Path) -> bool:
+        """Whether a file is the copy of a conflict of this mount with itself.
+        ``check_no_conflicts`` counts these conflicts."""
+        name = as_text((*self.base, *path)[len(self.user.root.path) :])
+        return any(
+            scope.mount == HOST.get() and name == conflict.ours != conflict.path
+            for conflict, scope in self._conditions.restart_conflicts
+        )
 
     def _differences(self, snapshot: Snapshot) -> list[str]:
         """The differences from each possible shape. If one shape matches, adopt it and return
@@ -191,7 +200,7 @@ class Work:
             try:
                 return await Snapshot.take(self.user, self._conditions.excuse)
             except TideError as error:
-                if not self._conditions.is_elsewhere(error.code, data=True):
+                if not self._conditions.is_elsewhere(error):
                     raise
             await trio.sleep(LOOK_AGAIN_S)
 
@@ -218,7 +227,7 @@ class Work:
         except TideError as error:
             self._pending = None
             self._trace.note("answer", f"{self.name} {error.code.name}")
-            if self._conditions.unclear(error.code):
+            if self._conditions.unclear(error):
                 self._shapes = self._possible_shapes(change)
                 await trio.sleep(BELIEF_S)
                 await self._settle_shape(f"after {text} ended with {error!r}")
@@ -238,10 +247,10 @@ class Work:
     def _refused(
         self, text: str, change: Callable[[Tree], object], error: TideError, *, data: bool
     ) -> None:
-        if self._conditions.excuse(error.code, data=data):
+        if self._conditions.excuse(error, data=data):
             return
-        if self._conditions.is_elsewhere(error.code, data=text.startswith(NEED_BYTES)):
-            return
+        if text.startswith(NEED_BYTES) and self._conditions.is_elsewhere(error):
+            return  # all names stay cached, but the cached data of a file may be outdated
         try:
             change(self.tree)
         except TideError as expected:

@@ -10,8 +10,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
+import trio
+from tidefs.deploy.stress.checkers.excuses import ExcuseLedger, Scope
 from tidefs.fs.acl import ACCESS
 from tidefs.fs.limits import INLINE_MAX_BYTES
+from tidefs.tests.sim.excused import LATE_DELETION
 
 from . import comparison
 from .comparison import MismatchError, Trash, expect, text
@@ -82,6 +85,7 @@ class Workload:
         self.model = Model()
         self.counts: Counter[str] = Counter()
         self.outcomes: set[tuple[str, bool]] = set()
+        self.excuses = ExcuseLedger()
         self._system = system
         self._random = random.Random(f"{seed} three users")
         self._weights = WEIGHTS | COMMAND_WEIGHTS if system.is_real else WEIGHTS
@@ -89,8 +93,8 @@ class Workload:
         self._steps: list[str] = []
         self._unsent: list[Node] = []
         """Nodes with a name that the servers may not have yet."""
-        self._deleting: set[int] = set()
-        """The mounts that may have deletions in their write-back logs."""
+        self._deleting: list[tuple[int, Node, float]] = []
+        """The ancestors of the deletions that may be in write-back logs: (mount, node, time)."""
 
     async def prepare(self) -> None:
         """Give the roots of the volumes the permissions of the model."""
@@ -205,13 +209,18 @@ class Workload:
         """A name that is created and removed within one write-back log need not reach the trash."""
         if self.model.find(path) in self._unsent:
             await self._sync()
-        self._deleting.add(self._mount)
+        if self.model.has_trash and self.model.find(path):
+            ancestors = (self.model.at(path[:depth]) for depth in range(len(path)))
+            self._deleting += [(self._mount, node, trio.current_time()) for node in ancestors]
 
     async def _before_change(self, path: Path) -> None:
-        """A change of a directory may overtake the deletions of a mount that has reconnected
-        (docs/reference/posix.md, "Known exceptions")."""
-        if self.model.at(path).is_directory and self._deleting - {self._mount}:
-            await self._sync()
+        """Avoid LATE_DELETION: send another mount's deletions below a directory first."""
+        for mount, ancestor, since_s in self._deleting:
+            if mount != self._mount and ancestor is self.model.at(path):
+                scope = Scope(text(path), str(mount), since_s, trio.current_time())
+                self.excuses.use(LATE_DELETION, scope)
+                await self._sync()
+                return
 
     async def _trash(self) -> Trash:
         await self._sync()
