@@ -15,7 +15,8 @@ from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, SetAttributes
 from tidefs.metaserver.replication.upgrade import Upgrade
 
-from .mutation import Mutation, all_of, patching
+from .admin import Admin
+from .mutation import Mutation, all_of, nothing_soon, patching
 from .mutations_locks import APPENDING, TWO
 
 
@@ -98,16 +99,19 @@ IDLE = {**MAIL, "mode": "strict", "clients": 1, "mailers": 1, "passersby": 2, "t
 
 BROKEN_SILENCE: dict[str, Mutation] = {
     "forgets-who-was-idle": Mutation(
-        patched=all_of(
+        patched=patching(Reintegrator, "_move_to_new_log", _gives_up),
+        set_up=all_of(
             patching(Upgrade, "run", _never_raises),
-            patching(Reintegrator, "_move_to_new_log", _gives_up),
+            patching(Admin, "_empty_chunkservers", nothing_soon),  # needs a later cluster version
             patching(reintegrate, "RENEWED_MS", lambda _: 1 << 50),
         ),
         options={**IDLE, "faults": ("pass_days",), "pause_max_s": 5.0},
     ),
     "closes-under-locks-without-a-word": Mutation(
         patched=patching(FileOperations, "flush", _closes_under_locks),
-        options={**MAIL, "mode": "nfs", "volumes": True, "steps": 40, "think_max_s": 0.1},
+        # Few steps, or a mailbox is replaced between the last quota and the final check.
+        options={**MAIL, "mode": "nfs", "volumes": True, "mailers": 6, "steps": 12}
+        | {"think_max_s": 0.1},
     ),
     "syncs-folders-without-a-word": Mutation(
         patched=patching(Directories, "fsyncdir", _syncs_what_it_can),

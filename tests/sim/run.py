@@ -2,8 +2,8 @@
 
 Every tenth seed (``--twice-every``) is run twice, in two processes with different hash seeds, and
 must produce the same trace. A failing seed prints the command that replays it, the reason, and the
-end of its trace; with ``--keep-going`` the remaining seeds still run. Exit code 0: success, 1: a
-seed failed, 2: usage error.
+end of its trace; with ``--keep-going`` the remaining seeds still run. The report ends with the
+number of uses of each excuse. Exit code 0: success, 1: a seed failed, 2: usage error.
 """
 
 import json
@@ -42,6 +42,7 @@ SEED_CPU_MAX_S = 120
 @click.option("--set", "changes", help="Options as they should be: members=1,callers=3.")
 @click.option("--trace", type=click.Path(dir_okay=False), help="Write the trace of --seed here.")
 @click.option("--mutation", type=click.Choice(sorted(MUTATIONS)), help="Break the product so.")
+@click.option("--control", is_flag=True, help="The options of --mutation, without its defect.")
 @click.option(
     "--json", "as_json", is_flag=True, help="One line of JSON for each seed; implies --keep-going."
 )
@@ -58,6 +59,7 @@ def main(
     changes: str | None,
     trace: str | None,
     mutation: str | None,
+    control: bool,
     as_json: bool,
     worker: bool,
 ) -> None:
@@ -66,7 +68,9 @@ def main(
         raise click.UsageError("--trace needs --seed")
     if trace is not None and as_json:
         raise click.UsageError("--trace and --json exclude each other")
-    how = How(mode=mode, faults=faults, changes=changes, mutation=mutation)
+    if control and mutation is None:
+        raise click.UsageError("--control needs --mutation")
+    how = How(mode=mode, faults=faults, changes=changes, mutation=mutation, control=control)
     if worker:
         tune_memory()
         for line in sys.stdin:
@@ -81,6 +85,7 @@ def main(
     arguments += ["--faults", faults] if faults else []
     arguments += ["--set", changes] if changes else []
     arguments += ["--mutation", mutation] if mutation else []
+    arguments += ["--control"] if control else []
     command = [sys.executable, __file__, "--worker", *arguments]
     campaign = Campaign(command, arguments, keep_going=keep_going or as_json, as_json=as_json)
     twice = 1 if seed is not None else twice_every

@@ -1,95 +1,138 @@
 """The simulator detects each deliberately broken product of ``mutations.py``.
 
-The search for each mutation starts at a seed that is known to detect it. After a change of the
-product, a later seed may be needed: ``python tests/sim/run.py --seeds 500 --mutation NAME``.
+A seed detects a mutation if it fails with the expected message, and passes in its control run: with
+the same options and set-up, but without the defect. Any change of the product alters what a seed
+replays, so the search starts at a known seed, and continues with the following ones.
 """
 
 import json
 import re
 import subprocess
 import sys
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.stress.checkers.appended import COMPLETE, INTACT
+from tidefs.deploy.stress.checkers.locked_counter import NO_LOST_UPDATE
 from tidefs.tests.sim.mutations import MUTATIONS
 
 RUN = Path(__file__).with_name("run.py")
 SEEDS = 200
 
+DAMAGED_LOG = r"log/\d+\.log .*: stored data is damaged"
+EARLY_EXPIRY = "is ended for its silence"
+NO_ORDER = "the history is not linearizable"
+NOWHERE = r"update \d+ of c\d is nowhere"
+WRONG_TREE = "the tree is not what it must be"
+
 CAUGHT_BY = {
-    "metaserver-replies-early": 12,
-    "metaserver-never-syncs": 2,
-    "chunkserver-replies-early": 1,
-    "client-closes-early": 85,
-    "votes-twice": 39,
-    "commits-old-terms": 73,
-    "votes-before-sync": 2,
-    "reads-without-lease": 4,
-    "forgets-replies": 122,
-    "locks-outlive-sessions": 2,
-    "forgets-waiters": 1,
-    "serves-anybody": 3,
-    "sees-no-circle": 1,
-    "old-tokens": 2,
-    "short-leases": 3,
-    "unlocks-before-flush": 1,
-    "believes-its-cache": 2,
-    "forgets-no-locks": 14,
-    "takes-late-writes": 9,
-    "hears-no-notice": 10,
-    "appends-without-turn": 2,
-    "reads-its-cache": 5,
-    "writes-later": 10,
-    "shows-its-own": 39,
-    "believes-attributes": 6,
-    "opens-what-it-knows": 5,
-    "closes-without-flush": 4,
-    "trusts-for-an-hour": 15,
-    "shows-old-pages": 1,
-    "ignores-recalls": 3,
-    "lets-go-while-it-reads": 13,
-    "believes-after-its-lease": 70,
-    "clocks-drift-too-far": 9,
-    "keeps-promises": 4,
-    "writes-without-claim": 6,
-    "recalls-nothing": 3,
-    "recalls-late": 12,
-    "forgets-who-goes": 36,
-    "awaits-nobody": 2,
-    "syncs-nothing": 74,
-    "tells-bytes-first": 72,
-    "publishes-in-two-steps": 6,
-    "forgets-to-publish": 2,
-    "reads-the-newest": 2,
-    "believes-its-disk": 8,
-    "breaks-no-callback": 9,
-    "forgets-who-was-idle": 1,
-    "closes-under-locks-without-a-word": 5,
-    "syncs-folders-without-a-word": 56,
-    "counts-turns-as-openings": 1,
-    "truncates-without-turn": 22,
-    "answers-before-it-logs": 1,
-    "syncs-no-log": 6,
-    "believes-torn-files": 105,
-    "takes-lost-requests-for-done": 1,
-    "forgets-what-is-being-sent": 3,
-    "sends-its-log-backwards": 1,
-    "ignores-versions": 8,
-    "takes-all-bytes-for-equal": 1,
-    "open-files-overwrite": 1,
-    "knows-no-file-sets": 1,
+    "metaserver-replies-early": (13, DAMAGED_LOG),
+    "metaserver-never-syncs": (2, DAMAGED_LOG),
+    "chunkserver-replies-early": (1, r"nothing new of: w\d fsync|byte \d+ is"),
+    "client-closes-early": (85, r"the size is \d+, allowed is"),
+    "votes-twice": (44, r"assert .* stored.vote in"),
+    "commits-old-terms": (84, "could lead without it"),
+    "votes-before-sync": (2, "could vote twice"),
+    "reads-without-lease": (4, NO_ORDER),
+    "forgets-replies": (122, NO_ORDER),
+    "locks-outlive-sessions": (2, "the lock table: the state has also"),
+    "forgets-waiters": (1, "nothing is in its way"),
+    "serves-anybody": (3, "is served before"),
+    "sees-no-circle": (1, "for its own owner: a deadlock"),
+    "old-tokens": (2, "grants .* with the token"),
+    "short-leases": (3, EARLY_EXPIRY),
+    "unlocks-before-flush": (1, NO_LOST_UPDATE),
+    "believes-its-cache": (2, NO_LOST_UPDATE),
+    "forgets-no-locks": (14, NO_LOST_UPDATE),
+    "takes-late-writes": (9, NO_LOST_UPDATE),
+    "hears-no-notice": (10, "nothing new of: l.* waits"),
+    "appends-without-turn": (2, f"{COMPLETE}|{INTACT}"),
+    "reads-its-cache": (5, NO_ORDER),
+    "writes-later": (10, NO_ORDER),
+    "shows-its-own": (41, NO_ORDER),
+    "believes-attributes": (6, NO_ORDER),
+    "opens-what-it-knows": (5, NO_ORDER),
+    "closes-without-flush": (4, NO_ORDER),
+    "trusts-for-an-hour": (15, NO_ORDER),
+    "shows-old-pages": (1, r"for mount \d+, which wrote"),
+    "ignores-recalls": (3, NO_ORDER),
+    "lets-go-while-it-reads": (13, NO_ORDER),
+    "believes-after-its-lease": (84, NO_ORDER),
+    "clocks-drift-too-far": (9, EARLY_EXPIRY),
+    "keeps-promises": (4, NO_ORDER),
+    "writes-without-claim": (8, NO_ORDER),
+    "recalls-nothing": (3, NO_ORDER),
+    "recalls-late": (13, NO_ORDER),
+    "forgets-who-goes": (10, NO_ORDER),
+    "awaits-nobody": (3, NO_ORDER),
+    "syncs-nothing": (74, NO_ORDER),
+    "tells-bytes-first": (72, NO_ORDER),
+    "publishes-in-two-steps": (6, NO_ORDER),
+    "forgets-to-publish": (2, NO_ORDER),
+    "reads-the-newest": (2, "again: it was .*, and is"),
+    "believes-its-disk": (8, NO_ORDER),
+    "breaks-no-callback": (9, NO_ORDER),
+    "forgets-who-was-idle": (1, "was taken by .*, and is None"),
+    "closes-under-locks-without-a-word": (8, COMPLETE),
+    "syncs-folders-without-a-word": (56, r"is taken by \d+ and by"),
+    "counts-turns-as-openings": (1, "nobody has these files open"),
+    "truncates-without-turn": (22, "at offset 0 of /journal are no record"),
+    "answers-before-it-logs": (1, NOWHERE),
+    "syncs-no-log": (6, f"{NOWHERE}: .* synced=True"),
+    "believes-torn-files": (105, NOWHERE),
+    "takes-lost-requests-for-done": (1, WRONG_TREE),
+    "forgets-what-is-being-sent": (3, "NO_ENTRY.*should have succeeded"),
+    "sends-its-log-backwards": (1, WRONG_TREE),
+    "ignores-versions": (9, NOWHERE),
+    "takes-all-bytes-for-equal": (1, "see different things"),
+    "open-files-overwrite": (1, r"version \d+ is lost"),
+    "knows-no-file-sets": (1, "is mixed with the main file"),
 }
+"""The first seed, and a pattern for the violation."""
 
 
-def violations(mutation, seeds):
-    """Yield the violation of each seed, or an empty string. The seeds run lazily in one process."""
-    command = [sys.executable, RUN, "--worker", "--mutation", mutation]
+@contextmanager
+def simulator(*arguments):
+    """Yield a function from a seed to its violation, or an empty string. All seeds run in one
+    process."""
+    command = [sys.executable, RUN, "--worker", *arguments]
     with subprocess.Popen(
         command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
     ) as worker:
-        for seed in seeds:
+
+        def violation(seed):
             print(seed, file=worker.stdin, flush=True)
-            yield json.loads(worker.stdout.readline())["violation"]
+            return json.loads(worker.stdout.readline())["violation"]
+
+        yield violation
+
+
+def detecting_seed(seeds, expected, mutated, control):
+    """The first seed with the expected violation. The first of all seeds, and each one that fails
+    in any way, must pass its control run."""
+    others = {}
+    for seed in seeds:
+        found = mutated(seed)
+        if found or seed == seeds[0]:
+            without = control(seed)
+            assert not without, f"seed {seed} fails without the mutation: {without}"
+        assert not re.search(r"(Attribute|Import|Name|Type)Error", found), f"outdated: {found}"
+        if re.search(expected, found):
+            return seed
+        if found:
+            others[seed] = found[-300:]
+    raise AssertionError(f"no seed of {seeds} fails with {expected!r}; other violations: {others}")
+
+
+def test_the_search_needs_the_message_and_skips_no_failing_control_run():
+    mutated = ["", "another failure", "an update is lost"].__getitem__
+    assert detecting_seed(range(3), "lost", mutated, lambda _: "") == 2
+    with pytest.raises(AssertionError, match="another failure"):
+        detecting_seed(range(2), "lost", mutated, lambda _: "")
+    for seed in range(3):
+        with pytest.raises(AssertionError, match=f"seed {seed} fails without"):
+            detecting_seed(range(3), "lost", mutated, {seed: "a real bug"}.get)
 
 
 def test_each_mutation_has_a_seed():
@@ -98,7 +141,7 @@ def test_each_mutation_has_a_seed():
 
 @pytest.mark.parametrize("mutation", sorted(MUTATIONS))
 def test_the_patch_of_a_mutation_applies(mutation):
-    with MUTATIONS[mutation].patched():
+    with MUTATIONS[mutation].set_up(), MUTATIONS[mutation].patched():
         pass
 
 
@@ -106,7 +149,9 @@ def test_the_patch_of_a_mutation_applies(mutation):
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("mutation", sorted(CAUGHT_BY))
 def test_a_mutation_is_caught(mutation):
-    first = CAUGHT_BY[mutation]
-    found = next(filter(None, violations(mutation, range(first, first + SEEDS))), "")
-    assert found, f"{SEEDS} seeds did not detect the mutation"
-    assert not re.search(r"(Attribute|Import|Name|Type)Error", found), "the mutation is outdated"
+    first, expected = CAUGHT_BY[mutation]
+    with (
+        simulator("--mutation", mutation) as mutated,
+        simulator("--mutation", mutation, "--control") as control,
+    ):
+        detecting_seed(range(first, first + SEEDS), expected, mutated, control)
