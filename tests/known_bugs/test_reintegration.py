@@ -1,4 +1,4 @@
-"""Known bugs of mode ``coda``, which the simulator excuses.
+"""Known bugs of mode ``coda``.
 
 An assertion within a scene raises an exception group, so only the last assertion may fail.
 """
@@ -19,6 +19,10 @@ async def create(user, path, data):
     file = await user.create(path, 0o644)
     await file.write(0, data)
     await file.close()
+
+
+async def all_contents(user):
+    return [(await user.read_all((entry.name,)))[1] for entry in await user.entries(())]
 
 
 async def laptop_and_office(stage):
@@ -74,8 +78,38 @@ def test_a_refused_save_leaves_the_old_contents():
         await office.vfs.core.meta.call(SetVolume(ROOT, Settings(bytes_max=10_000)))
         disconnection.order(Order.NONE)
         await trio.sleep(SETTLED_S)
-        for entry in await office.entries(()):
-            contents.append((await office.read_all((entry.name,)))[1])
+        contents.extend(await all_contents(office))
 
     play(scene)
     assert contents == [b"old"]
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="a save that follows a remote rename overwrites the old inode, which has a local name",
+)
+def test_a_save_of_a_renamed_file_spares_the_write_to_its_hard_link():
+    """The simulator has no excuse for this loss, and reports that an update is nowhere."""
+    contents = []
+
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        await laptop.link(DOCUMENT, (b"link",))
+        await laptop.sync_directory(())
+        disconnection = stage.cluster.mounts["laptop"].disconnection
+        disconnection.order(Order.DISCONNECT)
+        file = await laptop.open((b"link",))
+        await file.write(0, b"new work")
+        await file.fsync()
+        await file.close()
+        await laptop.unlink(DOCUMENT)
+        await create(laptop, DOCUMENT, b"another file")
+        await office.rename(DOCUMENT, (b"moved",), 0)
+        await office.unlink((b"link",))
+        disconnection.order(Order.NONE)
+        await trio.sleep(SETTLED_S)
+        contents.extend(await all_contents(office))
+
+    play(scene)
+    assert b"new work" in contents
