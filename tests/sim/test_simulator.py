@@ -26,6 +26,7 @@ def test_some_seeds_pass_twice_with_the_same_trace(count):
     done = run("--seeds", str(seeds), "--twice-every", "4")
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-2000:]
     assert f"{seeds} seeds passed" in done.stdout
+    assert "excuses used:" in done.stdout or "no excuse was used" in done.stdout
     assert f"{-(-seeds // 4)} of them run twice with the same trace" in done.stdout
 
 
