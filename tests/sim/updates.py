@@ -126,7 +126,9 @@ class Updates:
         done = [one for one in unsynced if one.number and one.answered < inf]
         self.cuts.append([one for one in done if is_local_only(one.inode)])
         writing = [one for one in unsynced[-1:] if one.answered == inf]
-        for change in (*writing, *filter(self._is_in_place, self.cuts[-1])):
+        # A file that was replaced offline returns if the end of the offline log is lost.
+        offline = [one for one in done if not self.timeline.connected(host, one.answered, inf)]
+        for change in (*writing, *filter(self._is_in_place, self.cuts[-1] + offline)):
             change.may_have_zeros = True
 
     def excuse_zeros(self, numbers: Collection[int]) -> bool:
