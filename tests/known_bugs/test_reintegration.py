@@ -6,12 +6,14 @@ An assertion within a scene raises an exception group, so only the last assertio
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
+from tidefs.client.modlog import reintegrate
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.tests.sim.disconnection import conflicts_of, met_servers
 from tidefs.tests.sim.stage import play
 
 DOCUMENT, BACKUP = (b"document",), (b"document~",)
+EXPIRED_S = 20
 SETTLED_S = 60
 
 
@@ -113,3 +115,39 @@ def test_a_save_of_a_renamed_file_spares_the_write_to_its_hard_link():
 
     play(scene)
     assert b"new work" in contents
+
+
+@pytest.mark.xfail(
+    strict=True,
+    raises=AssertionError,
+    reason="the end of a session raises the version of a file without changing the file",
+)
+def test_an_expired_session_causes_no_conflict(monkeypatch):
+    """The simulator has no excuse for this conflict, and reports that it has no cause."""
+    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
+    conflicts = []
+
+    async def save(user, data):
+        await create(user, (b"temporary",), data * 20_000)
+        await user.rename((b"temporary",), DOCUMENT, 0)
+
+    async def scene(stage):
+        laptop, _ = await laptop_and_office(stage)
+        for name in (b"1", b"2", b"3"):  # the mount acquires a write lease on the directory
+            await create(laptop, (name,), name)
+            await trio.sleep(0.1)
+        await save(laptop, b"a")
+        await laptop.sync_directory(())
+        await trio.sleep(1)
+        with stage.kept_back("laptop", "m1"):
+            await trio.sleep(EXPIRED_S)
+        await trio.sleep(SETTLED_S)
+        with stage.kept_back("laptop", "m1"):
+            await trio.sleep(EXPIRED_S)
+            await laptop.read_all(DOCUMENT)
+            await save(laptop, b"b")
+        await met_servers(stage.cluster, "laptop")
+        conflicts.extend(conflicts_of(stage.cluster, "laptop"))
+
+    play(scene)
+    assert conflicts == []
