@@ -96,6 +96,7 @@ nav:
       - reference/limits.md
       - reference/exit-codes.md
       - reference/stress-results.md
+      - reference/local-disk.md
       - reference/flight-recorder.md
       - reference/access-control.md
       - reference/releases.md

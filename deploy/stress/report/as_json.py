@@ -68,6 +68,7 @@ def _plan(plan: Plan) -> dict[str, Any]:
         "workloads": plan.workloads,
         "faults": plan.faults,
         "commands": plan.commands,
+        "calls": plan.calls,
         "duration_s": plan.duration_s,
         "seed": plan.seed,
     }

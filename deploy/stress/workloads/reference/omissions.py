@@ -1,5 +1,6 @@
 """Everything that the workload leaves out, in one list. Each entry is a difference that the kernel
-causes (docs/reference/posix.md), or a call for which a local disk has no single result.
+causes (docs/reference/posix.md and locks.md), or a call for which local disks have no single
+result.
 """
 
 from enum import Enum
