@@ -47,10 +47,8 @@ def test_a_difference_shrinks_to_its_cause(comparer, tmp_path):
         p0 write f A*3; p0 fsync f; p1 get a; p0 close f"""
     (found,) = comparer.compare(site, [program(text)])
     assert found.describe() == "p1 get a:\n  local disk: A*3\n  other: ENOENT"
-    (found,) = comparer.compare(site, [program(text)[2:]])
     found = shrink(found, lambda programs: comparer.compare(site, programs))
-    assert found.program == ("p0 open f a O_RDWR|O_CREAT",)
-    assert found.steps[-1].what == "p1 tree"
+    assert found.program == ("p0 open f a O_RDWR|O_CREAT", "p1 get a")
 
 
 def test_random_programs_use_every_call():

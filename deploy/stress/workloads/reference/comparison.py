@@ -1,5 +1,6 @@
 """Runs programs in a local directory and on a site, and compares the results."""
 
+import errno
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -46,6 +47,13 @@ class Difference(NamedTuple):
     name: str
     steps: list[Step]
     expected: str
+
+    @property
+    def symptom(self) -> tuple[object, ...]:
+        """The call, its errno, and how many readings of the tree were right before it."""
+        *earlier, last = self.steps
+        error = last.result if last.result in errno.errorcode.values() else ""
+        return last.what.partition("|")[0], error, sum(step.what == TREE for step in earlier)
 
     def describe(self) -> str:
         """Both results. Of a tree, only the lines that differ are shown."""
@@ -148,8 +156,9 @@ class Comparer:
     def _test(self, site: Site, events: Program, runs: list[_Run]) -> None:
         for run in runs:
             _make_directory(site.views[0].directory / run.name)
-        for event, *stages in zip_longest(events, *(run.stages() for run in runs)):
-            for run, at in chain(*stages):
+        stages = [run.stages() for run in runs]
+        for event in (*events, None):
+            for run, at in chain(*map(next, stages)):
                 line = run.lines[at]
                 view = site.views[PROCESSES.index(line.split()[0]) % len(site.views)]
                 if run.local[at] is not None:

@@ -13,7 +13,7 @@ from itertools import count, cycle
 from ..mixed.users import MADE_UP
 from .syntax import DISCONNECT, EVENTS, PROCESSES, RECONNECT, Program
 
-CALLS = 30
+CALLS_MIN, CALLS_MAX = 8, 40
 OTHER_USER = MADE_UP[0]
 
 _OPEN = "open NEW_FILE NAME FLAGS"
@@ -42,6 +42,11 @@ _GROUPS = {
     "stores": ["store MAPPING DATA OFFSET", "load MAPPING"] * 3 + ["msync MAPPING"],
     "times": ["times NAME", "times NAME", "times ANY", "ftimes FILE"],
     "set times": ["touch PATH", "utime PATH LENGTH", "futime FILE LENGTH"],
+}
+_WITHOUT_DESCRIPTORS = {
+    group: by_name
+    for group, templates in _GROUPS.items()
+    if (by_name := [one for one in templates if not re.search("FILE|MAPPING", one)])
 }
 _VALUES = {
     "WHENCE": "SEEK_SET SEEK_CUR SEEK_END",
@@ -97,11 +102,12 @@ class _Generator:
 
     def __init__(self, rng: random.Random) -> None:
         self._rng = rng
-        groups = rng.sample([*_GROUPS], rng.randint(1, 7))
-        groups += rng.choice([["whole files"], ["descriptors"], ["whole files", "descriptors"]])
+        groups = rng.choice([["whole files"], ["descriptors"], ["whole files", "descriptors"]])
+        usable = _GROUPS if "descriptors" in groups else _WITHOUT_DESCRIPTORS
+        groups += rng.sample([*usable], rng.randint(1, len(usable) // 3))
         if "stores" in groups:  # Omission.TIMES_OF_STORES
             groups = [one for one in groups if not one.endswith("times")]
-        self._templates = [template for group in groups for template in _GROUPS[group]]
+        self._templates = [template for group in groups for template in usable[group]]
         self._has_directories = "directories" in groups
         names = ["a", "b", "c"][: rng.randint(1 + bool({"hard links", "renames"} & {*groups}), 3)]
         names += ["d/a", "d/e/a"] * self._has_directories
@@ -116,6 +122,7 @@ class _Generator:
             "MAPPED": _MAPPED,
         }
         self._access_modes = ["O_RDWR", *rng.sample(["O_RDONLY", "O_WRONLY"], rng.randint(0, 2))]
+        self._flag_chance = rng.choice([0.2, 0.4, 0.8])
         self._flags = rng.sample(_COMMON_FLAGS, rng.randint(0, 3))
         self._flags += rng.sample(_RARE_FLAGS.split(), rng.randint(0, 2))
         self._processes = PROCESSES[: 4 if "permissions" in groups else 2]
@@ -128,7 +135,7 @@ class _Generator:
             templates.append(
                 self._rng.choice([f"put {name} DATA", f"link a {name}", f"get {name}"])
             )
-        templates += self._rng.choices(self._templates, k=CALLS)
+        templates += self._rng.choices(self._templates, k=self._rng.randint(CALLS_MIN, CALLS_MAX))
         return [self._line(template) for template in templates]
 
     def _line(self, template: str) -> str:
@@ -155,6 +162,6 @@ class _Generator:
         if word == "DATA":
             return f"{next(self._letters)}*{rng.choice(self._values['LENGTH'])}"
         if word == "FLAGS":
-            flags = [flag for flag in self._flags if rng.random() < 0.3]
+            flags = [flag for flag in self._flags if rng.random() < self._flag_chance]
             return "|".join([rng.choice(self._access_modes), *flags])
         return rng.choice(self._values.get(word, [word]))

@@ -1,7 +1,7 @@
 """Reduces a program with a difference to a few calls."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from .comparison import Difference
 from .syntax import Program
@@ -13,10 +13,16 @@ Trial = Callable[[list[Program]], list[Difference]]
 def shrink(difference: Difference, trial: Trial) -> Difference:
     """Return the difference of a program that no single edit makes simpler. The candidates of a
     pass form one trial, so that they can share their events."""
+    symptom = difference.symptom
+
+    def similar(programs: Iterable[Program]) -> list[Difference]:
+        """Otherwise a rare bug would shrink to a frequent one."""
+        return [one for one in trial([*programs]) if one.symptom == symptom]
+
     while True:
         program = difference.program
         edits = {_edited(program, {at: line}): (at, line) for at, line in _edits(program)}
-        found = trial([*edits])
+        found = similar(edits)
         if not found:
             return difference
         harmless = sorted((edits[one.program] for one in found), key=_removals_first)
@@ -24,7 +30,7 @@ def shrink(difference: Difference, trial: Trial) -> Difference:
             _edited(program, dict(reversed(harmless[:count]))): None
             for count in range(2, len(harmless) + 1)
         }
-        difference = min([*found, *trial([*combined])], key=_size)
+        difference = min([*found, *similar(combined)], key=_size)
 
 
 def _edits(program: Program) -> Iterator[tuple[int, str]]:
