@@ -89,37 +89,6 @@ def test_a_refused_save_leaves_the_old_contents():
 @pytest.mark.xfail(
     strict=True,
     raises=AssertionError,
-    reason="a save that follows a remote rename overwrites the old inode, which has a local name",
-)
-def test_a_save_of_a_renamed_file_spares_the_write_to_its_hard_link():
-    """The simulator has no excuse for this loss, and reports that an update is nowhere."""
-    contents = []
-
-    async def scene(stage):
-        laptop, office = await laptop_and_office(stage)
-        await laptop.link(DOCUMENT, (b"link",))
-        await laptop.sync_directory(())
-        disconnection = stage.cluster.mounts["laptop"].disconnection
-        disconnection.order(Order.DISCONNECT)
-        file = await laptop.open((b"link",))
-        await file.write(0, b"new work")
-        await file.fsync()
-        await file.close()
-        await laptop.unlink(DOCUMENT)
-        await create(laptop, DOCUMENT, b"another file")
-        await office.rename(DOCUMENT, (b"moved",), 0)
-        await office.unlink((b"link",))
-        disconnection.order(Order.NONE)
-        await trio.sleep(SETTLED_S)
-        contents.extend(await all_contents(office))
-
-    play(scene)
-    assert b"new work" in contents
-
-
-@pytest.mark.xfail(
-    strict=True,
-    raises=AssertionError,
     reason="the end of a session raises the version of a file without changing the file",
 )
 def test_an_expired_session_causes_no_conflict(monkeypatch):

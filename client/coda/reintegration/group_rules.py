@@ -240,6 +240,8 @@ class GroupRules:
         backups = [one for one, inode in group.after.items() if inode == old]
         if found[dentry] is not None or any(not one[1].startswith(dentry[1]) for one in backups):
             return False
+        if (known := self._tree.inode(old)) is not None and known.links > len(backups):
+            return False  # its other names must retain their contents
         remote, base = self._numbers.to_remote(old), self._log.base(old)
         now = (await self._queries.attributes({remote: old})).get(old)
         if now is None or base is None or now.links < max(1, base.attributes.links):

@@ -264,3 +264,22 @@ async def test_a_write_to_another_name_of_the_replaced_file_arrives(
         await anna.come_back()
         assert await anna.tree() == await bert.tree() == {F: b"saved", G: b"new work"}
         assert not anna.conflicts()
+
+
+@pytest.mark.parametrize("is_link_removed", [False, True])
+@pytest.mark.parametrize("position", range(3))
+async def test_a_save_does_not_follow_a_file_that_has_another_name(
+    autojump_clock, two, position, is_link_removed
+):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        await anna.link(F, G)
+        await anna.leave()
+        steps = [("remove", F), ("put", F, b"saved")]
+        steps.insert(position, ("put", G, b"new work"))
+        await play(anna, steps)
+        await play(bert, [("move", F, "/moved"), *[("remove", G)] * is_link_removed])
+        await anna.come_back()
+        tree = await bert.tree()
+        assert tree == await anna.tree()
+        assert (tree[F], tree["/moved" if is_link_removed else G]) == (b"saved", b"new work")
