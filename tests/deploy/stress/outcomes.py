@@ -9,14 +9,15 @@ from tidefs.deploy.stress.latencies import Histogram
 from tidefs.deploy.stress.model import Check, Fault, Plan, Step, Verdict
 from tidefs.deploy.stress.outcome import Outcome
 from tidefs.deploy.stress.worker import NO_ERRORS
-from tidefs.deploy.stress.workloads.catalogue import WORKLOADS
+from tidefs.deploy.stress.workloads.catalogue import REFERENCE, WORKLOADS
 
 START_S = 5000.0
 KINDS = [
     *("kill-leader", "kill-client", "pause-client", "partition"),
     *("delay", "bitflip", "disk-full", "power-loss"),
 ]
-PLAN = Plan("", [], "strict", "strict", 3, [*WORKLOADS], KINDS, [], 60.0, 7)
+NAMES = [name for name in WORKLOADS if name != REFERENCE]
+PLAN = Plan("", [], "strict", "strict", 3, NAMES, KINDS, [], 60.0, 7)
 BUG = Excuse("old-data", "a read is stale", "index.md#part", "tests/test_a.py::test_b")
 MARKUP = """<script>document.title = "ran"</script><img src="missing.png">"'&amp;"""
 CONTROLS = "\x1b[2J\r\x07\N{RIGHT-TO-LEFT OVERRIDE}"

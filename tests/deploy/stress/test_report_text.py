@@ -134,8 +134,13 @@ def test_the_command_line_names_the_cluster_the_mode_and_the_faults():
         "tidefs stress 'my cluster' --mode nfs --mounts 3 --as-if strict --workload data"
         " --fault delay --duration 1m --seed 7"
     )
-    assert command_line(empty(faults=[])).endswith("3 --fault none --duration 1m --seed 7")
-    assert command_line(empty(source="-a", faults=[])).endswith("3 --duration 1m --seed 7 -- -a")
+    for source, ending in [
+        ("", "3 --fault none --duration 1m --seed 7"),
+        ("-a", "3 --duration 1m --seed 7 -- -a"),
+    ]:
+        outcome = empty(source=source, faults=[])
+        outcome.omitted = {"workload reference": "it differs"}
+        assert command_line(outcome).endswith(ending)
 
 
 def test_json_has_times_since_the_start():
