@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 import msgspec
 import trio
 
+from .checkers.excuses import Usage
 from .messages import Checked, Done, Message, Progress
 from .model import Check, Setting, Step, Verdict
 from .time_source import now_s
@@ -28,6 +29,8 @@ class Child:
         self.pending: list[Step] = []
         self.omitted: dict[str, str] = {}
         self.needs_time = False
+        self.excuses: tuple[Usage, ...] = ()
+        """The excuses so far, until ``checks`` has them."""
         self.concluded = trio.Event()
         self.advanced_s = now_s()
         """When an operation last returned."""
@@ -82,10 +85,12 @@ class Child:
             case Progress():
                 self.pending = message.pending
                 self.needs_time = message.needs_time
+                self.excuses = () if self.concluded.is_set() else message.excuses
                 if message.latencies.buckets:
                     self.advanced_s = message.at_s
                     self._on_progress(self.subject, message)
             case Checked():
+                self.excuses = ()
                 self._conclude(message.checks)
 
     def _conclude(self, checks: list[Check]) -> None:

@@ -4,6 +4,7 @@ from typing import TypeAlias
 
 from msgspec import Struct
 
+from .checkers.excuses import Usage
 from .latencies import Histogram
 from .model import Check, Step
 
@@ -20,12 +21,13 @@ class Done(Struct, tag=True):
 
 class Progress(Struct, tag=True):
     """The operations since the last message. ``pending``: the operations that have not returned.
-    ``needs_time``: see ``Workload.needs_time``."""
+    ``needs_time``: see ``Workload.needs_time``. ``excuses``: all that were needed so far."""
 
     at_s: float
     latencies: Histogram
     pending: list[Step]
     needs_time: bool = False
+    excuses: tuple[Usage, ...] = ()
 
 
 class Checked(Struct, tag=True):

@@ -31,10 +31,14 @@ class Outcome:
         self.excuses: list[Usage] = []
         self._checks: dict[tuple[str, str], Check] = {}
 
+    def add_excuses(self, usages: Iterable[Usage]) -> None:
+        """Count further uses of excuses."""
+        self.excuses = summed([*self.excuses, *usages])
+
     def add(self, checks: Iterable[Check]) -> None:
         """Record results. For each guarantee, the first of the worst results is retained."""
         for check in checks:
-            self.excuses = summed([*self.excuses, *check.excuses])
+            self.add_excuses(check.excuses)
             key = check.subject, check.guarantee
             known = self._checks.get(key)
             if known is None:

@@ -136,6 +136,7 @@ class Rounds:
                     self._outcome.add([Check(MOUNTS, RETURNS, Verdict.PASSED, len(children))])
             finally:
                 self._outcome.add(check for child in children for check in child.checks)
+                self._outcome.add_excuses(usage for child in children for usage in child.excuses)
 
     async def _apply_load(
         self, children: list[Child], setting: Setting, log: FaultLog, load_s: float

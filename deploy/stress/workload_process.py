@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from . import channel
 from .checkers.call_errors import NO_ERRORS
-from .checkers.excuses import summed
+from .checkers.excuses import Usage, summed
 from .fault_log import FaultLog
 from .messages import CHECK, STOP, WORK, Done, Progress
 from .model import CannotContinueError, Check, Setting, Verdict, ViolationError
@@ -119,12 +119,14 @@ class Runner:
 
     def _conclude(self, checks: list[Check]) -> None:
         self._send_progress()
+        channel.conclude([*checks[:-1], replace(checks[-1], excuses=self._excuses())])
+
+    def _excuses(self) -> tuple[Usage, ...]:
         usages = [usage for worker in self._workers for usage in worker.ledger.usages()]
-        excuses = tuple(
+        return tuple(
             replace(usage, first=replace(usage.first, file=self._path(usage.first.file)))
             for usage in summed(sorted(usages, key=lambda usage: usage.first.began_s))
         )
-        channel.conclude([*checks[:-1], replace(checks[-1], excuses=excuses)])
 
     def _path(self, file: str) -> str:
         """The path of one of the workload's files, relative to the mount point."""
@@ -138,7 +140,8 @@ class Runner:
     def _send_progress(self) -> None:
         latest = [worker.recent[-1] for worker in self._workers if worker.recent]
         pending = [channel.printable(step) for step in latest if step.ended_s is None]
-        channel.send(Progress(now_s(), self._meter.take(), pending, self._workload.needs_time()))
+        needs_time = self._workload.needs_time()
+        channel.send(Progress(now_s(), self._meter.take(), pending, needs_time, self._excuses()))
 
 
 if __name__ == "__main__":
