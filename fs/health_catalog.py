@@ -152,9 +152,11 @@ GROUPS = (
                 "CHUNKS_LOST",
                 ERROR,
                 "Data is lost: all chunkservers are up, and none has a replica of certain chunks."
-                " One cause is a power loss before a file was synced. The other is a restore or a"
-                " recovery that brought back a deleted or replaced file or snapshot",
-                "Rewrite or delete the files that `tidefs fsck` names. Then purge the old files"
+                " The causes are a power loss before a file was synced, replaced disks, and a"
+                " restore or a recovery"
+                " that brought back a deleted or replaced file or snapshot",
+                "If a replaced disk is still readable, mount it again. Otherwise"
+                " rewrite or delete the files that `tidefs fsck` names. Then purge the old files"
                 " with `tidefs trash empty`, and remove the snapshots that `tidefs fsck` names",
             ),
             Check(

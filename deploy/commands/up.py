@@ -122,7 +122,7 @@ def up(
                 f" {path} --address {address}` changes that",
             )
         lock = context.with_resource(SupervisorLock(path)) if foreground else None
-        cluster.format_replaced(replaced)
+        cluster.format_replaced(replaced, echo)
         if not keeps_running(path):  # a full disk must not prevent a restart
             keep_running(path)
         if not foreground:

@@ -180,18 +180,20 @@ class Cluster:
         directory = self.member_directory(member)
         return member.role == CHUNKSERVER and data_directories.lacks_only_disk(directory)
 
-    def format_replaced(self, names: Collection[str]) -> None:
+    def format_replaced(self, names: Collection[str], echo: Echo) -> None:
         """Format the new disks of chunkservers. Failure(USAGE) unless each has lost its data."""
         blank = {one.name: one for one in self.file.members if self.lacks_disk(one)}
         for name in sorted(set(names) - blank.keys()):
             raise Failure(
                 Exit.USAGE,
-                f"--format {name}: that is no chunkserver whose only disk is empty;"
-                f" `tidefs status {self.directory}` shows what each server needs",
+                f"--format {name}: only a chunkserver whose only disk is empty can be formatted"
+                f" (now: {', '.join(blank) or 'none'}); `tidefs status {self.directory}` shows what"
+                " each server needs",
             )
         for name in set(names):
             directory = self.directory_of(name)
             data_directories.format_chunkserver(directory, self.file.cluster, blank[name])
+            echo(f"formatted {name}; retain its old disk until `tidefs status` reports no problem")
 
     def start(self, echo: Echo, only: Collection[str] | None = None) -> Started:
         """Start the stopped members, or those in ``only``, and wait until they are ready.

@@ -103,8 +103,9 @@ def use_cluster(directory: Path, mount_point: Path, echo: Echo) -> Iterator[Clus
         if made:
             echo(f"created a new file system in {directory}")
         try:
-            for failure in cluster.start(echo).failures.values():
-                echo(f"continuing without one metaserver: {failure.message}")
+            roles = {member.name: member.role for member in cluster.file.members}
+            for name, failure in cluster.start(echo).failures.items():
+                echo(f"continuing without one {roles[name]}: {failure.message}")
             _register(record, mount_point)
         except BaseException:
             stop_if_unused(cluster, echo)

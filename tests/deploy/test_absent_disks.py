@@ -51,5 +51,6 @@ def test_only_the_empty_disk_of_a_chunkserver_is_formatted(make_cluster, stage):
         names = ("--format", "chunk-1", "--format", other)
         done = cluster.call("up", cluster.directory, *names, check=False)
         assert (done.returncode, data.exists()) == (Exit.USAGE, False)
-    cluster.up("--format", "chunk-1")
+    done = cluster.up("--format", "chunk-1")
+    assert "formatted chunk-1; retain its old disk" in done.stderr
     cluster.healthy()

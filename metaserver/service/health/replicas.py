@@ -54,7 +54,7 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
     missing = leader.maintenance.summary
     if missing.lost:
         recovery = leader.state.tables.recoveries.last
-        when = "machines lose power before a file is synced"
+        when = "machines lose power before a file is synced, or its disks are replaced"
         if recovery is not None:
             when = (
                 "files were deleted or replaced, or snapshots were removed, after the time of the"
@@ -66,9 +66,10 @@ def check_lost(leader: Leader) -> Iterator[Alert]:
             f"the data of {missing.lost} chunks is lost (files with inode"
             f" {inode_list(missing.lost_in)}): all chunkservers are up and none has them. That"
             f" happens when {when}",
-            "write these files again, or delete them. Then purge them from the trash (`tidefs trash"
-            " empty PATH`), and remove the snapshots that hold the chunks; `tidefs fsck SOURCE`"
-            " names the files and their snapshots",
+            "if a replaced disk is still readable, stop its chunkserver and mount that disk again."
+            " Otherwise write these files again, or delete them. Then purge them from the trash"
+            " (`tidefs trash empty PATH`), and remove the snapshots that hold the chunks; `tidefs"
+            " fsck SOURCE` names the files and their snapshots",
         )
 
 
