@@ -4,6 +4,7 @@ import json
 import os
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Collection
 from pathlib import Path
 
@@ -200,7 +201,7 @@ def _check_texts(source: str | None, commands: Collection[str], paths: Collectio
             raise Failure(Exit.USAGE, f"{text!r} is not UTF-8 text")
 
 
-def _check_calls(calls: Collection[str], mode: str | None) -> None:
+def _check_calls(calls: syntax.Program, mode: str | None) -> None:
     for call in calls:
         try:
             if call not in syntax.EVENTS:
@@ -209,6 +210,10 @@ def _check_calls(calls: Collection[str], mode: str | None) -> None:
                 raise ValueError("this event needs --mode coda")
         except ValueError as error:
             raise Failure(Exit.USAGE, f"--call {call!r}: {error}") from None
+    for call in Counter(calls) - Counter(syntax.without_unopened(calls)):
+        raise Failure(
+            Exit.USAGE, f"--call {call!r}: no earlier call of this process opens the slot"
+        )
 
 
 def _check_temporary_directory() -> None:

@@ -1,4 +1,4 @@
-"""Results that differ from a local disk. The workload ``reference`` has found each program."""
+"""Results that differ from a local disk."""
 
 import pytest
 from tidefs.client.modes import MODES
@@ -57,6 +57,30 @@ def test_a_write_retains_a_change_through_the_name(sites, call):
 def test_an_offline_append_retains_a_rewrite(sites):
     text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
     sites.check("traveller", [program(text)])
+
+
+@several_copies
+@pytest.mark.parametrize(
+    "text",
+    [
+        "p0 open f a O_RDWR; p1 truncate a 0; p0 write f B*1; disconnect",
+        "p0 open f a O_RDWR|O_APPEND; disconnect; p0 write f B*1; p1 open g a O_WRONLY|O_TRUNC",
+    ],
+    ids=["conflict", "EIO"],
+)
+def test_a_truncation_beside_an_open_file_survives_a_disconnection(sites, text):
+    sites.check("traveller", [program(f"p0 put a A*3; {text}")] * 10)
+
+
+@bug("the append is sent again after the truncation")
+def test_an_append_before_a_truncation_applies_once(sites):
+    sites.check("coda", [program("p0 put c C*1; p0 append a A*7; p0 truncate a 2")] * 100)
+
+
+@bug("the mount forgets a removed directory at its reconnection")
+def test_an_open_directory_outlives_its_removal(sites):
+    text = "p0 mkdir d; p0 open f d O_RDONLY; disconnect; p0 rmdir d; reconnect; p0 fstat f"
+    sites.check("traveller", [program(text)] * 5)
 
 
 @several_copies

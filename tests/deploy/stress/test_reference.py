@@ -80,6 +80,7 @@ def test_the_manual_lists_each_omission():
         ("p0 unlink ../a", "not a relative path"),
         ("p0 put a A*999999999999", "exceeds the limit"),
         ("p0 open f a O_READ", "not a number"),
+        ("p0 write f A*1", "no earlier call"),
         ("disconnect", "needs --mode coda"),
     ],
 )

@@ -58,6 +58,22 @@ def events_of(program: Program) -> Program:
     return tuple(line for line in program if line in EVENTS)
 
 
+def without_unopened(program: Program) -> Program:
+    """Remove the calls on a slot that no earlier call of their process opens."""
+    opened: set[tuple[str, object]] = set()
+
+    def is_usable(line: str) -> bool:
+        process, method, arguments = parse(line)
+        pairs = zip(_PARAMETERS[method], arguments, strict=False)
+        slots = [(process, value) for one, value in pairs if one.annotation is Slot]
+        if slots and method != "open" and slots[0] not in opened:
+            return False
+        opened.update(slots)
+        return True
+
+    return tuple(line for line in program if line in EVENTS or is_usable(line))
+
+
 def names_in(program: Program) -> list[str]:
     """The paths that a program uses."""
     calls = [parse(line) for line in program if line not in EVENTS]

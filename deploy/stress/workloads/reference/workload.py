@@ -28,7 +28,7 @@ from ..mixed.users import acting_as, can_act_as
 from .comparison import Comparer, Difference, Site, View
 from .generation import OTHER_USER, random_events, random_program
 from .shrinking import shrink
-from .syntax import Program, events_of, names_in
+from .syntax import Program, events_of, names_in, without_unopened
 from .traveller import Traveller
 
 ONE_MOUNT = "one mount gives the results of a local disk"
@@ -159,7 +159,7 @@ class Reference(Workload):
         words = words or ["--mode", plan.mode, "--mounts", str(len(site.views))]
         words += ["--as-if", plan.guarantees] * (plan.guarantees != plan.mode)
         script = [shlex.join(["tidefs", "stress", *words, "--duration", "2s"])]
-        script += [f"  --call {shlex.quote(line)}" for line in difference.program]
+        script += [f"  --call {shlex.quote(line)}" for line in without_unopened(difference.program)]
         detail = f"{difference.describe()}\nThis script repeats the calls:\n" + " \\\n".join(script)
         directory = PurePath(site.views[0].directory.name, difference.name)
         files = [directory / name for name in names_in(difference.program)]
