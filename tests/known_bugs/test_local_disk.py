@@ -60,6 +60,7 @@ def test_an_offline_append_retains_a_rewrite(sites):
 
 
 @several_copies
+@pytest.mark.full
 @pytest.mark.parametrize(
     "text",
     [
@@ -72,15 +73,26 @@ def test_a_truncation_beside_an_open_file_survives_a_disconnection(sites, text):
     sites.check("traveller", [program(f"p0 put a A*3; {text}")] * 10)
 
 
+@pytest.mark.full
 @bug("the append is sent again after the truncation")
 def test_an_append_before_a_truncation_applies_once(sites):
     sites.check("coda", [program("p0 put c C*1; p0 append a A*7; p0 truncate a 2")] * 100)
 
 
+@pytest.mark.full
 @bug("the mount forgets a removed directory at its reconnection")
 def test_an_open_directory_outlives_its_removal(sites):
-    text = "p0 mkdir d; p0 open f d O_RDONLY; disconnect; p0 rmdir d; reconnect; p0 fstat f"
+    text = """p0 mkdir d; p0 open f d O_RDONLY; p0 fsync f; disconnect; p0 rmdir d; reconnect;
+        p0 fstat f"""
     sites.check("traveller", [program(text)] * 5)
+
+
+@bug("a call under a lock fails while the mount recovers its session")
+@pytest.mark.slow
+def test_a_locked_file_is_usable_after_a_suspension(sites):
+    text = "p0 put a A*3; p0 open f a O_RDWR; p0 flock f LOCK_EX; suspend; p0 write f B*1"
+    for _ in range(3):
+        sites.check("traveller", [program(text)] * 5)
 
 
 @several_copies

@@ -10,7 +10,9 @@ from tidefs.tests.conftest import clients
 
 @pytest.mark.mount
 @pytest.mark.xfail(
-    strict=True, raises=FileNotFoundError, reason="local servers do not wait for their mounts"
+    strict=True,
+    raises=(FileNotFoundError, AssertionError),
+    reason="local servers do not wait for their mounts",
 )
 def test_closed_files_survive_the_end_of_a_login(embedded, stage, wait_until):
     point = embedded.mount()

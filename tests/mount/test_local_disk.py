@@ -45,9 +45,16 @@ def test_a_mapping_follows_the_writes_of_another_mount(sites, flags, size):
     sites.check("strict+strict", [program(text)])
 
 
-def test_an_offline_write_to_a_hard_link_arrives(sites):
-    text = "p0 put a A*3; p0 link a b; pause; disconnect; p0 put c B*5; p0 rename c a; p0 put b C*8"
-    sites.check("traveller", [program(text)])
+@pytest.mark.parametrize(
+    "offline",
+    [
+        "p0 put c B*5; p0 rename c a; p0 put b C*8",
+        "p0 unlink a; p0 append a B*3; p0 truncate b 300000",
+    ],
+)
+def test_an_offline_change_of_a_hard_link_arrives(sites, offline):
+    synced = "p0 put a A*3; p0 link a b; p0 open f . O_RDONLY; p0 fsync f"
+    sites.check("traveller", [program(f"{synced}; disconnect; {offline}")])
 
 
 @pytest.mark.slow
