@@ -515,15 +515,15 @@ def test_an_open_file_outlives_its_name_on_both_mounts(pair):
     assert failed(os.stat, there) == "ENOENT"
 
 
-def test_operations_in_a_remotely_removed_directory(pair, request):
-    errors = {"strict": {"ENOENT"}, "nfs": {"ENOENT", "ESTALE"}}  # posix.md, "removed files"
+def test_operations_in_a_remotely_removed_directory(pair):
+    is_nfs = os.getxattr(pair[0], "user.tidefs.mode").strip() == b"nfs"
+    errors = {"ENOENT", "ESTALE"} if is_nfs else {"ENOENT"}  # posix.md, "removed files"
     here, there = (directory / "folder" for directory in pair)
     here.mkdir()
     descriptor = os.open(here, os.O_RDONLY)
     there.rmdir()
     try:
-        mode = request.node.callspec.params["mounts"]
-        assert failed(os.mkdir, "x", dir_fd=descriptor) in errors[mode]
+        assert failed(os.mkdir, "x", dir_fd=descriptor) in errors
         assert os.listdir(descriptor) == []
         assert os.fstat(descriptor).st_nlink == 0
     finally:
