@@ -21,6 +21,11 @@ def bug(reason):
 several_copies = bug("one file has several local copies on one mount")
 
 
+def repeated(text, count=5):
+    """Whether a bug shows can depend on what the mount has already sent."""
+    return [program(text)] * count
+
+
 @pytest.fixture(scope="module")
 def sites(_clean_machine):
     with open_sites() as opened:
@@ -30,33 +35,35 @@ def sites(_clean_machine):
 @bug("mtime is the time of the write, and ctime that of its commit")
 @pytest.mark.parametrize("mode", MODES)
 def test_a_write_sets_mtime_and_ctime_to_one_instant(sites, mode):
-    sites.check(mode, [program("p0 put a A*3; p0 append a B*70000; p0 get a; p0 times a")])
+    text = """p0 put a A*3; p0 open f a O_WRONLY|O_APPEND; p0 fsync f; p0 write f B*70000;
+        p0 close f; p0 get a; p0 times a"""
+    sites.check(mode, repeated(text))
 
 
 @bug("nothing invalidates the pages of a mount without leases")
 def test_an_uncached_mapping_follows_the_writes_of_another_mount(sites):
     text = """p0 put a A*7; p0 open f a O_RDWR; p0 map f m MAP_SHARED PROT_READ; p0 load m;
         p1 put a B*7; p0 load m"""
-    sites.check("uncached+uncached", [program(text)])
+    sites.check("uncached+uncached", repeated(text))
 
 
 @several_copies
 @pytest.mark.parametrize("mode", ["afs", "coda"])
 @pytest.mark.parametrize("call", ["read f 9", "write f C*1"])
 def test_an_open_file_follows_a_rewrite(sites, mode, call):
-    sites.check(mode, [program(f"p0 put a A*8; p0 open f a O_RDWR; p0 put a B*3; p0 {call}")])
+    sites.check(mode, repeated(f"p0 put a A*8; p0 open f a O_RDWR; p0 put a B*3; p0 {call}"))
 
 
 @several_copies
 @pytest.mark.parametrize("call", ["append a B*3", "truncate a 3"])
 def test_a_write_retains_a_change_through_the_name(sites, call):
-    sites.check("afs", [program(f"p0 put a A*7; p0 open f a O_RDWR; p0 {call}; p0 write f C*1")])
+    sites.check("afs", repeated(f"p0 put a A*7; p0 open f a O_RDWR; p0 {call}; p0 write f C*1"))
 
 
 @several_copies
 def test_an_offline_append_retains_a_rewrite(sites):
     text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
-    sites.check("traveller", [program(text)])
+    sites.check("traveller", repeated(text))
 
 
 @several_copies
@@ -70,13 +77,13 @@ def test_an_offline_append_retains_a_rewrite(sites):
     ids=["conflict", "EIO"],
 )
 def test_a_truncation_beside_an_open_file_survives_a_disconnection(sites, text):
-    sites.check("traveller", [program(f"p0 put a A*3; {text}")] * 10)
+    sites.check("traveller", repeated(f"p0 put a A*3; {text}", 10))
 
 
 @pytest.mark.full
 @bug("the append is sent again after the truncation")
 def test_an_append_before_a_truncation_applies_once(sites):
-    sites.check("coda", [program("p0 put c C*1; p0 append a A*7; p0 truncate a 2")] * 100)
+    sites.check("coda", repeated("p0 put c C*1; p0 append a A*7; p0 truncate a 2", 100))
 
 
 @pytest.mark.full
@@ -84,7 +91,7 @@ def test_an_append_before_a_truncation_applies_once(sites):
 def test_an_open_directory_outlives_its_removal(sites):
     text = """p0 mkdir d; p0 open f d O_RDONLY; p0 fsync f; disconnect; p0 rmdir d; reconnect;
         p0 fstat f"""
-    sites.check("traveller", [program(text)] * 5)
+    sites.check("traveller", repeated(text))
 
 
 @bug("a call under a lock fails while the mount recovers its session")
@@ -92,7 +99,7 @@ def test_an_open_directory_outlives_its_removal(sites):
 def test_a_locked_file_is_usable_after_a_suspension(sites):
     text = "p0 put a A*3; p0 open f a O_RDWR; p0 flock f LOCK_EX; suspend; p0 write f B*1"
     for _ in range(3):
-        sites.check("traveller", [program(text)] * 5)
+        sites.check("traveller", repeated(text))
 
 
 @several_copies
