@@ -342,7 +342,7 @@ async def _find_cluster(ports: Ports, meta: MetaClient, mode: Mode, timeout_ms: 
             raise
         if not known:
             detail = f"{error.detail}; nothing is cached yet: the first mount needs a server"
-            raise TideError(error.code, detail) from None
+            raise error.copy(detail) from None
         log.warning("no server answers; working offline from the cache: %s", error)
         return known
     if known:

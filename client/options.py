@@ -420,7 +420,7 @@ def _value(name: str, option: _Option, text: str) -> Any:
     try:
         return option.parse(text)
     except TideError as error:
-        raise TideError(error.code, f"-o {name}={text}: {error.detail}") from None
+        raise error.copy(f"-o {name}={text}: {error.detail}") from None
 
 
 def help_text() -> str:

@@ -5,7 +5,6 @@ from typing import IO, Any
 
 import click
 
-from ..fs.access.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER, RELEASED_REFUSAL
 from ..fs.errors import Code, TideError
 
 
@@ -98,10 +97,6 @@ def failure_of(error: TideError) -> Failure:
     if error.code is Code.UNKNOWN_METHOD:
         message = "the servers run an earlier release, which cannot do this: upgrade them first"
         return Failure(Exit.FAILURE, message)
-    if error.code is Code.WRONG_ROLE and error.detail.startswith(RELEASED_REFUSAL):
-        # In release 0.2, only ListAccess, AddAccess and RemoveAccess need an owner.
-        needs_owner = error.detail.endswith("Access")
-        return Failure(Exit.FAILURE, NEEDS_OWNER if needs_owner else NEEDS_FULL_ACCESS)
     named = error.code in _REASON_IS_THE_CODE or not error.detail
     return Failure(_OF_CODE.get(error.code, Exit.FAILURE), str(error) if named else error.detail)
 

@@ -147,18 +147,52 @@ TABLE: dict[Code, Row] = {
 assert set(TABLE) == set(Code), "every code has a row"
 
 
+class ErrorData(NamedTuple):
+    """The facts about an error that a program may use. Sent with the error: add new fields at the
+    end, with defaults."""
+
+    token: int = 0
+    """FENCED: the highest fencing token that the replica has seen."""
+    failed_servers: tuple[int, ...] = ()
+    """REPLICA_FAILED: the servers of the chain that did not store the write."""
+    is_disk_full: bool = False
+    """REPLICA_FAILED: a failed replica has no space."""
+    lacks_access: bool = False
+    """WRONG_ROLE: the access of the machine does not allow the request."""
+    crosses_volumes: bool = False
+    """CROSS_DEVICE: the inodes are in different volumes."""
+    is_soft_timeout: bool = False
+    """TIMED_OUT: the timeout of a soft mount has passed."""
+
+
+NO_DATA = ErrorData()
+
+
 class TideError(Exception):
     """A failed operation.
 
-    ``code`` determines how the caller reacts. ``detail`` names the object, the cause and any
-    remedy. With BUSY, ``delay_ms`` is the time that the caller should wait before a retry.
+    ``code`` and ``data`` determine how the caller reacts. ``detail`` is only for people: it names
+    the object, the cause and any remedy. With BUSY, ``delay_ms`` is the time that the caller should
+    wait before a retry.
     """
 
-    def __init__(self, code: Code, detail: str = "", *, delay_ms: int = 0) -> None:
+    def __init__(
+        self, code: Code, detail: str = "", *, delay_ms: int = 0, data: ErrorData = NO_DATA
+    ) -> None:
         super().__init__(code, detail)
         self.code = code
         self.detail = detail
         self.delay_ms = delay_ms
+        self.data = data
+
+    def copy(self, detail: str | None = None) -> "TideError":
+        """A new error with the same code and data, and optionally another detail."""
+        return TideError(self.code, self.detail if detail is None else detail, data=self.data)
+
+    @property
+    def is_disk_full(self) -> bool:
+        """Whether a lack of space caused the error, on the server or further down its chain."""
+        return self.code is Code.NO_SPACE or self.data.is_disk_full
 
     @property
     def errno(self) -> int:
@@ -173,7 +207,7 @@ class TideError(Exception):
     def __str__(self) -> str:
         if self.code is Code.IN_USE and self.detail:
             return self.detail  # the code has many unrelated causes, and the detail states which
-        meaning = TABLE[self.code].meaning
+        meaning = TABLE[self.code].meaning + (" (soft mount)" if self.data.is_soft_timeout else "")
         return f"{self.detail}: {meaning}" if self.detail else meaning
 
 

@@ -17,7 +17,7 @@ from typing import TypeAlias
 import msgspec
 import trio
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
@@ -55,9 +55,8 @@ class _Write(msgspec.Struct, eq=False):
     parts: int = 1
     in_flight: int = 0
     """How many servers have been sent the write and have not answered."""
-    failed: tuple[int, ...] = ()
-    """The servers of the chain that failed."""
-    reason: str = ""
+    failed: tuple[tuple[int, TideError], ...] = ()
+    """The servers to which the write was forwarded in vain, with their errors."""
     failure: TideError | None = None
     """The error of the local write."""
 
@@ -88,16 +87,16 @@ class _Write(msgspec.Struct, eq=False):
 
     def _error(self) -> TideError:
         """Build the error that names all failed servers. Each replica passes the names upstream."""
-        failed, reason = self.failed, self.reason
-        if self.failure is not None:
-            failed, reason = (*failed, self.server), f"{reason}; {self.failure}"
-        names = ",".join(server_name(ServerId(server)) for server in failed)
-        return TideError(Code.REPLICA_FAILED, f"{reason}: {names}")
-
-    def failed_at(self, servers: list[int], reason: str) -> None:
-        """Record that these servers of the chain did not store the write."""
-        self.failed += tuple(servers)
-        self.reason = f"{self.reason}; {reason}" if self.reason else reason
+        own = () if self.failure is None else ((self.server, self.failure),)
+        servers: list[int] = []
+        reasons, is_disk_full = [], False
+        for server, error in self.failed + own:
+            named = error.data.failed_servers
+            servers += named or [server]
+            reasons.append(error.detail if named else f"{server_name(ServerId(server))}: {error}")
+            is_disk_full |= error.is_disk_full
+        data = ErrorData(failed_servers=tuple(servers), is_disk_full=is_disk_full)
+        return TideError(Code.REPLICA_FAILED, "; ".join(reasons), data=data)
 
 
 class WriteChain:
@@ -218,11 +217,7 @@ class WriteChain:
         self, write: _Write, server: int, outcome: Message | TideError, _: object
     ) -> None:
         if isinstance(outcome, TideError):
-            named = failed_servers(outcome)
-            if named:
-                write.failed_at(named, outcome.detail.rpartition(":")[0])
-            else:
-                write.failed_at([server], f"{server_name(ServerId(server))}: {outcome}")
+            write.failed += ((server, outcome),)
         write.in_flight -= 1
         if not write.in_flight and write.request.serial == 0:
             self._routes.end(write.request.handle)
@@ -341,13 +336,3 @@ def _check_extents(request: WriteChunk, total: int) -> None:
                 Code.INVALID,
                 f"{length} bytes at {offset} are not within a chunk of {CHUNK_BYTES}",
             )
-
-
-def failed_servers(error: TideError) -> list[int]:
-    """Return the servers that a REPLICA_FAILED error lists after its last colon, else nothing."""
-    if error.code is not Code.REPLICA_FAILED:
-        return []
-    try:
-        return [int(name, 16) for name in error.detail.rpartition(":")[2].split(",")]
-    except ValueError:
-        return []

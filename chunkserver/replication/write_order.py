@@ -16,7 +16,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 
 T = TypeVar("T")
 
@@ -65,7 +65,7 @@ class WriteOrder:
     def check_fence(self, handle: int, version: int, fence: int) -> None:
         """Raise FENCED if a write at ``version`` has a lower token than an earlier write.
 
-        The error detail ends with the highest token.
+        The error data has the highest token.
         """
         order = self._chunks.get(handle, _NONE)
         seen = order.fence if version <= order.version else 0
@@ -74,7 +74,8 @@ class WriteOrder:
         if 0 < fence < seen:
             raise TideError(
                 Code.FENCED,
-                f"chunk {handle:016x}: a write with token {fence} came after one with: {seen}",
+                f"chunk {handle:016x}: a write with token {fence} came after one with {seen}",
+                data=ErrorData(token=seen),
             )
 
     def take(self, handle: int, version: int, serial: int, fence: int = 0) -> int:

@@ -6,9 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from ...fs.access.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER, RELEASED_REFUSAL
 from ...fs.errors import Code, TideError
-from ..servers.retry import SOFT_MOUNT
 
 _PLAIN = frozenset({Code.NO_ENTRY, Code.EXISTS, Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY})
 """The details of these errors name only inodes, which say less than the path."""
@@ -33,24 +31,20 @@ def os_error(error: TideError, filename: Any = None, filename2: Any = None) -> O
         kind, number = ConnectionError, errno.ENOTCONN
         text = f"the cluster is unreachable ({detail or error}); {_CHECK_CLUSTER}"
     elif code is Code.TIMED_OUT:
-        text = f"{detail.replace(SOFT_MOUNT, '') or error}; {_CHECK_CLUSTER}"
-    elif code is Code.CROSS_DEVICE and detail.startswith("inode "):
+        text = f"{detail or error}; {_CHECK_CLUSTER}"
+    elif error.data.crosses_volumes:
         text = f"{os.strerror(number)} (the paths are in different volumes: copy the files instead)"
     elif code is Code.CURSOR_EXPIRED:
         kind, text = CursorExpiredError, str(error)
     elif code is Code.UNKNOWN_METHOD:
         text = _UPGRADE
-    elif code is Code.WRONG_ROLE and _is_refusal(detail):
+    elif error.data.lacks_access:
         number, text = errno.EACCES, detail
     elif code in _PLAIN or not detail:
         text = os.strerror(number)
     else:
         text = f"{os.strerror(number)} ({detail})"
     return kind(number, text) if filename is None else kind(number, text, filename, None, filename2)
-
-
-def _is_refusal(detail: str) -> bool:
-    return detail.startswith((NEEDS_FULL_ACCESS, NEEDS_OWNER, RELEASED_REFUSAL))
 
 
 @contextmanager

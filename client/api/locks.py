@@ -96,6 +96,6 @@ async def _acquire(file: AsyncFile, wanted: LockRange, *, wait: bool, flock: boo
         await settled(vfs.setlk(handle, PROCESS + handle, wanted, wait=wait, flock=flock))
     except TideError as error:
         if error.code is Code.WOULD_BLOCK:
-            raise TideError(error.code, "another holder has a conflicting lock") from None
+            raise error.copy("another holder has a conflicting lock") from None
         raise
     return int(await settled(vfs.getxattr(file._inode, FENCE_XATTR)))

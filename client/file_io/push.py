@@ -292,17 +292,9 @@ async def _raise_fence(meta: MetaServers, file: File, refusal: TideError) -> Non
         return  # unlocked meanwhile: further writes need no lock
     held = await meta.call(GetSessionLocks(session), session=session)
     file.check_not_lost()
-    if file.inode not in dict(held.tokens):
+    if file.inode not in dict(held.tokens) or not refusal.data.token:
         raise refusal
-    file.locks = file.locks.raised(_highest_token_seen(refusal))
-
-
-def _highest_token_seen(refusal: TideError) -> int:
-    """The number after the last colon of a chunkserver's FENCED error."""
-    try:
-        return int(refusal.detail.rpartition(":")[2])
-    except ValueError:
-        raise TideError(Code.MALFORMED, f"FENCED without a token: {refusal.detail}") from None
+    file.locks = file.locks.raised(refusal.data.token)
 
 
 def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:

@@ -50,7 +50,7 @@ class WritebackErrors:
         loss = self._last.get(inode)
         if loss is not None and (opened in loss.waiting or not (loss.is_reported or closes)):
             self.reported(inode, opened, loss.error)
-            raise TideError(loss.error.code, loss.error.detail)
+            raise loss.error.copy()
 
     def reported(self, inode: int, opened: object, error: TideError) -> None:
         """Record that a call on ``opened`` fails with ``error``, which may be its pending error."""

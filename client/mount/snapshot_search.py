@@ -36,7 +36,7 @@ async def find_snapshot(meta: MetaServers, top: int, text: str) -> Attributes:
             if wanted.path.endswith("/"):
                 return found[wanted]
     if not found:
-        raise TideError(errors[0].code, "; ".join(error.detail for error in errors))
+        raise errors[0].copy("; ".join(error.detail for error in errors))
     if len(found) > 1:
         forms = " or ".join(f"{path}/@{name}" for path, name in found)
         raise TideError(Code.INVALID, f"{text} names {len(found)} snapshots: write {forms}")
@@ -53,7 +53,7 @@ async def _directory(meta: MetaServers, top: int, path: str) -> int:
             found = (await meta.call(Lookup(inode, os.fsencode(names[index])))).attributes
         except TideError as error:
             if error.code is Code.ACCESS_DENIED:
-                raise TideError(error.code, f"this machine may not look up {walked}") from None
+                raise error.copy(f"this machine may not look up {walked}") from None
             if error.code not in _NOT_FOUND:
                 raise
             hint = "PATH starts at the root of the file system, not at a mount point"
@@ -97,7 +97,7 @@ async def _root(meta: MetaServers, directory: int, wanted: SnapshotName) -> Attr
         return (await meta.call(Lookup(snapshots, os.fsencode(wanted.name)))).attributes
     except TideError as error:
         if error.code is Code.ACCESS_DENIED:
-            raise TideError(error.code, f"this machine may not enter {wanted.path}") from None
+            raise error.copy(f"this machine may not enter {wanted.path}") from None
         if error.code not in _NOT_FOUND:
             raise
     others = await _listed(meta, snapshots)

@@ -12,7 +12,6 @@ to a running server does not cost a replica.
 from __future__ import annotations
 
 import logging
-import re
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -21,7 +20,7 @@ import trio
 from msgspec.structs import replace
 
 from ...fs.codec import Buffer
-from ...fs.errors import TABLE, Code, TideError
+from ...fs.errors import TABLE, Code, ErrorData, TideError
 from ...fs.ids import ServerId, server_name
 from ...fs.limits import (
     BACKOFF_MAX_MS,
@@ -606,7 +605,10 @@ class ChunkClient:
             ReportFailure(location.handle, location.version, sorted(failures), capability)
         )
         reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
-        raise TideError(Code.REPLICA_FAILED, f"{what} of chunk {location.handle:x} ({reasons})")
+        is_disk_full = any(error.is_disk_full for error in failures.values())
+        data = ErrorData(failed_servers=tuple(failures), is_disk_full=is_disk_full)
+        detail = f"{what} of chunk {location.handle:x} ({reasons})"
+        raise TideError(Code.REPLICA_FAILED, detail, data=data)
 
     # --- one request to one server -------------------------------------------------------
 
@@ -666,17 +668,10 @@ def _exactly(length: int, data: memoryview) -> list[Buffer]:
     return [data, bytes(missing)] if missing else [data]
 
 
-_HEXADECIMAL = re.compile(r"\b[0-9a-f]{1,16}\b")
-
-
 def failed_servers(location: ChunkLocation, error: TideError) -> list[int]:
     """The replicas that caused a failed write: those that the primary names, else the primary."""
-    if error.code is Code.REPLICA_FAILED:
-        named = {int(found, 16) for found in _HEXADECIMAL.findall(error.detail.rpartition(":")[2])}
-        replicas = [r.server for r in location.replicas if r.server in named]
-        if replicas:
-            return replicas
-    return [location.replicas[0].server]
+    named = [r.server for r in location.replicas if r.server in error.data.failed_servers]
+    return named or [location.replicas[0].server]
 
 
 def _read_failure(location: ChunkLocation, errors: list[TideError]) -> TideError:

@@ -75,7 +75,7 @@ class Connections:
         attempt = self._attempt(address)
         await attempt.done.wait()
         if isinstance(attempt.outcome, TideError):
-            raise TideError(attempt.outcome.code, attempt.outcome.detail)
+            raise attempt.outcome.copy()
         assert attempt.outcome is not None
         return attempt.outcome
 

@@ -145,6 +145,7 @@ class LinkKeeper:
         """The current session, unless it is known to have expired."""
         self.history: int | None = None
         """``SessionOpened.history`` of the latest session; None before the first session."""
+        self.cluster_version = 0
         self.lease_end_ns = 0
         """The time until which the session cannot expire, by ``elapsed_ns``."""
         """The end of the session lease, on a clock that includes suspensions of this machine."""
@@ -337,6 +338,7 @@ class LinkKeeper:
                 sent_ns = self._now_ns()
                 opened = await peer.call(request)
                 self._nonce, self.history = b"", opened.history
+                self.cluster_version = opened.cluster_version
                 self.session = Session(opened.session, opened.slots)
                 self.lease_end_ns = sent_ns + opened.lease_ms * NS_PER_MS
                 self._keepalive_ms = min(SESSION_KEEPALIVE_MS, max(opened.lease_ms // 3, 1))
@@ -382,7 +384,8 @@ class LinkKeeper:
     async def _alive(self, session: Session, answer: Awaitable[Alive]) -> None:
         """Await the reply to a request that is being sent, and record the session lease in it."""
         sent_ns = self._now_ns()
-        lease_ms = (await answer).lease_ms
+        alive = await answer
+        lease_ms, self.cluster_version = alive.lease_ms, alive.cluster_version
         if self.session is session:
             self.lease_end_ns = max(self.lease_end_ns, sent_ns + lease_ms * NS_PER_MS)
 

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 
 import trio
 
-from ...fs.errors import TABLE, Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.limits import BACKOFF_FIRST_MS, BACKOFF_MAX_MS, DATA_TIMEOUT_MS
 from ...fs.ports.clock import Clock
 
@@ -34,9 +34,6 @@ LEASE_RETRY_FACTOR = 1.25
 _DATA_MISSING = frozenset({Code.BAD_CHECKSUM, Code.NO_CHUNK})
 """No reachable replica has the data. A server that has it may be starting, but if none appears, an
 application must not hang for ever on lost data."""
-
-SOFT_MOUNT = " (soft mount)"
-"""A part of the message of a timeout."""
 
 
 @contextmanager
@@ -68,7 +65,7 @@ class Retry:
     def classify(self, error: TideError) -> TideError:
         """Return the error of a write attempt, or NO_SPACE if full replicas have failed it
         repeatedly."""
-        if not _is_of_full_replica(error):
+        if not error.data.is_disk_full:
             return error
         now_ns = self._clock.monotonic_ns()
         if not self._full_attempts:
@@ -120,11 +117,6 @@ class _Delays:
         return delay_ms
 
 
-def _is_of_full_replica(error: TideError) -> bool:
-    """Whether a full replica failed a write. Chunkservers of all releases pass on the errors of
-    their chain in the detail."""
-    return error.code is Code.REPLICA_FAILED and TABLE[Code.NO_SPACE].meaning in error.detail
-
-
 def _timed_out(after_ms: int, reason: str) -> TideError:
-    return TideError(Code.TIMED_OUT, f"no answer within {after_ms} ms{SOFT_MOUNT}: {reason}")
+    detail = f"no answer within {after_ms} ms: {reason}"
+    return TideError(Code.TIMED_OUT, detail, data=ErrorData(is_soft_timeout=True))

@@ -56,7 +56,7 @@ class Restoring:
             return await metadata.send(parent, restore, learn, [metadata.names.get(parent, name)])
         except TideError as error:
             if error.code in _COPY_INSTEAD:
-                raise TideError(Code.CROSS_DEVICE, error.detail) from None
+                raise TideError(Code.CROSS_DEVICE, error.detail, data=error.data) from None
             raise
 
     async def _restore_entries(self, request: RestoreEntries) -> RestoredEntries:

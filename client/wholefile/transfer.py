@@ -155,7 +155,7 @@ class Transfers:
             return await self._backend.meta.call(request, payload, session=session)
         except TideError as error:
             if error.code is Code.SESSION_EXPIRED:
-                raise InDoubtError(error.code, error.detail) from error
+                raise InDoubtError(error.code, error.detail, data=error.data) from error
             raise
 
     async def _publish_inline(

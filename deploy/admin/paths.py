@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from ...fs.access.refusals import NEEDS_FULL_ACCESS
-from ...fs.errors import Code, TideError
+from ...fs.errors import Code, ErrorData, TideError
 from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup
 from ...fs.messages.names import FindNames, FoundName, GetNames
@@ -37,10 +37,9 @@ async def inode_at(leader_client: RequestSender, path: str, top: int = ROOT) -> 
             inode = (await leader_client.call(Lookup(inode, name))).attributes.inode
         except TideError as error:
             if error.code is Code.STALE_HANDLE and inode == ROOT:  # hidden, since it always exists
-                raise TideError(Code.WRONG_ROLE, NEEDS_FULL_ACCESS) from None
-            raise TideError(
-                error.code, path if error.code in NO_SUCH_PATH else error.detail
-            ) from None
+                data = ErrorData(lacks_access=True)
+                raise TideError(Code.WRONG_ROLE, NEEDS_FULL_ACCESS, data=data) from None
+            raise error.copy(path if error.code in NO_SUCH_PATH else error.detail) from None
     return inode
 
 

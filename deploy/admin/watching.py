@@ -132,7 +132,7 @@ async def _resolve(session: Session, directory: int, path: str, text: str) -> tu
         except TideError as error:
             if error.code not in NO_SUCH_PATH:
                 raise
-            raise Failure(Exit.FAILURE, str(TideError(error.code, text))) from None
+            raise Failure(Exit.FAILURE, str(error.copy(text))) from None
         if at == len(names) and found.kind is not Kind.DIRECTORY:
             return directory, name
         directory = found.inode

@@ -80,7 +80,7 @@ def _failure(error: TideError, path: str) -> TideError | Failure:
     if error.code is Code.INVALID:
         return Failure(Exit.USAGE, error.detail)
     if error.code in (Code.ACCESS_DENIED, Code.STALE_HANDLE):
-        return TideError(error.code, f"{on_one_line(path)}: {error.detail}")
+        return error.copy(f"{on_one_line(path)}: {error.detail}")
     return error
 
 

@@ -30,7 +30,7 @@ from .rights import (
     UNAUTHENTICATED_REQUESTS,
     HiddenError,
     forbidden_request,
-    refusal_message,
+    refusal_error,
 )
 
 RECHECK_INTERVAL_S = 1.0
@@ -164,7 +164,7 @@ class Guard:
         if principal.role == CLIENT:
             refused = forbidden_request(request, self._peers.get(peer))
             if refused is not None:
-                raise TideError(Code.WRONG_ROLE, refusal_message(refused))
+                raise refusal_error(refused)
         elif principal.role == CHUNKSERVER and type(request) not in CHUNKSERVER_REQUESTS:
             name = type(request).__name__
             raise TideError(Code.WRONG_ROLE, f"a chunkserver may not send {name}")

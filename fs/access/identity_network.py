@@ -136,7 +136,7 @@ class IdentityNetwork:
                 return True
             self._failures[address] = trio.current_time(), failure
         if failure is not None:
-            raise TideError(failure.code, failure.detail)
+            raise failure.copy()
         return False
 
     async def renew_anonymously(self, address: str) -> TideError | None:

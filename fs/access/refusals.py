@@ -7,5 +7,3 @@ NEEDS_FULL_ACCESS = (
 NEEDS_OWNER = (
     "this command needs the access of an owner of the cluster: use a machine that has a metaserver"
 )
-RELEASED_REFUSAL = "this machine may not send "
-"""The start of both messages in release 0.2. The name of the request follows."""

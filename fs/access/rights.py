@@ -7,7 +7,7 @@ requests.
 
 from typing import Any
 
-from ..errors import TideError
+from ..errors import Code, ErrorData, TideError
 from ..messages import (
     access,
     authority,
@@ -136,10 +136,10 @@ def forbidden_request(request: Request[Any], record: access.Access | None) -> st
     return next((kind.__name__ for kind in kinds if kind not in allowed), None)
 
 
-def refusal_message(name: str) -> str:
-    """Return the cause and remedy for a request that ``forbidden_request`` has named."""
+def refusal_error(name: str) -> TideError:
+    """Return the error for a request that ``forbidden_request`` has named."""
     if any(kind.__name__ == name for kind in OWNER_ONLY_REQUESTS):
-        return NEEDS_OWNER
+        return TideError(Code.WRONG_ROLE, NEEDS_OWNER, data=ErrorData(lacks_access=True))
     if any(kind.__name__ == name for kind in UNLIMITED_ONLY_REQUESTS):
-        return NEEDS_FULL_ACCESS
-    return f"a client may not send {name}"
+        return TideError(Code.WRONG_ROLE, NEEDS_FULL_ACCESS, data=ErrorData(lacks_access=True))
+    return TideError(Code.WRONG_ROLE, f"a client may not send {name}")

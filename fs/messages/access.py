@@ -2,7 +2,7 @@
 
 import msgspec
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, StrictMessage, method
 from .hello import METASERVER
 from .meta import Change
 
@@ -11,7 +11,7 @@ OWNER = 0
 """The access number of the holder of the authority's key. This access cannot be revoked."""
 
 
-class Access(Message):
+class Access(StrictMessage):
     """The access record of an enrolled machine. ``number`` is also in the machine's certificate.
 
     ``volume``: the inode of the only volume that the machine may use; 0: the whole tree. A negative

@@ -7,22 +7,45 @@ A request has a method number and, as its type parameter, the type of its reply:
 
 so that the type checker knows that ``await peer.call(Lookup(...))`` returns an ``Entry``.
 
-A later release may add fields at the end, each with a default. A receiver that does not know them
-ignores them (``from_wire``). Release 0.1 rejects a message with unknown fields, however, so the
-last fields are sent only when they differ from their defaults (``to_wire``). Messages within a
-message, and messages in the log, have exactly the known fields.
+A later release may add fields at the end of any message, each with a default. A receiver ignores
+the fields that it does not know, at any depth (``from_wire``). Log entries and stored records are
+decoded strictly (``codec.convert``).
+
+Releases up to 0.3 speak protocol version 1, and reject unknown fields in nested messages and in the
+log. Mark each field that is added to a message of these releases::
+
+    generation: Since2[int] = 0
+
+Such a field is neither sent in protocol version 1, nor logged below cluster version 4
+(``to_version_1``), so its default must mean the earlier behaviour. Release 0.1 rejects all unknown
+fields, so the last fields are sent only when they differ from their defaults (``to_wire``).
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
-from typing import Any, ClassVar, ForwardRef, Generic, TypeVar, cast, dataclass_transform, get_args
+from itertools import takewhile
+from types import UnionType
+from typing import (
+    Annotated,
+    Any,
+    ClassVar,
+    ForwardRef,
+    Generic,
+    TypeVar,
+    Union,
+    cast,
+    dataclass_transform,
+    get_args,
+    get_origin,
+)
 
 import msgspec
 
-from ..codec import convert
+from ..codec import convert, pack, unpack
+from ..errors import TideError
 
 
 @dataclass_transform(frozen_default=True, field_specifiers=(msgspec.field,))
@@ -37,13 +60,72 @@ class Message(
 
 
 M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+
+_SINCE_2 = "since protocol version 2"
+Since2 = Annotated[T, _SINCE_2]
+"""The type of a field that protocol version 1 lacks."""
+
+
+class StrictMessage(Message):
+    """A nested message whose unknown fields are rejected, because they may be restrictions."""
+
+
+class Embedded(Message):
+    """A request within another message."""
+
+    method: int
+    fields: list[object]
 
 
 def from_wire(kind: type[M], fields: object) -> M:
     """Convert received fields to ``kind``, ignoring unknown trailing fields. Raises MALFORMED."""
-    if type(fields) is list and len(fields) > len(kind.__struct_fields__):
-        fields = fields[: len(kind.__struct_fields__)]
-    return convert(kind, fields)
+    try:
+        return convert(kind, fields)
+    except TideError:
+        return convert(kind, _trimmed(kind, fields, _field_types, embedded=False))
+
+
+def in_version_1(message: Message, fields: Sequence[object]) -> list[Any]:
+    """Remove the ``Since2`` fields, at any depth, from the fields of a message."""
+    return list(_trimmed(type(message), unpack(pack(fields)), _version_1_types, embedded=True))
+
+
+def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embedded: bool) -> Any:
+    """Cut each message in a plain value of type ``kind`` to the fields whose types are ``known``.
+    ``embedded``: also cut one level of embedded requests. A value of the wrong shape is left for
+    ``convert`` to reject."""
+    if type(value) not in (list, dict):
+        return value
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin in (Annotated, Union, UnionType):  # msgspec allows one array type in a union
+        for one in arguments:
+            value = _trimmed(one, value, known, embedded)
+        return value
+    if type(value) is dict:
+        inner = arguments[1] if origin is dict else object
+        return {key: _trimmed(inner, one, known, embedded) for key, one in value.items()}
+    if origin is list or ... in arguments:
+        types = [arguments[0]] * len(value)
+    elif origin is tuple and len(arguments) == len(value):
+        types = list(arguments)
+    elif isinstance(kind, _Frozen) and not issubclass(kind, StrictMessage):
+        types = list(known(kind))
+        if embedded and issubclass(kind, Embedded):
+            types[1], embedded = METHODS.get(value[0]), False
+    else:
+        return value
+    return [_trimmed(inner, one, known, embedded) for inner, one in zip(types, value, strict=False)]
+
+
+@cache
+def _field_types(kind: type[Message]) -> list[Any]:
+    return [field.type for field in msgspec.structs.fields(kind)]
+
+
+@cache
+def _version_1_types(kind: type[Message]) -> list[Any]:
+    return list(takewhile(lambda one: _SINCE_2 not in get_args(one), _field_types(kind)))
 
 
 def to_wire(message: Message) -> tuple[object, ...]:
@@ -55,6 +137,12 @@ def to_wire(message: Message) -> tuple[object, ...]:
             break
         end -= 1
     return fields[:end]
+
+
+def to_version_1(message: Message) -> tuple[object, ...]:
+    """Return what ``to_wire`` returns in a release that lacks the ``Since2`` fields."""
+    known = msgspec.structs.astuple(message)[: len(_version_1_types(type(message)))]
+    return tuple(in_version_1(message, to_wire(type(message)(*known))))
 
 
 @cache

@@ -12,7 +12,7 @@ itself (`client/servers/direct_write.py`).
 with NO_CAPABILITY.
 """
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 from .health import InternalErrors
 from .locations import ServerAddress
 
@@ -59,10 +59,9 @@ class WriteChunk(Request[Written]):
     writer's session holds on the file, or 0. The primary recognises a retransmission by the
     (session, sequence) in the frame header.
 
-    FENCED: the replica has seen a higher token at this version; that token follows the last colon
-    of the detail. At an older version, FENCED replaces STALE_VERSION if another client holds the
-    lock. REPLICA_FAILED: the hexadecimal ids of the failed servers follow the last colon of the
-    detail.
+    FENCED: the replica has seen a higher token at this version (``ErrorData.token``). At an older
+    version, FENCED replaces STALE_VERSION if another client holds the lock. REPLICA_FAILED names
+    the ``ErrorData.failed_servers``.
     """
 
     handle: int
@@ -388,7 +387,7 @@ class Heartbeat(Request[Done]):
     total_bytes: int
     free_bytes: int
     wall_ns: int = 0
-    internal_errors: InternalErrors | None = None
+    internal_errors: Since2[InternalErrors | None] = None
 
 
 @method(0x0243)

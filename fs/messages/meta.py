@@ -13,7 +13,7 @@ import msgspec
 
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
-from .base import Done, Message, Request, method
+from .base import Done, Embedded, Message, Request, Since2, method
 from .health import Alert, InternalErrors
 from .locations import ChunkLocation
 
@@ -137,12 +137,14 @@ class SessionOpened(Message):
     lease_ms: int
     slots: int
     history: int = 0
+    cluster_version: Since2[int] = 0
 
 
 class Alive(Message):
     """The session is valid for ``lease_ms`` from the moment when this request was sent."""
 
     lease_ms: int
+    cluster_version: Since2[int] = 0
 
 
 class RenameDone(Message):
@@ -371,11 +373,8 @@ CURRENT = 0
 """In a compound, stands for the inode in the reply of the previous step."""
 
 
-class Step(Message):
+class Step(Embedded):
     """One request of a compound: its method and fields, where CURRENT may stand for an inode."""
-
-    method: int
-    fields: list[object]
 
 
 class Outcome(Message):
@@ -445,7 +444,7 @@ class KeepAlive(Request[Alive]):
     """Renew the session lease."""
 
     session: int
-    internal_errors: InternalErrors | None = None
+    internal_errors: Since2[InternalErrors | None] = None
 
 
 @method(0x0123)

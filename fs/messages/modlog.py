@@ -18,7 +18,7 @@ import msgspec
 
 from ..codec import convert
 from ..errors import Code, TideError
-from .base import METHODS, Message, method
+from .base import METHODS, Embedded, Message, method
 from .meta import (
     Change,
     Commit,
@@ -42,7 +42,7 @@ LOGGABLE_CHANGES = (
 CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 
 
-class BatchedChange(Message, dict=True):
+class BatchedChange(Embedded, dict=True):
     """One change in a write-back log: the method and fields of its request, and its time.
 
     ``inode``: the number of the inode that the change creates, or to which the removed or renamed
@@ -50,8 +50,6 @@ class BatchedChange(Message, dict=True):
     against a client that has lost its write lease meanwhile.
     """
 
-    method: int
-    fields: list[object]
     time_ns: int
     payload_bytes: int = 0
     inode: int = 0

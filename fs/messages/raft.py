@@ -7,7 +7,7 @@ here.
 
 from typing import TypeAlias
 
-from .base import Done, Message, Notice, Request, method
+from .base import Done, Message, Notice, Request, Since2, method
 from .health import InternalErrors
 from .locations import ServerAddress
 
@@ -113,7 +113,7 @@ class HeartbeatReply(Notice):
     last_index: int
     vote_timeout_ms: int = 0
     wall_ns: int = 0
-    internal_errors: InternalErrors | None = None
+    internal_errors: Since2[InternalErrors | None] = None
 
 
 @method(0x0407)

@@ -10,7 +10,7 @@ Both sides send requests and replies, pipelined and in any order. Headers are ms
     [REQUEST, number, method, timeout_ms, fields]
     [REQUEST, number, method, timeout_ms, fields, session, slot, sequence]     a mutation
     [REPLY, number, fields]
-    [ERROR, number, code, detail, delay_ms]
+    [ERROR, number, code, detail, delay_ms, data]        protocol version 1: without data
     [NOTICE, method, fields]
 
 Requests are numbered from 1 in each direction. A number is served only once, so a duplicate frame
@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ..codec import Buffer, convert
-from ..errors import Code, TideError
+from ..errors import Code, ErrorData, TideError
 from ..limits import (
     BUSY_DELAY_MS,
     CREDITS_PER_CONNECTION,
@@ -43,8 +43,18 @@ from ..limits import (
     SEND_BACKLOG_BUSY_BYTES,
     WAITING_CALLS_MAX,
 )
-from ..messages.base import METHODS, Message, Notice, Request, from_wire, reply_type, to_wire
+from ..messages.base import (
+    METHODS,
+    Message,
+    Notice,
+    Request,
+    from_wire,
+    reply_type,
+    to_version_1,
+    to_wire,
+)
 from ..messages.hello import CLIENT, Hello, Welcome
+from .error_texts import data_from_text, text_with_data
 from .frames import EMPTY, Frame, encode
 from .handshake import Identity, check_welcome, describe, shown, welcome
 
@@ -136,6 +146,9 @@ class Connection:
         self.out: list[Buffer] = []
         self.state = State.GREETING
         self.remote: Hello | Welcome | None = None
+        self.version = 0
+        """The protocol version, after the handshake."""
+        self._to_wire = to_wire
         self.name = address
         self.unsent_bytes = 0  # of ``out``
         self.transferred = 0
@@ -201,7 +214,7 @@ class Connection:
         if self.state is not _OPEN:
             raise self._disconnected()
         number = self._last_number + 1
-        head = (REQUEST, number, request.METHOD, timeout_ms, to_wire(request))
+        head = (REQUEST, number, request.METHOD, timeout_ms, self._to_wire(request))
         frame = encode(head if mutation is None else (*head, *mutation), payload)
         deadline_ns = now_ns + timeout_ms * MS
         is_alone = not (self._in_flight or self._held or self.out)
@@ -250,7 +263,7 @@ class Connection:
         backlogged. Raises TOO_LARGE."""
         if self.state is not _OPEN or self.unsent_bytes > NOTICE_BACKLOG_MAX_BYTES:
             return False
-        self._put(encode((NOTICE, notice.METHOD, to_wire(notice)), payload))
+        self._put(encode((NOTICE, notice.METHOD, self._to_wire(notice)), payload))
         return True
 
     # --- sending -----------------------------------------------------------------------------
@@ -287,7 +300,7 @@ class Connection:
         """Reply to the request ``number``, and return whether no request is left unanswered. After
         TOO_LARGE, the request is still unanswered."""
         if number in self._serving:
-            self._put(encode((REPLY, number, to_wire(reply)), payload))
+            self._put(encode((REPLY, number, self._to_wire(reply)), payload))
             self._serving.remove(number)
         return not self._serving
 
@@ -299,7 +312,11 @@ class Connection:
         return not self._serving
 
     def _send_error(self, number: int, error: TideError) -> None:
-        self._put(encode((ERROR, number, error.code, error.detail[:DETAIL_MAX], error.delay_ms)))
+        head = (ERROR, number, error.code)
+        if self.version == 1:
+            self._put(encode((*head, text_with_data(error, DETAIL_MAX), error.delay_ms)))
+        else:
+            self._put(encode((*head, error.detail[:DETAIL_MAX], error.delay_ms, error.data)))
 
     # --- time --------------------------------------------------------------------------------
 
@@ -367,8 +384,7 @@ class Connection:
             if what == NOTICE and self._hello is not None:
                 return None  # the preceding Welcome was lost, and a notice may be dropped
             if what == ERROR and self.state is _OPEN:
-                _, number, code, detail, delay_ms = header
-                self._failed(number, code, detail, delay_ms)
+                self._failed(header[1], self._error(*header[2:]))
                 return None
             if what == REFUSAL:
                 _, code, detail = header
@@ -387,18 +403,21 @@ class Connection:
             hello = from_wire(Hello, fields)
             answer = welcome(self._identity, hello)
             self._put(encode((WELCOME, to_wire(answer))))
-            self._open(hello)
+            self._open(hello, answer.version)
         elif what == WELCOME and self._hello is not None:
             answer = from_wire(Welcome, fields)
             check_welcome(self._hello, answer, self._expected_role)
             self._credits = self._serving_max = answer.credits
-            self._open(answer)
+            self._open(answer, answer.version)
         elif self.state is State.GREETING:
             raise TideError(Code.MALFORMED, "the first frame is not a greeting")
         else:
             raise ValueError(what)
 
-    def _open(self, remote: Hello | Welcome) -> None:
+    def _open(self, remote: Hello | Welcome, version: int) -> None:
+        self.version = version
+        if version == 1:
+            self._to_wire = to_version_1
         self.remote = remote
         self.name = describe(remote, self.address)
         self.state = State.OPEN
@@ -415,17 +434,25 @@ class Connection:
         try:
             outcome = from_wire(reply_type(type(call.request)), fields)
         except TideError as error:
-            outcome = TideError(error.code, f"the reply of {self.name}: {error.detail}")
+            outcome = error.copy(f"the reply of {self.name}: {error.detail}")
         call.sink(outcome, payload)
 
-    def _failed(self, number: int, code: object, detail: object, delay_ms: object) -> None:
+    def _error(self, code: object, detail: object, delay_ms: object, fields: Any = ()) -> TideError:
+        text = _detail_text(detail)
+        if self.version == 1:
+            text, data = data_from_text(_code(code), text)
+        else:
+            data = convert(ErrorData, fields[: len(ErrorData._fields)])
+        delay = delay_ms if isinstance(delay_ms, int) and delay_ms >= 0 else 0
+        return TideError(_code(code), text, delay_ms=delay, data=data)
+
+    def _failed(self, number: int, error: TideError) -> None:
         call = self._in_flight.pop(number, None)
         if call is None:
             return
         if self._held:
             self.release_held()
-        delay = delay_ms if isinstance(delay_ms, int) and delay_ms >= 0 else 0
-        call.sink(TideError(_code(code), _detail_text(detail), delay_ms=delay), EMPTY)
+        call.sink(error, EMPTY)
 
     def _on_request(self, header: list[Any], payload: memoryview) -> ReceivedRequest | None:
         _, number, method, _, fields, *mutation = header

@@ -96,6 +96,11 @@ class Peer:
         return self._connection.remote
 
     @property
+    def version(self) -> int:
+        """The negotiated protocol version. Releases up to 0.3 speak version 1."""
+        return self._connection.version
+
+    @property
     def name(self) -> str:
         """The name of the other side in messages."""
         return self._connection.name
@@ -441,7 +446,7 @@ class Peer:
     def _abort(self, error: TideError) -> None:
         """Close the connection after invalid data. Log the reason, and send it to the peer."""
         # Copy the error, whose traceback would keep the received data alive.
-        self._refused = TideError(error.code, error.detail)
+        self._refused = error.copy()
         if isinstance(error, RefusedError):
             self._log_refusal("%s: refused by the other side: %s", error)
         elif not self.closed:
@@ -540,7 +545,7 @@ async def _opened_or_closed(peer: Peer) -> None:
         both.start_soon(until, peer._closed)
         both.start_soon(until, peer._opened)
     if peer.closed and peer._refused is not None:
-        raise TideError(peer._refused.code, f"{peer.name}: {peer._refused.detail}")
+        raise peer._refused.copy(f"{peer.name}: {peer._refused.detail}")
     if peer.closed:
         raise TideError(Code.DISCONNECTED, f"{peer.name}: {peer._reason}")
 

@@ -63,4 +63,4 @@ class PendingTruncations:
         except TideError as error:
             if error.code is not Code.LAYOUT_CHANGED:  # otherwise the chunk has left its file
                 why = f"inode {chunk.inode} must be truncated on its replicas before a snapshot"
-                raise TideError(error.code, f"{why}: {error.detail}") from None
+                raise error.copy(f"{why}: {error.detail}") from None

@@ -10,12 +10,12 @@ from typing import Any, NamedTuple
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import FRAME_PAYLOAD_MAX_BYTES, LOG_BATCH_MAX_ENTRIES, MIB
-from ...fs.messages.base import Message, Request, to_wire
+from ...fs.messages.base import Message, Request, to_version_1, to_wire
 from ...fs.ports.clock import Clock
 from ..raft.contract import Record
 from ..state.entries import Entry, RaiseVersion
 from ..state.records import Totals
-from ..state.versions import WALL_TIMES
+from ..state.versions import PROTOCOL_2_FIELDS, WALL_TIMES
 from .timestamps import Timestamper
 
 BATCH_MAX_BYTES = 8 * MIB
@@ -83,6 +83,7 @@ class Proposals:
         request, origin = proposal.request, proposal.origin
         with_wall = totals.version >= WALL_TIMES or isinstance(request, RaiseVersion)
         time_ns, wall_ns = self._stamper.stamp(term, totals, with_wall=with_wall)
+        fields = to_version_1(request) if totals.version < PROTOCOL_2_FIELDS else to_wire(request)
         return Entry(
             index=index,
             term=term,
@@ -91,7 +92,7 @@ class Proposals:
             slot=origin.slot,
             sequence=origin.sequence,
             method=request.METHOD,
-            fields=list(to_wire(request)),
+            fields=list(fields),
             payload=bytes(proposal.payload),
             wall_ns=wall_ns,
         ).packed()

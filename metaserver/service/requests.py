@@ -422,7 +422,8 @@ class Service:
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.session_leases.lease_ms))
+        lease_ms = self._sessions.session_leases.lease_ms
+        return Answer(meta.Alive(lease_ms, self._state.totals.version))
 
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
@@ -437,7 +438,8 @@ class Service:
         lease_ms = self._sessions.session_leases.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
-        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history))
+        version = self._state.totals.version
+        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
 
     def _bind(self, peer: Peer, session: int) -> None:
         """Bind the session to this connection."""

@@ -8,10 +8,10 @@ rules (``upgrade.py``). etcd has a cluster version for the same purpose.
 | version | rules in force |
 |---|---|
 | 0 | those of release 0.1 |
-| 1, 2, 3 | in addition, the rules below that have this number |
+| 1 to 4 | in addition, the rules below that have this number |
 """
 
-NEWEST = 3
+NEWEST = 4
 """The newest version that this release supports."""
 
 WALL_TIMES = 1
@@ -60,3 +60,7 @@ RECOVERY = 3
 """The state has the last recovery, and the time of the last backup."""
 CHANGE_FEEDS = 3
 """Volumes can have change feeds, once the migration is complete."""
+
+PROTOCOL_2_FIELDS = 4
+"""Entries and cached replies keep the message fields that are marked ``Since2``. Below this version
+the leader logs a request without these fields, so that every member applies their defaults."""

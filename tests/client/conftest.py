@@ -226,6 +226,7 @@ class FakeMeta:
         self.deaf = False  # drop notifications
         self.may_write = set()  # chunks that were granted
         self.lease_until_ns = 1 << 62
+        self.cluster_version = NEWEST
         self.is_linked = True
         self.beforehand = None
 

@@ -7,7 +7,7 @@ import trio
 from tidefs.chunkserver.replication.write_chain import extents
 from tidefs.client.file_io import read as read_module
 from tidefs.client.servers.future import Future
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.messages.chunk import WriteChunk
 
 
@@ -129,7 +129,7 @@ class FakeChunks:
             if chunk.version != place.version:
                 raise TideError(Code.STALE_VERSION, f"chunk {place.handle}")
             if 0 < fence < chunk.fence:
-                raise TideError(Code.FENCED, f"seen: {chunk.fence}")
+                raise TideError(Code.FENCED, data=ErrorData(token=chunk.fence))
             chunk.fence = max(chunk.fence, fence)
             for at, piece in pieces:
                 end = at + len(piece)

@@ -114,7 +114,7 @@ class UnopenedDirectories(DirectoryHandlers):
             self._unreported_loss(inode, thread, error.code)
             raise
         if (loss := self._unreported_loss(inode, thread)) is not None:
-            raise TideError(loss.code, loss.detail)
+            raise loss.copy()
 
     def _unreported_loss(
         self, inode: int, thread: int, code: Code | None = None

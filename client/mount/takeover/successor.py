@@ -144,7 +144,7 @@ class Successor:
         if failure.code is not Code.DISCONNECTED:
             raise failure
         if not offer.is_offline:
-            raise TideError(failure.code, f"{failure.detail}; try again when the servers answer")
+            raise failure.copy(f"{failure.detail}; try again when the servers answer")
         if request.name != offer.name and set(request.addresses).isdisjoint(offer.addresses):
             raise self._other_cluster()
 

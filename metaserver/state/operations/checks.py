@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ....fs.errors import Code, TideError
+from ....fs.errors import Code, ErrorData, TideError
 from ....fs.messages.base import Request
 from ....fs.messages.locks import LockKind, SetLock, TestLock, Unlock
 from ....fs.messages.meta import Commit, GetLayout, Publish, Punch, SetAttributes
@@ -104,6 +104,7 @@ def check_same_volume(inode: Inode, other: Inode) -> None:
             Code.CROSS_DEVICE,
             f"inode {inode.number} is in volume {inode.volume}, inode {other.number} in"
             f" {other.volume}",
+            data=ErrorData(crosses_volumes=True),
         )
 
 

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 
 from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
-from ....fs.messages.base import Message, to_wire
+from ....fs.messages.base import Message, in_version_1, to_version_1, to_wire
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import SESSION_SLOTS
 from .. import keys
 from ..kv import KeyValue
 from ..records import SessionRecord, SlotRecord
-from ..versions import ERROR_CODES_ONLY
+from ..versions import ERROR_CODES_ONLY, PROTOCOL_2_FIELDS
 
 CachedReply = tuple[object, ...] | TideError
 """The fields of a reply, or an error."""
@@ -26,13 +26,13 @@ CachedReply = tuple[object, ...] | TideError
 def cacheable(reply: Message | TideError, version: int) -> CachedReply:
     """Return the reply without error texts and trailing default fields. These may differ between
     releases, and all members must store the same bytes. Cluster version 0 stores both."""
-    if version < ERROR_CODES_ONLY:
-        return reply if isinstance(reply, TideError) else msgspec.structs.astuple(reply)
     if isinstance(reply, TideError):
-        return TideError(reply.code)
+        return reply if version < ERROR_CODES_ONLY else TideError(reply.code)
+    if version < ERROR_CODES_ONLY:
+        return tuple(in_version_1(reply, msgspec.structs.astuple(reply)))
     if isinstance(reply, Reintegrated):
         reply = replace(reply, refused=[replace(one, detail="") for one in reply.refused])
-    return to_wire(reply)
+    return to_version_1(reply) if version < PROTOCOL_2_FIELDS else to_wire(reply)
 
 
 NONCE_BYTES = 16

@@ -65,7 +65,7 @@ async def test_a_killed_replica_is_reported_and_writes_resume_after_a_grant(open
         await house.servers[1].kill()
         error = await refused(client.call(write(house, 3), payload=[b"two"]))
         assert error.code is Code.REPLICA_FAILED
-        assert error.detail.endswith(": 0000000000000101")
+        assert error.data.failed_servers == (0x101,)
         for server in (house.servers[0], house.servers[2]):
             peer = house.metaserver.peers[server.server]
             await peer.call(SetVersion(7, V, V + 1, -1))
@@ -83,7 +83,7 @@ async def test_the_primary_reports_a_failure_of_the_last_replica(open_house):
         await house.servers[2].kill()
         error = await refused(client.call(write(house, 3), payload=[b"two"]))
         assert error.code is Code.REPLICA_FAILED
-        assert error.detail.endswith(": 0000000000000102")
+        assert error.data.failed_servers == (0x102,)
 
 
 async def test_a_retry_gets_the_cached_reply_and_is_not_applied_again(open_house):
@@ -205,7 +205,7 @@ async def test_a_small_synced_write_reaches_replicas_after_a_failed_one(open_hou
         await house.servers[1].kill()
         error = await refused(client.call(replace(write(house), sync=True), payload=[b"two"]))
         assert error.code is Code.REPLICA_FAILED
-        assert error.detail.endswith(": 0000000000000101")
+        assert error.data.failed_servers == (0x101,)
         assert await read(house, house.servers[2], 0, 3) == b"two"
 
 
@@ -345,7 +345,7 @@ async def test_a_token_that_is_too_old_is_refused_before_anything_is_written(ope
         await client.call(write(house, fence=9), payload=[b"new"])
         error = await refused(client.call(write(house, fence=8), payload=[b"LATE"]))
         assert error.code is Code.FENCED
-        assert error.detail.endswith(": 9")
+        assert error.data.token == 9
         await client.call(write(house, 3), payload=[b"er"])  # a write without a lock is allowed
         for server in house.servers:
             assert await read(house, server, 0, 5) == b"newer"

@@ -69,7 +69,7 @@ def test_a_token_is_refused_once_a_higher_one_was_seen():
     orders.take(7, 10, 0, 5)
     orders.take(7, 10, 0, 9)
     orders.take(7, 10, 0, 6)  # ``take`` relies on an earlier check of the token
-    with pytest.raises(TideError, match="with: 9") as caught:
+    with pytest.raises(TideError, match="with 9") as caught:
         orders.check_fence(7, 10, 8)
     assert caught.value.code is Code.FENCED
     orders.check_fence(7, 10, 9)

@@ -9,7 +9,7 @@ import trio
 from tidefs.client.servers.chunkserver import ChunkClient
 from tidefs.client.servers.connection_pool import Connections
 from tidefs.client.servers.counters import Counters
-from tidefs.fs.errors import Code, TideError
+from tidefs.fs.errors import Code, ErrorData, TideError
 from tidefs.fs.limits import CONNECT_TIMEOUT_MS, READ_HEDGE_MS
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.chunk import (
@@ -229,9 +229,7 @@ async def test_an_unreachable_primary_is_reported(autojump_clock):
 
 async def test_the_servers_that_the_primary_names_are_reported(autojump_clock):
     async with cluster(3) as c:
-        error = TideError(
-            Code.REPLICA_FAILED, "chunk 9: tcp:a:77: broken: 00000000000abc01 00000000000abc02"
-        )
+        error = TideError(Code.REPLICA_FAILED, data=ErrorData(failed_servers=(0xABC01, 0xABC02)))
         c.servers[0].rules.append(always(WriteChunk, error))
         with pytest.raises(TideError):
             await c.client.write(c.place(), 0, [b"x"])

@@ -17,7 +17,7 @@ from tidefs.deploy.exits import Exit
 from tidefs.deploy.local_cluster import member_slots
 from tidefs.deploy.local_cluster.cluster import make_directory, open_or_create
 from tidefs.deploy.local_cluster.cluster_file import EMBEDDED, read
-from tidefs.fs.access.rights import refusal_message
+from tidefs.fs.access.rights import refusal_error
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.base import Done
 from tidefs.fs.messages.locations import ServerAddress
@@ -577,17 +577,20 @@ class TestTheWholeCluster:
 class TestAccess:
     """A refusal is not reported as a fault of the cluster."""
 
-    @pytest.mark.parametrize("release", ["0.2", "0.3"])
+    @pytest.mark.parametrize("release", ["0.2", "0.4"])
     @pytest.mark.parametrize(
         ("kind", "words"),
         [(GetMetrics, ["status", "--metrics"]), (GetDigest, ["cluster", "status", "--verify"])],
     )
-    def test_limited_access(self, group_of, release, kind, words):
+    def test_limited_access(self, group_of, release, kind, words, monkeypatch):
         name = kind.__name__
-        text = f"this machine may not send {name}" if release == "0.2" else refusal_message(name)
+        error = refusal_error(name)
+        if release == "0.2":
+            monkeypatch.setattr("tidefs.fs.rpc.handshake.PROTOCOL_VERSION_MAX", 1)
+            error = TideError(Code.WRONG_ROLE, f"this machine may not send {name}")
         group = group_of(3)
         for one in group.members:
-            one.rules[kind] = lambda member, request: TideError(Code.WRONG_ROLE, text)
+            one.rules[kind] = lambda member, request: error
         result = CliRunner().invoke(tidefs, [*words, group.members[0].address])
         assert result.exit_code == Exit.FAILURE
         assert result.output.startswith("tidefs: this command needs unlimited access")

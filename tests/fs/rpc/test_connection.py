@@ -91,7 +91,7 @@ def test_a_client_that_does_not_know_the_cluster_yet():
     ("hello", "code", "words"),
     [
         (Hello(1, 1, "lake", "client", 0), Code.WRONG_CLUSTER, "'lake', this chunkserver to 'sea'"),
-        (Hello(2, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 2 to 9"),
+        (Hello(3, 9, "sea", "client", 0), Code.WRONG_PROTOCOL, "speaks protocol versions 3 to 9"),
         (Hello(0, 0, "sea", "client", 0), Code.WRONG_PROTOCOL, "upgrade the older one"),
         (Hello(1, 1, "sea", "pirate", 0), Code.WRONG_ROLE, "'pirate' is not a role"),
     ],
