@@ -9,11 +9,11 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from ...fs.access.refusals import NEEDS_FULL_ACCESS
 from ...fs.errors import Code, ErrorData, TideError
 from ...fs.limits import NAMES_SCANNED_MAX
 from ...fs.messages.meta import Lookup
 from ...fs.messages.names import FindNames, FoundName, GetNames
+from ...fs.messages.refusals import NEEDS_FULL_ACCESS
 from ...fs.snapshot_inodes import inode_in, is_in_snapshot, split
 from .batching import RequestSender, call_each
 

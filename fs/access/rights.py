@@ -38,7 +38,7 @@ from ..messages import (
     volumes,
 )
 from ..messages.base import METHODS, Request
-from .refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
+from ..messages.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
 
 UNAUTHENTICATED_REQUESTS = frozenset({access.GetAuthority, access.Enrol, authority.Renew})
 """The requests that a peer without an identity may send."""

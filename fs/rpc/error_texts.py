@@ -5,8 +5,8 @@ No other module reads the text of an error, or has to give the text a particular
 
 import re
 
-from ..access.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
 from ..errors import Code, ErrorData, TideError
+from ..messages.refusals import NEEDS_FULL_ACCESS, NEEDS_OWNER
 
 _FULL_DISK = "no space left"
 _SERVERS = re.compile(r"[0-9a-f]{1,16}(,[0-9a-f]{1,16})*")
