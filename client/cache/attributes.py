@@ -5,17 +5,18 @@ ignored.
 """
 
 from collections import OrderedDict
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from itertools import islice
 
 import msgspec
 
 from ...fs.attributes import Attributes, Kind
-from ...fs.flight_recorder import NO_INODE, recorder
+from ...fs.flight_recorder import recorder
 from ...fs.ids import ROOT
 from ...fs.limits import ATTRIBUTES_CACHED_MAX
 from ...fs.messages.leases import Scope
 from ...fs.ports.clock import Clock
+from ..leases import LeaseTable
 from ..modes import Validity, ValidityBasis
 
 NS_PER_MS = 1_000_000
@@ -29,15 +30,12 @@ class Cached:
     __slots__ = (
         "attributes",
         "changing",
-        "exclusive",
-        "lease",
         "limited",
         "parent",
         "scope",
         "seen_ns",
         "target",
         "valid_until_ns",
-        "write_lease",
         "xattrs",
         "xattrs_complete",
     )
@@ -46,12 +44,7 @@ class Cached:
         self.attributes = attributes
         self.seen_ns = 0
         self.valid_until_ns = 0
-        self.lease = 0
-        """The number of the connection on which the lease was granted; 0: no lease."""
-        self.exclusive = False
-        self.write_lease = 0
-        """The number of the write lease."""
-        self.limited = False
+        self.limited = True
         """Changes must be sent to the servers even under a write lease."""
         self.scope = ROOT_SCOPE
         """The volume of the inode and its quotas, as of the last write lease."""
@@ -77,10 +70,16 @@ class AttributesCache:
         self,
         clock: Clock,
         trust: Validity,
+        leases: LeaseTable,
         lease_until_ns: Callable[[], int],
         capacity: int = ATTRIBUTES_CACHED_MAX,
     ) -> None:
         """``lease_until_ns`` returns the time at which leases expire unless they are renewed."""
+        self.leases = leases
+        self.owned = leases.may_change
+        """Whether this client holds a write lease, assuming that the session has not expired."""
+        self._readable = leases.readable
+        """Each of these inodes has an entry."""
         self._clock = clock
         self._trust = trust
         self._by_lease = trust.basis is ValidityBasis.LEASED
@@ -90,11 +89,8 @@ class AttributesCache:
         self._entries: OrderedDict[int, Cached] = OrderedDict()
         self.peek: Callable[[int], Cached | None] = self._entries.get
         """The entry of an inode, valid or not, without changing the LRU order."""
-        self.connection = 1
-        """Counts the connections on which leases were granted."""
-        self._write_leases = 0
 
-    def see(self, attributes: Attributes, *, own: int = 0, leased: bool = False) -> Cached | None:
+    def see(self, attributes: Attributes, *, own: int = 0, leased: int = 0) -> Cached | None:
         """Cache attributes that a server returned after ``own`` changes by this client.
 
         Return None if they are stale. Otherwise they become valid, in some modes only if
@@ -114,7 +110,7 @@ class AttributesCache:
         if entry is None:
             entry = self._entries[attributes.inode] = Cached(attributes)
             if len(self._entries) > self._capacity:
-                self._entries.popitem(last=False)
+                self.leases.forgotten(self._entries.popitem(last=False)[0])
         else:
             change = entry.attributes.change
             if attributes.change < change:
@@ -123,9 +119,8 @@ class AttributesCache:
                 entry.xattrs = {}
                 entry.xattrs_complete = False
             entry.attributes = attributes
-        if leased and entry.lease != self.connection:
-            entry.lease = self.connection
-            entry.exclusive = False
+        if leased:
+            self.leases.granted(attributes.inode, leased)
         if not attributes.has_xattrs:
             # Few inodes have extended attributes. This answers the kernel's ACL requests, one per
             # path component, from the cache.
@@ -157,7 +152,7 @@ class AttributesCache:
         self._entries.move_to_end(inode)
         now_ns = self._clock.monotonic_ns()
         if self._by_lease:
-            is_leased = entry.lease == self.connection and not entry.changing
+            is_leased = inode in self._readable and not entry.changing
             return entry if is_leased and now_ns < self._lease_until_ns() else None
         return entry if entry.valid_until_ns > now_ns else None
 
@@ -167,7 +162,7 @@ class AttributesCache:
         now_ns = self._clock.monotonic_ns()
         if not self._by_lease:
             return entry.valid_until_ns - now_ns
-        if entry.lease != self.connection or entry.changing:
+        if entry.attributes.inode not in self._readable or entry.changing:
             return 0
         return (self._lease_until_ns() if lease_until_ns is None else lease_until_ns) - now_ns
 
@@ -177,12 +172,7 @@ class AttributesCache:
 
     def is_leased(self, inode: int) -> bool:
         """Whether a lease guarantees that no other client has changed the cached inode."""
-        entry = self._entries.get(inode)
-        return (
-            entry is not None
-            and entry.lease == self.connection
-            and self._clock.monotonic_ns() < self._lease_until_ns()
-        )
+        return inode in self._readable and self.has_session_lease()
 
     def trust_ms(self, inode: int) -> int:
         """The remaining time to live of the entry."""
@@ -191,14 +181,11 @@ class AttributesCache:
 
     def all_valid(self, inodes: Iterable[int]) -> bool:
         """Whether the entries of all these inodes are valid now."""
-        entries = map(self._entries.get, inodes)
         now_ns = self._clock.monotonic_ns()
         if self._by_lease:
-            connection = self.connection if now_ns < self._lease_until_ns() else None
-            return all(
-                entry is not None and entry.lease == connection and not entry.changing
-                for entry in entries
-            )
+            readable = self._readable if now_ns < self._lease_until_ns() else ()
+            return all(inode in readable and not self._entries[inode].changing for inode in inodes)
+        entries = map(self._entries.get, inodes)
         return all(entry is not None and entry.valid_until_ns > now_ns for entry in entries)
 
     def invalidate(self, inode: int) -> None:
@@ -206,78 +193,36 @@ class AttributesCache:
         entry = self._entries.get(inode)
         if entry is not None:
             entry.valid_until_ns = 0
-            entry.lease = 0
+        self.leases.forgotten(inode)
 
     # --- leases
 
     def has_write_lease(self, inode: int) -> bool:
         """Whether this client holds a write lease: no other client may cache or change the
         inode."""
-        return self.held(inode) is not None
+        return self.owned(inode) and self.has_session_lease()
 
-    def held(self, inode: int) -> Cached | None:
-        """The entry, if this client holds a write lease on the inode."""
-        entry = self._entries.get(inode)
-        if entry is None or not entry.exclusive or entry.lease != self.connection:
-            return None
-        return entry if self._clock.monotonic_ns() < self._lease_until_ns() else None
-
-    def write_lease_number(self, inode: int) -> int:
-        """The number of the write lease on the inode, constant while the lease lasts; 0: none."""
-        entry = self.held(inode)
-        return 0 if entry is None else entry.write_lease
-
-    def owned(self, inode: int) -> bool:
-        """Whether this client holds a write lease, assuming that the session has not expired."""
-        entry = self._entries.get(inode)
-        return entry is not None and entry.exclusive and entry.lease == self.connection
+    def write_lease_number(self, inode: int, since: int = 0) -> int:
+        """See ``LeaseTable.number``."""
+        return self.leases.number(inode, since) if self.has_session_lease() else 0
 
     def predictable(self, inode: int) -> Attributes | None:
         """The attributes, if the inode is ``owned``, has no change in flight, and the effect of a
         change can be predicted."""
-        entry = self._entries.get(inode)
-        if entry is None or not entry.exclusive or entry.lease != self.connection:
+        if not self.owned(inode):
             return None
+        entry = self._entries[inode]
         return None if entry.changing or entry.limited else entry.attributes
 
     def grant_write_lease(
-        self, inode: int, scope: Scope | None = None, *, limited: bool = False
+        self, inode: int, generation: int, scope: Scope | None = None, *, limited: bool = False
     ) -> None:
         """Record a granted write lease. ``limited``: see ``Node``."""
+        self.leases.granted_write(inode, generation)
         entry = self._entries.get(inode)
         if entry is not None:
-            if not entry.exclusive or entry.lease != self.connection:
-                self._write_leases += 1
-                entry.write_lease = self._write_leases
-                if recorder.is_on:
-                    recorder.record(inode, "write lease received")
-            entry.exclusive = entry.lease == self.connection
             entry.limited = limited
             entry.scope = scope or ROOT_SCOPE
-
-    def recall(self, inode: int) -> None:
-        """End the lease on an inode."""
-        entry = self._entries.get(inode)
-        if entry is not None:
-            entry.lease = 0
-            entry.exclusive = False
-
-    def downgrade(self, retained: Container[int]) -> None:
-        """Downgrade all write leases to read leases, except those in ``retained``."""
-        for inode, entry in self._entries.items():
-            if entry.exclusive and inode not in retained:
-                entry.exclusive = False
-                recorder.record(inode, "write lease downgraded")
-
-    def recall_all(self, retained: Iterable[int] = ()) -> None:
-        """End all leases for a new connection, except the write leases in ``retained``."""
-        self.connection += 1
-        recorder.record(NO_INODE, "all leases ended")
-        for inode in retained:
-            entry = self._entries.get(inode)
-            if entry is not None and entry.exclusive and entry.lease == self.connection - 1:
-                entry.lease = self.connection
-                recorder.record(inode, "write lease retained")
 
     def begin_change(self, inodes: Iterable[int]) -> Callable[[], None]:
         """Mark a change by this client as in flight: other clients may see it before the reply
@@ -295,9 +240,11 @@ class AttributesCache:
     def lose(self, inode: int) -> None:
         """Drop a deleted inode. A directory keeps its attributes, with a link count of 0: a process
         that reached it through a leased dentry may still request them."""
+        self.leases.forgotten(inode)
         entry = self._entries.pop(inode, None)
         if entry is not None and self._by_lease and entry.attributes.kind is Kind.DIRECTORY:
             self._entries[inode] = Cached(msgspec.structs.replace(entry.attributes, links=0))
 
     def forget(self, inode: int) -> None:
+        self.leases.forgotten(inode)
         self._entries.pop(inode, None)

@@ -14,6 +14,7 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES
 from ...fs.messages.leases import Claim
 from ...fs.messages.meta import Commit, Patch
+from ..leases import LeaseTable
 from ..modlog.log import Staged
 from .backend import Backend
 from .file import File
@@ -38,7 +39,8 @@ file was deleted or changed by another client, a lock was lost, or space ran out
 class DeferredWrites:
     """The deferred writes to all files of a mount."""
 
-    def __init__(self, backend: Backend, writer: Writer) -> None:
+    def __init__(self, backend: Backend, writer: Writer, leases: LeaseTable) -> None:
+        self._leases = leases
         self._backend = backend
         self._reintegrator = backend.reintegrator
         self._writer = writer
@@ -176,6 +178,7 @@ class DeferredWrites:
         the data or is about to: its change may be waiting for this write-back."""
         session = self._backend.meta.session
         for _ in range(LEASE_ATTEMPTS_MAX):
+            connection = self._leases.connection
             reply = await self._backend.meta.call(Claim(file.inode), session=session)
             if reply.leased:
                 break
@@ -184,4 +187,8 @@ class DeferredWrites:
         if not (reply.leased and is_same):
             detail = f"inode {file.inode} was changed by another client meanwhile"
             raise TideError(Code.STALE_VERSION, detail)
+        if connection == self._leases.connection:
+            # The lease only finishes these changes: its recall may already wait for them.
+            self._leases.granted_write(file.inode, reply.leased)
+            self._leases.recalled(file.inode)
         file.writes.hold_in(session)

@@ -15,13 +15,15 @@ from collections.abc import Callable
 from ...fs.limits import LOCK_END
 from .table import Holder, LockTable, Piece
 
+WriteLease = Callable[[int, int], int]
+"""``LeaseTable.number``, for the write leases under which locks may be cached."""
+
 
 class CachedLocks:
     """The locks that the servers count as held."""
 
-    def __init__(self, held: LockTable, write_lease: Callable[[int], int]) -> None:
-        """``held``: the locks that applications hold. ``write_lease`` returns the number of the
-        current write lease on a file, or 0."""
+    def __init__(self, held: LockTable, write_lease: WriteLease) -> None:
+        """``held``: the locks that applications hold."""
         self.known = LockTable()
         """The locks as recorded on the servers: a superset of the held locks."""
         self._held = held
@@ -37,7 +39,7 @@ class CachedLocks:
         self, holder: Holder, piece: Piece, token: int, handle: int, write_lease: int
     ) -> None:
         """Record a granted lock. ``write_lease``: the write lease that has lasted since the
-        request, or 0."""
+        grant, or 0."""
         if write_lease and (not self.known.holds(holder) or self._under.get(holder) == write_lease):
             self._under[holder] = write_lease
         else:
@@ -75,7 +77,7 @@ class CachedLocks:
 
     def _is_exclusive(self, holder: Holder) -> bool:
         write_lease = self._under.get(holder)
-        return write_lease is not None and write_lease == self._write_lease(holder.inode)
+        return write_lease is not None and write_lease == self._write_lease(holder.inode, 0)
 
     # --- unreported releases
 

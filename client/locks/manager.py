@@ -34,7 +34,7 @@ from ...fs.messages.locks import (
 from ..servers.interface import MetaServers
 from ..servers.retry import time_limit
 from ..takeover_record import LocksRecord, WaitRecord
-from .cached import CachedLocks
+from .cached import CachedLocks, WriteLease
 from .table import Holder, LockTable, Piece, holder_of
 
 log = logging.getLogger(__name__)
@@ -80,7 +80,8 @@ class _Attempt:
         self.ticket = 0
         """The place in the queue of the servers, if a predecessor has sent the request."""
         self.write_lease = 0
-        """The number of the write lease on the file when the request was sent, or 0."""
+        """The number of the write lease on the file when the request was sent, or 0. It
+        replaces the generation in an answer that has none."""
         self.waited = False
         self.given_up = False
         self.lost = False
@@ -143,7 +144,7 @@ class LockManager:
         self,
         meta: MetaServers,
         nursery: trio.Nursery,
-        write_lease: Callable[[int], int],
+        write_lease: WriteLease,
         on_change: Callable[[int], None],
         on_loss: Loss,
         timeout_ms: int | None,
@@ -503,7 +504,7 @@ class LockManager:
         request = attempt.wanted.request()
         while True:
             attempt.begin(self._meta.session)
-            attempt.write_lease = self._write_lease(request.inode)
+            attempt.write_lease = self._write_lease(request.inode, 0)
             try:
                 answer = await self._meta.call(request, session=attempt.session)
             except TideError as error:
@@ -546,8 +547,8 @@ class LockManager:
         self.session = attempt.session
         _record("lock acquired", wanted.holder, wanted.start, token=answer.token)
         self.held.granted(wanted.holder, piece, answer.token, wanted.handle)
-        write_lease = 0 if attempt.waited else self._write_lease(wanted.holder.inode)
-        if write_lease != attempt.write_lease:
+        write_lease = self._write_lease(wanted.holder.inode, answer.generation)
+        if attempt.waited or not (answer.generation or write_lease == attempt.write_lease):
             write_lease = 0
         self.cached.granted(wanted.holder, piece, answer.token, wanted.handle, write_lease)
         self.cached.pids[wanted.holder] = wanted.pid

@@ -372,11 +372,6 @@ class Reintegrator:
         """Adopt the empty log of a predecessor, only to end it when the next log is begun."""
         self._sender.log = log_id
 
-    def held(self) -> list[int]:
-        """The inodes whose write leases must be retained until the log is sent, even if
-        recalled."""
-        return self._log.touched() if self._is_exclusive else []
-
     def precedes(self, request: Request[Any]) -> bool:
         """Whether the log must be sent before this request."""
         if not self._log.count or isinstance(request, _NEVER_WAIT) or request in _ABOUT_SPACE:

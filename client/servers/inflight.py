@@ -13,10 +13,11 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Message, Request
+from ..leases import Generations
 from .counters import Counters
 from .future import Future
 from .leader_link import Link, LinkKeeper
-from .retryable_errors import IN_DOUBT, REPEATED, is_change, opened_inode, opens, without_lease
+from .retryable_errors import IN_DOUBT, REPEATED, is_change, opened_inode, opens
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable
 
@@ -49,11 +50,7 @@ class Repeater(Protocol):
         ...
 
     counters: Counters
-
-    @property
-    def recalls(self) -> int:
-        """A count of the events that may have ended leases: recalls and new connections."""
-        ...
+    generations: Generations
 
     def release_unused(self, inode: int) -> None:
         """Release an inode that was opened for a cancelled caller."""
@@ -64,7 +61,7 @@ class _Flight:
     """One request in flight. ``change``: its slot. ``since``: see ``OpenInodes.begin_opening``."""
 
     __slots__ = (
-        *("cancelled", "change", "link", "payload", "recalls", "request"),
+        *("cancelled", "change", "epoch", "link", "payload", "request"),
         *("result", "scope", "select", "since"),
     )
 
@@ -77,7 +74,7 @@ class _Flight:
         since: int | None,
         select: Select,
         result: Future[Any],
-        recalls: int,
+        epoch: int,
     ) -> None:
         self.request = request
         self.payload = payload
@@ -86,8 +83,8 @@ class _Flight:
         self.since = since
         self.select = select
         self.result = result
-        self.recalls = recalls
-        """The recall count when the request was sent."""
+        self.epoch = epoch
+        """``Generations.epoch`` when the request was sent."""
         self.cancelled = False
         self.scope: trio.CancelScope | None = None
         """The cancel scope of the task that continues the request."""
@@ -122,7 +119,7 @@ class InflightRequests:
         since = self._opens.begin_opening() if opens(request) else None
         result: Future[Any] = Future(lambda: self._cancelled(flight))
         flight = _Flight(
-            request, payload, link, change, since, select, result, self._repeater.recalls
+            request, payload, link, change, since, select, result, self._repeater.generations.epoch
         )
         self._repeater.counters.count_request(request)
         link.peer.post(
@@ -202,9 +199,7 @@ class InflightRequests:
     def _late_result(self, flight: _Flight, reply: Message, payload: memoryview) -> Any:
         """The result of a reply that is handled late, without any lease that may have been
         recalled."""
-        if flight.recalls != self._repeater.recalls:
-            reply = without_lease(reply)
-        return flight.select(reply, payload)
+        return flight.select(self._repeater.generations.checked(reply, flight.epoch), payload)
 
     async def _keep_open(self, flight: _Flight, since: int, inode: int) -> None:
         try:

@@ -45,9 +45,9 @@ class SessionEvents(Protocol):
         and are retained."""
         ...
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """Called when the leases of these inodes are recalled. The recall is answered once the
-        returned awaitable, if any, completes."""
+    def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
+        """Called when the leases of these inodes are recalled, up to ``generation`` (0: all). The
+        recall is answered once the returned awaitable, if any, completes."""
         ...
 
 

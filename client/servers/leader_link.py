@@ -7,12 +7,10 @@ expired.
 
 import logging
 from collections.abc import Awaitable, Sequence
-from dataclasses import dataclass
-from typing import Any, NamedTuple, Protocol, TypeAlias
+from typing import Any, NamedTuple, Protocol
 
 import trio
 
-from ...fs.codec import pack
 from ...fs.discovery.leader_search import LeaderSearch
 from ...fs.discovery.leader_watch import Leader
 from ...fs.discovery.members import Members, Readdress
@@ -20,7 +18,7 @@ from ...fs.discovery.members_file import MembersFile
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.internal_errors import internal_errors
-from ...fs.limits import CALL_TIMEOUT_MS, RECALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
+from ...fs.limits import CALL_TIMEOUT_MS, SESSION_KEEPALIVE_MS
 from ...fs.messages.base import Done, Request
 from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.leases import Downgrade, Downgraded, Recall
@@ -30,6 +28,7 @@ from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Identity, Incoming, Peer
 from ..takeover_record import LinkRecord, SessionRecord
+from .recall_answers import RecallAnswers
 from .session import OpenInodes, Session, resumption
 
 log = logging.getLogger(__name__)
@@ -49,9 +48,6 @@ FINAL_ERRORS = frozenset(
 REVOKED_AFTER_NS = 5 * 10**9
 """If most servers refuse this machine for this long, its access was revoked. A mode that can work
 offline goes offline sooner."""
-
-Received: TypeAlias = tuple[Peer, int, bytes]
-"""A request from a server: its connection, its method and its fields."""
 
 NS_PER_MS = 1_000_000
 
@@ -103,7 +99,7 @@ class LinkEvents(Protocol):
         inodes, which the session reclaims on the next link."""
         ...
 
-    def downgraded(self) -> list[int]:
+    def downgraded(self, generation: int) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are
         retained."""
         ...
@@ -112,20 +108,13 @@ class LinkEvents(Protocol):
         """The reply to ``GetTransfers``."""
         ...
 
-    def received(self, request: Request[Any]) -> Awaitable[None] | None:
-        """Handle a notification or request from a metaserver, or raise UNKNOWN_METHOD. The request
-        is answered once the returned awaitable completes, or immediately for None."""
+    def recalled(self, recall: Recall) -> Awaitable[None] | None:
+        """End leases. The recall is answered once the returned awaitable, if any, completes."""
         ...
 
-
-@dataclass
-class _Answering:
-    """A request from a server. ``done`` is set when it can be answered. ``is_repeated``: an equal
-    request has arrived since it was last handled."""
-
-    request: Request[Any]
-    done: trio.Event
-    is_repeated: bool = False
+    def received(self, request: Request[Any]) -> None:
+        """Handle a notification from a metaserver, or raise UNKNOWN_METHOD."""
+        ...
 
 
 class LinkKeeper:
@@ -147,7 +136,6 @@ class LinkKeeper:
         """``SessionOpened.history`` of the latest session; None before the first session."""
         self.cluster_version = 0
         self.lease_end_ns = 0
-        """The time until which the session cannot expire, by ``elapsed_ns``."""
         """The end of the session lease, on a clock that includes suspensions of this machine."""
         self._ports = ports
         self._members = Members(addresses, owner.host)
@@ -160,7 +148,7 @@ class LinkKeeper:
         self._cluster = ANY_CLUSTER
         """The cluster of an inherited session."""
         self._link: Link | None = None
-        self._nursery: trio.Nursery | None = None
+        self._recalls: RecallAnswers | None = None
         self._nonce = b""
         self._keepalive_ms = SESSION_KEEPALIVE_MS
         self._closed = False
@@ -169,8 +157,6 @@ class LinkKeeper:
         self._final_error: TideError | None = None
         self._refused_since_ns = 0
         self._waiters = trio.lowlevel.ParkingLot()
-        self._answering: dict[Received, _Answering] = {}
-        """Unanswered requests from servers. Equal requests are answered together."""
 
     def _now_ns(self) -> int:
         return self._ports.clock.monotonic_ns() + self._ports.clock.asleep_ns()
@@ -231,7 +217,7 @@ class LinkKeeper:
 
     async def keep(self, nursery: trio.Nursery) -> None:
         """Maintain the link for ever. The connections run in ``nursery``."""
-        self._nursery = nursery
+        self._recalls = RecallAnswers(nursery, self._events.recalled)
         search = self._search = LeaderSearch(
             self._ports,
             Identity(self._cluster, CLIENT, 0),
@@ -266,53 +252,18 @@ class LinkKeeper:
                 pace.reset()
 
     def _handle(self, incoming: Incoming) -> Awaitable[None] | None:
-        if isinstance(incoming.request, Downgrade):
-            incoming.reply(Downgraded(self._events.downgraded()))
-            return None
-        if isinstance(incoming.request, GetTransfers):
+        request = incoming.request
+        if isinstance(request, Recall):
+            assert self._recalls is not None, "``keep`` opens the connections"
+            return self._recalls.handle(incoming, request)
+        if isinstance(request, Downgrade):
+            incoming.reply(Downgraded(self._events.downgraded(request.generation)))
+        elif isinstance(request, GetTransfers):
             incoming.reply(self._events.transfers())
-            return None
-        _record_recall("recall received", incoming)
-        received = incoming.peer, incoming.request.METHOD, pack(incoming.request)
-        answering = self._answering.get(received)
-        if answering is not None:
-            answering.is_repeated = True
-            return self._reply_after(incoming, answering.done)
-        work = self._events.received(incoming.request)
-        if work is None:
-            _record_recall("recall answered", incoming)
+        else:
+            self._events.received(request)
             incoming.reply(Done())
-            return None
-        assert self._nursery is not None, "connections live in it"
-        answering = self._answering[received] = _Answering(incoming.request, trio.Event())
-        self._nursery.start_soon(self._finish, received, answering, work)
-        return self._reply_after(incoming, answering.done)
-
-    async def _finish(
-        self, received: Received, answering: _Answering, work: Awaitable[None] | None
-    ) -> None:
-        """Finish the work of a request, and handle the request again if an equal one has arrived
-        meanwhile: an equal Recall may concern a lease that was granted after the first."""
-        peer = received[0]
-        while work is not None:
-            await work
-            is_due, answering.is_repeated = answering.is_repeated and not peer.closed, False
-            work = self._events.received(answering.request) if is_due else None
-        answering.done.set()
-        if self._answering.get(received) is answering:
-            del self._answering[received]
-
-    async def _reply_after(self, incoming: Incoming, done: trio.Event) -> None:
-        """Reply once ``done`` is set, or with BUSY if that takes long, for instance because too few
-        chunkservers are up to accept writes. The work continues, and the metaserver resends the
-        request."""
-        with trio.move_on_after(RECALL_TIMEOUT_MS / 1000):
-            await done.wait()
-            _record_recall("recall answered", incoming)
-            incoming.reply(Done())
-            return
-        _record_recall("recall delayed", incoming)
-        incoming.fail(TideError(Code.BUSY, "changed data cannot be committed yet"))
+        return None
 
     async def _find_link(self, search: LeaderSearch, peer: Peer | None) -> Link:
         """Establish a link on ``peer`` if that connection still works, else search for the
@@ -371,7 +322,8 @@ class LinkKeeper:
             recorder.record(NO_INODE, "session expired", session=session.id)
             self.session = None
             self.lease_end_ns = 0
-            self._answering.clear()
+            if self._recalls is not None:
+                self._recalls.expired()
             self._events.expired(session.id)
         if self._link is not None and self._link.session is session:
             self._link.ended.set()
@@ -483,12 +435,6 @@ class LinkKeeper:
             str(error) if address in error.detail else f"{address}: {error}"
             for address, error in self._search.errors.items()
         )
-
-
-def _record_recall(kind: str, incoming: Incoming) -> None:
-    if recorder.is_on and isinstance(incoming.request, Recall):
-        for inode in incoming.request.inodes:
-            recorder.record(inode, kind)
 
 
 async def _end_with_peer(link: Link) -> None:

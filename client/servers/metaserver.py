@@ -32,6 +32,7 @@ from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
+from ..leases import Generations
 from ..takeover_record import LinkRecord
 from .counters import Counters
 from .feed_signals import FeedSignals
@@ -46,7 +47,6 @@ from .retryable_errors import (
     is_change,
     opened_inode,
     opens,
-    without_lease,
 )
 from .session import OpenInodes
 from .slot_table import PendingChange, SlotTable, session_expired
@@ -81,8 +81,7 @@ class MetaClient:
         self.feeds = FeedSignals()
         self.session = 0
         """The id of the latest session; 0 before the first one."""
-        self.recalls = 0
-        """A count of the events that may have ended leases: recalls and new connections."""
+        self.generations = Generations()
         self._opens = OpenInodes()
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
@@ -287,9 +286,9 @@ class MetaClient:
     async def _late_exchange(
         self, request: Request[R], payload: Sequence[Buffer] = ()
     ) -> tuple[R, memoryview]:
-        recalls = self.recalls
+        epoch = self.generations.epoch
         reply, content = await self.exchange(request, payload)
-        return (reply if self.recalls == recalls else without_lease(reply)), content
+        return self.generations.checked(reply, epoch), content
 
     def _unanswered(self, what: str) -> str:
         return f"{what}; {self._links.describe_failure()}"
@@ -321,7 +320,7 @@ class MetaClient:
         if session != self.session:
             self.counters.sessions.append(session)
         self.session = session
-        self.recalls += 1
+        self.generations.end_all()
         self._slots.session_changed()
         self.feeds.linked()
         if self._events is not None:
@@ -330,38 +329,41 @@ class MetaClient:
     def expired(self, session: int) -> None:
         """Handle the expiry of a session."""
         self.feeds.linking()
+        self.generations.end_all()
         if self._events is not None:
             self._events.expired(session)
 
     def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""
         self.feeds.linking()
-        self.recalls += 1
+        self.generations.end_all()
         return [] if self._events is None else self._events.leases_to_reclaim()
 
-    def downgraded(self) -> list[int]:
+    def downgraded(self, generation: int) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are
         retained."""
-        self.recalls += 1
+        self.generations.end(generation)
         return [] if self._events is None else self._events.downgraded()
 
     def transfers(self) -> Transfers:
         """The operations on chunks since the leader last asked."""
         return self.transfer_meter.take()
 
-    def received(self, request: Request[Any]) -> Awaitable[None] | None:
-        """Handle a notification or a request from a metaserver."""
+    def recalled(self, recall: Recall) -> Awaitable[None] | None:
+        """End leases."""
+        self.generations.end(recall.generation)
+        self.counters.recalls += len(recall.inodes)
+        if self._events is None:
+            return None
+        return self._events.recalled(recall.inodes, recall.generation)
+
+    def received(self, request: Request[Any]) -> None:
+        """Handle a notification from a metaserver."""
         if isinstance(request, LocksGranted):
             if self._events is not None:
                 self._events.granted(request)
-        elif isinstance(request, Recall):
-            self.recalls += 1
-            self.counters.recalls += len(request.inodes)
-            if self._events is not None:
-                return self._events.recalled(request.inodes)
         elif not self.feeds.received(request) and not isinstance(request, Notice):
             raise TideError(Code.UNKNOWN_METHOD, type(request).__name__)
-        return None
 
     # --- one request ---------------------------------------------------------------------
 

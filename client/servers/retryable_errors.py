@@ -2,8 +2,6 @@
 
 from typing import Any
 
-import msgspec
-
 from ...fs.errors import Code
 from ...fs.messages.base import METHODS, Request
 from ...fs.messages.locks import SetLock, Unlock, Withdraw
@@ -44,13 +42,6 @@ def opens(request: Request[Any]) -> bool:
     """Whether the request opens an inode on the server."""
     return isinstance(request, Open | CreateUnnamed) or (
         isinstance(request, Create) and request.open
-    )
-
-
-def without_lease(reply: Any) -> Any:
-    """Strip the lease from a reply that is processed so late that a recall may have followed it."""
-    return (
-        msgspec.structs.replace(reply, leased=False) if getattr(reply, "leased", False) else reply
     )
 
 

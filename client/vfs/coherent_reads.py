@@ -95,7 +95,7 @@ class CoherentReads:
     ) -> Awaitable[Buffer]:
         """Return the data that was requested under a lease, if the lease lasts until it arrives.
         Otherwise read again."""
-        file, connection = opened.file, self._attributes.connection
+        file, connection = opened.file, self._attributes.leases.connection
         file.data.read_began()
 
         def check(found: Buffer) -> MaybeAwaitable[Buffer]:
@@ -109,7 +109,7 @@ class CoherentReads:
     def _has_lasted(self, file: File, connection: int) -> bool:
         """Whether the leases of this connection are still valid, with no half-written changes."""
         lives = self._clock.monotonic_ns() < self._meta.lease_until_ns
-        return lives and connection == self._attributes.connection and not file.half_written
+        return lives and connection == self._attributes.leases.connection and not file.half_written
 
     def _read_small(self, opened: OpenFile, offset: int, length: int) -> Awaitable[Buffer]:
         """Fetch a file that is probably inline, whole and with its lease."""
@@ -145,7 +145,7 @@ class CoherentReads:
                     with suppress(TideError):
                         await self._settle(file)
             await self._leases.hold(file)
-            connection = self._attributes.connection
+            connection = self._attributes.leases.connection
             file.data.read_began()
             try:
                 unit = opened.read_ahead.unit_bytes(file.size, self._cache_bytes)

@@ -19,6 +19,7 @@ from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
+from ..leases import LeaseTable
 from ..modes import Mode
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
@@ -95,6 +96,7 @@ class Core:
         self.local = environment.local
         changes = WriteBackLog()
         handles = HandleTables()
+        lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
         self.kernel_pages = KernelPages(self.kernel)
         self.free_space = FreeSpace(meta, clock, leases=mode.leases)
@@ -105,6 +107,7 @@ class Core:
             meta,
             clock,
             mode,
+            lease_table,
             AtimeUpdates(environment.access_times, directories=environment.directory_access_times),
             self.free_space,
             self.files,
@@ -150,23 +153,12 @@ class Core:
         self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
-        self.deferred_writes = DeferredWrites(self.backend, self.writer)
+        self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table)
         self.reintegrator.stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator
         )
         self.local_changes = LocalChanges(self.metadata, self.write_leases, self.reintegrator)
-        self.recalls = Recalls(
-            nursery,
-            self.files,
-            self.metadata,
-            self.open_files,
-            self.kernel,
-            self.leases,
-            self.write_leases,
-            self.reintegrator,
-            self.writer,
-        )
         self.locks = SessionLocks(
             self.backend,
             mode,
@@ -177,6 +169,18 @@ class Core:
             self.writer,
             self.deferred_writes,
             file_cache,
+        )
+        self.recalls = Recalls(
+            nursery,
+            self.files,
+            self.metadata,
+            self.open_files,
+            self.kernel,
+            self.leases,
+            self.write_leases,
+            self.reintegrator,
+            self.writer,
+            self.locks.manager,
         )
         self.attributes = InodeAttributes(
             self.files,
@@ -243,4 +247,13 @@ class Core:
             self.local_changes,
             self.prefetch,
             exclusive,
+        )
+
+    def _is_in_use(self, inode: int) -> bool:
+        """Whether an inode has changes or lock releases that the servers have not applied."""
+        file = self.files.peek(inode)
+        return (
+            self.reintegrator.touches(inode)
+            or (file is not None and file.modified)
+            or inode in self.locks.manager.released
         )

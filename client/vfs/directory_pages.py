@@ -33,7 +33,7 @@ class DirectoryPages:
         pending = self._meta.start(ReadDirectory(inode, cookie, READDIR_ENTRIES_MAX))
         return then(pending, lambda reply: self._fetched(cookie, reply, reply.leased))
 
-    def _fetched(self, cookie: int, reply: Listing, leased: bool) -> NewPage:
+    def _fetched(self, cookie: int, reply: Listing, leased: int) -> NewPage:
         inode, version = reply.directory.inode, reply.directory.data_version
         self._metadata.absorb(reply.directory, leased=leased)
         collection = self._names.collection(inode)
@@ -67,7 +67,7 @@ class DirectoryPages:
         page = self._listings.get(inode, self._names.version(inode), 0)
         return page is not None and self._metadata.attributes.all_valid([inode, *page.inodes])
 
-    def learn_first(self, listing: Listing, *, leased: bool) -> NewPage:
+    def learn_first(self, listing: Listing, *, leased: int) -> NewPage:
         """Update all caches from a first page that no directory stream has requested."""
         new = self._fetched(0, listing, leased)
         if listing.end:

@@ -41,9 +41,6 @@ class Leases:
         exist: bool,
     ) -> None:
         """``exist``: the mode has leases. Otherwise none is requested."""
-        self.unanswered: set[int] = set()
-        """Files that had changes and a write lease when they were recalled, until the recall is
-        answered."""
         self._meta = meta
         self._metadata = metadata
         self._attributes = metadata.attributes
@@ -92,7 +89,10 @@ class Leases:
         """
 
         def may_write() -> bool:  # a recall can arrive at any time, even with the grant
-            return file.inode in self.unanswered or self._attributes.has_write_lease(file.inode)
+            table = self._attributes.leases
+            return table.is_returning(file.inode) or (
+                table.may_finish(file.inode) and self._attributes.has_session_lease()
+            )
 
         if file.has_deferred and not may_write():
             raise TideError(Code.SESSION_EXPIRED, f"no write lease on inode {file.inode}")
@@ -120,12 +120,14 @@ class Leases:
             if reply.scope is not None:
                 reintegrator.scopes_named()
             if reply.leased:
-                self._attributes.grant_write_lease(inode, reply.scope, limited=reply.limited)
+                self._attributes.grant_write_lease(
+                    inode, reply.leased, reply.scope, limited=reply.limited
+                )
                 reintegrator.wanted()
-            return reply.leased and reply.limited
+            return bool(reply.leased) and reply.limited
 
         is_limited = await self._metadata.send(inode, Claim(inode, reintegrator.is_scoped), learn)
-        connection = self._attributes.connection
+        connection = self._attributes.leases.connection
         is_untried = not reintegrator.is_scoped and self._tried_scoped_on != connection
         if is_limited and is_untried and reintegrator.enabled:
             self._tried_scoped_on = connection
@@ -139,7 +141,7 @@ class Leases:
             nursery.start_soon(self._confirm, self._file_cache)
 
     async def _confirm(self, file_cache: FileCache) -> None:
-        connection = self._attributes.connection
+        connection = self._attributes.leases.connection
         known = self._attributes.recent(CONFIRMED_AT_ONCE_MAX)
         known = list(dict.fromkeys(known + file_cache.inodes()))[:CONFIRMED_AT_ONCE_MAX]
 
@@ -148,7 +150,7 @@ class Leases:
                 self._metadata.absorb(attributes, leased=reply.leased)
 
         for start in range(0, len(known), LEASE_BATCH_MAX):
-            if connection != self._attributes.connection:
+            if connection != self._attributes.leases.connection:
                 return  # there is a newer connection
             with suppress(TideError):  # each lease is then requested on first use
                 await then(self._meta.start(Confirm(known[start : start + LEASE_BATCH_MAX])), learn)

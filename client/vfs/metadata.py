@@ -47,6 +47,7 @@ from ..cache.kernel_listings import KernelListings
 from ..cache.listings import Listings
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
+from ..leases import LeaseTable
 from ..modes import Mode, ValidityBasis
 from ..servers.future import finally_, then
 from ..servers.interface import MetaServers
@@ -123,6 +124,7 @@ class Metadata:
         meta: MetaServers,
         clock: Clock,
         mode: Mode,
+        leases: LeaseTable,
         atime_updates: AtimeUpdates,
         free_space: FreeSpace,
         files: FileTable,
@@ -130,7 +132,7 @@ class Metadata:
         file_cache: FileCache | None,
     ) -> None:
         self.attributes = AttributesCache(
-            clock, mode.attributes, partial(getattr, meta, "lease_until_ns")
+            clock, mode.attributes, leases, partial(getattr, meta, "lease_until_ns")
         )
         self.names = DentryCache()
         """The dentry cache has the latest known version of each directory. The pages in
@@ -152,15 +154,13 @@ class Metadata:
 
     # --- replies
 
-    def absorb(
-        self, attributes: Attributes, *, own: int = 0, leased: bool = False
-    ) -> Cached | None:
+    def absorb(self, attributes: Attributes, *, own: int = 0, leased: int = 0) -> Cached | None:
         """Update all caches with attributes from a server. Returns their entry in the attribute
         cache; None if they are stale.
 
         ``own`` is the number of this mount's changes that led to them. It concerns names and
         extended attributes; `client/file_io/commit.py` handles file data after a Commit. ``leased``
-        means that they came with a lease. Set it only where the reply is received, before a recall
+        is the generation of their lease. Set it only where the reply is received, before a recall
         can arrive.
         """
         inode = attributes.inode
@@ -246,7 +246,7 @@ class Metadata:
         content = memoryview(payload)
         for attributes, length in zip(reply.attributes, reply.lengths, strict=True):
             if reply.leased:
-                self.absorb(attributes, leased=True)
+                self.absorb(attributes, leased=reply.leased)
                 file = self._files.get(attributes)
                 self.learn_content(file, Content(attributes, True), content[:length], 0)
             content = content[length:]

@@ -172,7 +172,9 @@ class Names:
         current_in = self._enter(parent, name, reply)
         if reply.leased and self._local_changes.is_new(reply.attributes.inode):
             assert directory is not None, "it is under a write lease"
-            self._attributes.grant_write_lease(reply.attributes.inode, directory.scope)
+            self._attributes.grant_write_lease(
+                reply.attributes.inode, reply.leased, directory.scope
+            )
         return current_in
 
     def _known_created(self, parent: int, name: bytes, reply: Entry) -> Known:

@@ -1,4 +1,4 @@
-"""Handles recalls: ends the leases of some inodes or, on a new connection, of all.
+"""Applies recalls and session events to the lease table, and does the work that they require.
 
 A recall is answered only when everything that began under the lease has finished: see `leases.py`.
 """
@@ -6,7 +6,8 @@ A recall is answered only when everything that began under the lease has finishe
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterator
+from contextlib import contextmanager
 
 import trio
 
@@ -17,6 +18,7 @@ from ...fs.messages.quotas import BUDGETS
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
+from ..locks.manager import LockManager
 from ..modlog.reintegrate import Reintegrator
 from .kernel import Kernel
 from .leases import Leases
@@ -41,44 +43,49 @@ class Recalls:
         write_leases: WriteLeases,
         reintegrator: Reintegrator,
         writer: Writer,
+        locks: LockManager,
     ) -> None:
         self._nursery = nursery
         self._files = files
         self._attributes = metadata.attributes
+        self._table = metadata.attributes.leases
         self._open_files = open_files
         self._kernel = kernel
         self._leases = leases
         self._write_leases = write_leases
         self._reintegrator = reintegrator
         self._writer = writer
-        self._kept: list[int] = []
-        """The inodes whose write leases are reclaimed on a new connection."""
+        self._locks = locks
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
+    def recalled(self, inodes: list[int], generation: int) -> Awaitable[None] | None:
         """End the leases of these inodes. The returned awaitable completes when everything that
         began under them has finished; None means that it already has."""
         busy = []
         has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
         has_unsent = has_unsent or self._may_lead_to_deletions(inodes)
         for inode in inodes:
+            self._table.recalled(inode, generation)
             self._write_leases.recalled(inode)
-            has_unsent = has_unsent or self._reintegrator.touches(inode)
+            has_unsent = has_unsent or self._has_unsent(inode)
             file = self._files.peek(inode)
-            if file is not None and file.modified and self._attributes.owned(inode):
-                self._leases.unanswered.add(inode)
-            self._attributes.recall(inode)
-            # Changes whose session has expired have no lease. They wait for a new one, which is
-            # granted only after the recall is answered, so the recall must not wait for them.
-            is_written = inode in self._leases.unanswered
-            is_unannounced = inode in self._open_files.unannounced
-            if file is not None and (file.data.reading or is_written or is_unannounced):
+            if file is not None and (file.data.reading or inode in self._open_files.unannounced):
                 busy.append(file)
             elif file is not None:
                 file.data.stop_fetching()
-        forgotten = self._invalidate_kernel(inodes)
+        invalidating = self._invalidate_kernel(inodes)
         if busy or has_unsent:
-            return self._return_leases(busy, inodes, forgotten)
-        return forgotten
+            return self._return_leases(
+                inodes, generation, self._table.connection, busy, invalidating
+            )
+        announcing = self._open_files.announced(inodes)
+        return invalidating if announcing is None else _all_of(invalidating, announcing)
+
+    def _has_unsent(self, inode: int) -> bool:
+        return (
+            self._table.is_returning(inode)
+            or self._reintegrator.touches(inode)
+            or self._locks.cached.has_unreported(inode)
+        )
 
     def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
         self._kernel.suspect_pages(inodes)
@@ -94,29 +101,38 @@ class Recalls:
         )
 
     async def _return_leases(
-        self, files: list[File], inodes: list[int], forgotten: Awaitable[None] | None
+        self,
+        inodes: list[int],
+        generation: int,
+        connection: int,
+        busy: list[File],
+        invalidating: Awaitable[None] | None,
     ) -> None:
+        """Send the lock releases, the changes and the opens. Changes whose session has
+        expired are not RETURNING: they wait for a new lease, and so for this answer."""
+        for inode in inodes:
+            with _logged_errors(inode):
+                await self._locks.report_released(inode)
         await self._send_changes()
-        for file in files:
+        for inode in filter(self._table.is_returning, inodes):
+            file = self._files.peek(inode)
+            if file is not None and file.modified:
+                await self._open_files.announce([inode])
+                with _logged_errors(inode):
+                    await self._writer.write_back(file)
+            self._table.returned(inode, generation, connection)
+        for file in busy:
             await file.data.wait_reads()
             file.data.stop_fetching()
             await self._open_files.announce([file.inode])
-            if file.inode in self._leases.unanswered:
-                try:
-                    await self._writer.write_back(file)
-                except TideError as error:
-                    log.warning("inode %d, which is recalled: %s", file.inode, error)
-            self._leases.unanswered.discard(file.inode)
         cached_meanwhile = self._invalidate_kernel(inodes)
-        for one in (forgotten, cached_meanwhile):
-            if one is not None:
-                await one
+        await _all_of(invalidating, cached_meanwhile, self._open_files.announced(inodes))
 
     async def _send_changes(self) -> None:
         """Send the write-back log. While the servers cannot accept it, as when a metaserver's disk
         is full, the recall is not answered: other clients would otherwise miss the changes."""
-        connection, logged = self._attributes.connection, ""
-        while connection == self._attributes.connection:
+        connection, logged = self._table.connection, ""
+        while connection == self._table.connection:
             try:
                 await self._reintegrator.flush()
             except TideError as error:
@@ -127,42 +143,47 @@ class Recalls:
             else:
                 return
 
-    def downgrade(self, locked: Iterable[int]) -> list[int]:
-        """Downgrade all write leases except those of inodes that are open, ``locked`` or have
-        unsent changes. Returns those inodes."""
-        kept = {*self._files.in_use(), *self._reintegrator.held(), *locked}
-        self._attributes.downgrade(kept)
-        return sorted(kept)
+    def downgraded(self) -> list[int]:
+        """Downgrade the write leases of all inodes that are neither open nor in use. Return the
+        inodes that retain theirs."""
+        return self._table.downgraded(set(self._files.in_use()))
 
-    def keep(self, locked: Iterable[int]) -> list[int]:
-        """End the leases before the session is resumed on a new connection, after which other
-        clients may be granted leases. Returns the inodes whose write leases are reclaimed: those in
-        ``locked``, and those with changes that must not be seen in part, even if their recall is
-        still unanswered."""
-        written = [
-            file.inode
-            for file in self._files.modified()
-            if self._attributes.owned(file.inode) or file.inode in self._leases.unanswered
-        ]
-        self._kept = list(dict.fromkeys([*written, *self._reintegrator.held(), *locked]))
-        self._keep_only(self._kept)
-        return self._kept
-
-    def _keep_only(self, inodes: Iterable[int]) -> None:
-        self._attributes.recall_all(inodes)
+    def disconnected(self) -> list[int]:
+        """End the leases before the session is resumed, after which other clients may be granted
+        leases. Return the inodes whose write leases are reclaimed."""
+        reclaimed = self._table.disconnected()
         self._kernel.invalidate_all(self._files.all_open())
+        return reclaimed
 
-    def recall_all(self, *, resumed: bool) -> None:
-        """End all leases on a new connection or session, except those reclaimed when the session
-        was ``resumed``. (The metaservers know which files are open, except for files opened
-        meanwhile.)"""
-        if not resumed:
-            self._reintegrator.end_exclusivity()
-        self._keep_only(self._kept if resumed else ())
-        self._kept = []
-        if not resumed:
-            self._leases.unanswered.clear()
+    def connected(self) -> None:
+        """End the leases that were not reclaimed on the new connection."""
+        self._table.connected()
+        self._begin_again()
+
+    def expired(self) -> None:
+        """End all leases with their session."""
+        self._reintegrator.end_exclusivity()
+        self._table.expired()
+        self._begin_again()
+
+    def _begin_again(self) -> None:
+        """The metaservers know which files are open, except for files opened meanwhile."""
+        self._kernel.invalidate_all(self._files.all_open())
         unannounced = self._open_files.unannounced
         if unannounced:
             self._nursery.start_soon(self._open_files.announce, list(unannounced))
         self._leases.confirm_in(self._nursery)
+
+
+async def _all_of(*steps: Awaitable[None] | None) -> None:
+    for step in steps:
+        if step is not None:
+            await step
+
+
+@contextmanager
+def _logged_errors(inode: int) -> Iterator[None]:
+    try:
+        yield
+    except TideError as error:
+        log.warning("inode %d, which is recalled: %s", inode, error)

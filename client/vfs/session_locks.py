@@ -9,7 +9,7 @@ from then on.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Iterable, Sequence
+from collections.abc import Sequence
 
 from ...fs.errors import Code, TideError
 from ...fs.flight_recorder import recorder
@@ -74,11 +74,11 @@ class SessionLocks:
             self.lock_granted,
         )
 
-    def _write_lease_number(self, inode: int) -> int:
+    def _write_lease_number(self, inode: int, since: int) -> int:
         """The number of the write lease under which locks can be cached (`client/locks/cached.py`);
         0 if none. With a file cache, releasing a lock publishes the writes, so it cannot be
         deferred."""
-        return 0 if self._mode.sessions else self._attributes.write_lease_number(inode)
+        return 0 if self._mode.sessions else self._attributes.write_lease_number(inode, since)
 
     async def lock_granted(self, file: File, answer: LockAnswer) -> None:
         """Update a file after a lock was granted, since its previous holder may have changed it."""
@@ -155,22 +155,3 @@ class SessionLocks:
             await self._writer.pusher.renew_grants(file)
         except TideError as error:
             log.warning("inode %d, which is locked here: %s", file.inode, error)
-
-    # --- locks that are released locally, but not yet on the servers (`client/locks/cached.py`)
-
-    def retained_write_leases(self) -> list[int]:
-        """The files with unreported lock releases and a write lease, which must be retained."""
-        return [inode for inode in self.manager.released if self._attributes.owned(inode)]
-
-    def recalled(self, inodes: Iterable[int]) -> Awaitable[None] | None:
-        """Before a recall is answered, report released locks of these inodes, so that other clients
-        see only locks that are held. None: there are none."""
-        kept = [inode for inode in inodes if self.manager.cached.has_unreported(inode)]
-        return self._report_released(kept) if kept else None
-
-    async def _report_released(self, inodes: Iterable[int]) -> None:
-        for inode in inodes:
-            try:
-                await self.manager.report_released(inode)
-            except TideError as error:
-                log.warning("the released locks of inode %d cannot be reported: %s", inode, error)

@@ -24,7 +24,7 @@ holds the file's ``lock`` (see `client/file_io/writeback.py`). All replies enter
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable
 
 import trio
 
@@ -127,18 +127,18 @@ class Vfs:
     def leases_to_reclaim(self) -> list[int]:
         """Before the session is resumed on a new connection, return the write leases to reclaim:
         those of inodes with changes that must not be seen in part."""
-        return self.core.recalls.keep(self.core.locks.retained_write_leases())
+        return self.core.recalls.disconnected()
 
     def linked(self) -> None:
         """Handle a new connection: end the leases of the old one, then query for missed lock
         grants."""
-        self.core.recalls.recall_all(resumed=True)
+        self.core.recalls.connected()
         self.core.locks.manager.linked()
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session: end its leases, then drop the changes that must not be
         made in another session, and finally its locks."""
-        self.core.recalls.recall_all(resumed=False)
+        self.core.recalls.expired()
         self.core.locks.expired(session)
 
     def granted(self, notice: LocksGranted) -> None:
@@ -148,20 +148,8 @@ class Vfs:
     def downgraded(self) -> list[int]:
         """Downgrade write leases to shared leases. Returns the inodes whose write leases are in use
         and are retained."""
-        return self.core.recalls.downgrade(self.core.locks.retained_write_leases())
+        return self.core.recalls.downgraded()
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """End the leases of these inodes. Before the recall is answered, the servers receive, in
-        this order, the lock releases, the changes made under the leases, and the open files."""
-        returning = self.core.recalls.recalled(inodes)
-        unlocking = self.core.locks.recalled(inodes)
-        announcing = self.core.open_files.announced(inodes)
-        steps = [step for step in (unlocking, returning, announcing) if step is not None]
-        if len(steps) <= 1:
-            return steps[0] if steps else None
-        return _one_by_one(steps)
-
-
-async def _one_by_one(steps: Sequence[Awaitable[None]]) -> None:
-    for step in steps:
-        await step
+    def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
+        """End the leases of these inodes."""
+        return self.core.recalls.recalled(inodes, generation)

@@ -150,9 +150,9 @@ class WriteLeases:
         def learn(reply: Nodes) -> bool:
             claimed = reply.attributes if reply.leased else []
             for at, attributes in enumerate(claimed):
-                self._metadata.absorb(attributes, leased=True)
+                self._metadata.absorb(attributes, leased=reply.leased)
                 self._attributes.grant_write_lease(
-                    attributes.inode, reply.scopes[at] if reply.scopes else None
+                    attributes.inode, reply.leased, reply.scopes[at] if reply.scopes else None
                 )
             if claimed:
                 self._uncontended_until_ns = self._clock.monotonic_ns() + UNCONTENDED_NS

@@ -10,6 +10,10 @@ that cannot renew its session lease stops using its leases first.
 ``Claim`` acquires a *write lease*: no other session has a lease on the inode, and their requests
 wait until the holder has answered a recall. The holder may therefore buffer changes.
 
+Each recall, and each downgrade, ends the leader's current *generation* and begins the next. Grants,
+recalls and answers state their generation, so a client knows which lease a message concerns,
+however late it processes the message. Generations are comparable on one connection only.
+
 Leases are held in the leader's memory, and belong to the connection of a session. On a new
 connection, a session retains only the write leases that it reclaims (``ResumeSession.claims``),
 because other clients must not see its partial writes. A new leader applies no change and grants no
@@ -19,13 +23,19 @@ lease until every session that may hold leases from its predecessor has resumed 
 import msgspec
 
 from ..attributes import Attributes
-from .base import Done, Message, Request, method
-from .meta import Node
+from .base import Message, Request, Since2, method
+from .meta import Grant, Node
+
+
+class Returned(Message):
+    """The answer to the ``Recall`` of this generation."""
+
+    generation: Since2[int] = 0
 
 
 @method(0x0170)
-class Recall(Request[Done]):
-    """Metaserver to client: release the leases on these inodes.
+class Recall(Request[Returned]):
+    """Metaserver to client: release the leases on these inodes, up to ``generation`` (0: all).
 
     The client replies once neither it nor its kernel uses cached information about the inodes, and
     its changes to them are committed. BUSY: the recall is still in progress; repeat the request.
@@ -33,6 +43,7 @@ class Recall(Request[Done]):
     """
 
     inodes: list[int]
+    generation: Since2[int] = 0
 
 
 class Scope(Message):
@@ -66,7 +77,7 @@ class Nodes(Message):
     """Many inodes. ``scopes``: one for each, in the reply to a ``scoped`` ClaimFree."""
 
     attributes: list[Attributes]
-    leased: bool = False
+    leased: Grant = False
     scopes: list[Scope] = msgspec.field(default_factory=list)
 
 
@@ -76,7 +87,7 @@ class Contents(Message):
 
     attributes: list[Attributes]
     lengths: list[int]
-    leased: bool = False
+    leased: Grant = False
 
 
 @method(0x0174)
@@ -125,3 +136,5 @@ class Downgrade(Request[Downgraded]):
     The leader sends this request before a snapshot. A mount that has created many files thus
     retains its caches, and only the leases in active use must be recalled.
     """
+
+    generation: Since2[int] = 0

@@ -12,7 +12,7 @@ section 2.4). Writes carry it, and a chunkserver refuses a token that is older t
 from enum import IntEnum
 
 from ..attributes import Attributes
-from .base import Done, Message, Notice, Request, method
+from .base import Done, Message, Notice, Request, Since2, method
 from .meta import Change
 
 
@@ -36,12 +36,15 @@ class LockAnswer(Message):
     exclusive lock on this file expired, and may still write. Before the new holder gets the lock,
     its client requests all chunks of the file with GetLayout(write). This raises their versions, so
     that late writes are refused everywhere.
+
+    ``generation``: the leader's generation (`leases.py`) when it granted the lock; 0: unknown.
     """
 
     token: int
     ticket: int
     attributes: Attributes
     after_loss: bool
+    generation: Since2[int] = 0
 
 
 @method(0x0160)

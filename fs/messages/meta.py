@@ -27,6 +27,11 @@ class Change(Request[R]):
 # --- replies ---------------------------------------------------------------------------------
 
 
+Grant = int | bool
+"""The generation in which a reply grants leases (`leases.py`). False: it grants none. True: the
+grant has no number, as in protocol version 1."""
+
+
 class Entry(Message):
     """One inode, and its directory after the request (the post-operation attributes of NFSv3).
 
@@ -36,7 +41,7 @@ class Entry(Message):
 
     attributes: Attributes
     parent: Attributes
-    leased: bool = False
+    leased: Grant = False
 
 
 class Node(Message):
@@ -44,7 +49,7 @@ class Node(Message):
     change, so it must send changes synchronously instead of buffering them."""
 
     attributes: Attributes
-    leased: bool = False
+    leased: Grant = False
     limited: bool = False
 
 
@@ -68,7 +73,7 @@ class Listing(Message):
     directory: Attributes
     entries: list[DirectoryEntry]
     end: bool
-    leased: bool = False
+    leased: Grant = False
 
 
 class Names(Message):
@@ -88,7 +93,7 @@ class Content(Message):
 
     attributes: Attributes
     inline: bool
-    leased: bool = False
+    leased: Grant = False
 
 
 class Layout(Message):

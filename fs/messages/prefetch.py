@@ -5,7 +5,7 @@ and what it could answer only after a recall. Release 0.2 answers UNKNOWN_METHOD
 """
 
 from .base import Message, Request, method
-from .meta import Layout, Listing
+from .meta import Grant, Layout, Listing
 
 
 class Listings(Message):
@@ -16,7 +16,7 @@ class Listings(Message):
 
     listings: list[Listing]
     inodes: list[int]
-    leased: bool = False
+    leased: Grant = False
 
 
 @method(0x0C70)

@@ -18,6 +18,7 @@ from ..chunks.maintenance import Maintenance
 from ..config import MetaserverConfig
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import HEARTBEATS_PER_GAP, PauseAwareClock
+from ..sessions.arbiter import Arbiter
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
 from ..sessions.connections import SessionConnections
@@ -80,10 +81,12 @@ class Leader:
         self.began_ns = clock.now_ns()
         self.connections = SessionConnections()
         self.sessions = SessionManager(state, driver, clock, config.session_lease)
-        self.recalls = Recalls(state, self.sessions, self.connections, clock, statistics)
-        self.coherence = Coherence(
-            state, self.sessions.leases, self.sessions.grace_period, self.recalls
+        leases, grace_period = self.sessions.leases, self.sessions.grace_period
+        arbiter = Arbiter(
+            leases, grace_period, lambda inode: state.tables.inodes.get(inode) is not None
         )
+        self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, statistics)
+        self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(

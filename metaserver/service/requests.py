@@ -504,7 +504,8 @@ class Service:
         )
         limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
-        return Answer(Claimed(self._state.attributes(inode), claimed, limited, scope))
+        grant = claimed and self._recalls.grant_for(caller.peer)
+        return Answer(Claimed(self._state.attributes(inode), grant, limited, scope))
 
     def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:
         # The reply cannot say ``limited``, and a limited machine must not write back changes.

@@ -9,12 +9,7 @@ The write set of a change that resolves names depends on their targets when it i
 the state shows their current targets. So the change waits for logged changes that affect these
 names.
 
-No deadlock is possible. A session that answers a recall waits only for the commit of its changes
-under write leases. A change waits for recalls and for logged changes, which wait for nothing. A
-read waits only for recalls. A request for a write lease waits for all of these, and for earlier
-such requests.
-
-A *missing* session is one that has neither resumed nor ended since the failover.
+``arbiter.py`` decides what a request waits for. `docs/design/leases.md` has the order of all waits.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -35,6 +30,7 @@ from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..state.machine import State
 from ..state.read_requests import Answer
+from .arbiter import Arbiter, Obstacle
 from .counted_marks import NO_SESSION, CountedMarks
 from .grace_period import GracePeriod
 from .leases import Leases
@@ -64,16 +60,13 @@ _OF_ALL = (*_OF_SCOPES, CreateSnapshot)
 _OF_VOLUMES = (*_OF_ALL, CreateVolume, MountVolume)
 
 
-class _HeldExclusivelyError(Exception):
-    """Another session holds a write lease on one of these inodes."""
+class _ObstructedError(Exception):
+    """Another session may have unsent changes of one of these inodes."""
 
-    def __init__(self, inodes: Inodes) -> None:
-        super().__init__(inodes)
+    def __init__(self, obstacle: Obstacle, inodes: Inodes) -> None:
+        super().__init__(obstacle, inodes)
+        self.obstacle = obstacle
         self.inodes = inodes
-
-
-class _MayBeOutdatedError(Exception):
-    """A missing session may hold changes on which the reply depends."""
 
 
 class PendingChange:
@@ -91,26 +84,28 @@ class PendingChange:
 
 
 class Coherence:
-    """Decides under one leader which requests may proceed, and which must wait for recalls."""
+    """Delays the requests to one leader until the arbiter lets them proceed."""
 
     def __init__(
-        self, state: State, leases: Leases, grace_period: GracePeriod, recalls: Recalls
+        self,
+        state: State,
+        leases: Leases,
+        grace_period: GracePeriod,
+        arbiter: Arbiter,
+        recalls: Recalls,
     ) -> None:
         self._state = state
         self._leases = leases
         self._grace_period = grace_period
+        self._arbiter = arbiter
         self._recalls = recalls
         self._changing_names = CountedMarks[tuple[int, bytes]]()
         """The directory entries that are affected by logged changes that are not applied yet."""
-        self._reading = CountedMarks[int]()
-        """The inodes for which reads await the end of a write lease."""
         self._write_lease_queues: dict[int, list[object]] = {}
         """The requests for write leases by inode, in order of arrival."""
         self._reclaimed = trio.Event()
         self._finished: trio.Event | None = None
         """Set when a change, a read or a write lease request ends. None while no task waits."""
-        self._barriers = 0
-        """While this is positive, no write lease is granted."""
         self._scope_changes = 0
         """The number of pending changes of scopes. Each is also a barrier."""
         self._recalled_in = (NO_SESSION, 0)
@@ -127,12 +122,12 @@ class Coherence:
         """Within this context, grant no write leases, except on inodes that a client has created
         under an existing one. Most unused write leases are downgraded to shared leases first."""
         recorder.record(NO_INODE, "write leases blocked")
-        self._barriers += 1
+        self._arbiter.barriers += 1
         try:
             await self._recalls.downgrade()
             yield
         finally:
-            self._barriers -= 1
+            self._arbiter.barriers -= 1
             recorder.record(NO_INODE, "write leases unblocked")
             self._one_finished()
 
@@ -149,7 +144,7 @@ class Coherence:
         self._leases.changing.add(session, inodes)
         if isinstance(change, _OF_SCOPES):
             self._scope_changes += 1
-            self._barriers += 1
+            self._arbiter.barriers += 1
         return PendingChange(session, change, inodes)
 
     def can_precheck(self, session: int, change: Change[Any]) -> bool:
@@ -159,53 +154,51 @@ class Coherence:
         if self.is_state_current:
             return True
         inodes = (*self._write_set(change), *read_set(self._state, change))
-        return not (
-            self._concerns_missing(session, change, inodes)
-            or self._leases.is_exclusive_elsewhere(session, inodes)
-        )
+        of_all = isinstance(change, _OF_VOLUMES)
+        return self._arbiter.for_change(session, (), inodes, of_all=of_all) is None
 
     def is_free(self, pending: PendingChange) -> bool:
         """Whether no other session is known to rely on what the change affects."""
-        session, leases = pending.session, self._leases
-        return not (
-            self._concerns_missing(session, pending.change, pending.inodes)
-            or (self._changing_names and self._resolves_changing_names(pending.change))
-            or leases.conflicts(session, pending.inodes)
-            or (leases.has_exclusive and self._reads_exclusive(session, pending.change))
-        )
+        return self._obstacle(pending) is None
+
+    def _obstacle(self, pending: PendingChange) -> Obstacle | None:
+        change = pending.change
+        if self._changing_names and self._resolves_changing_names(change):
+            return Obstacle.REQUESTS
+        reads_matter = self._leases.has_exclusive or self._grace_period.is_active
+        read = read_set(self._state, change) if reads_matter else ()
+        of_all = isinstance(change, _OF_VOLUMES)  # a write-back needs the quota and the mode
+        return self._arbiter.for_change(pending.session, pending.inodes, read, of_all=of_all)
 
     async def wait_free(self, pending: PendingChange) -> None:
         """Recall conflicting leases until the change is free. The caller must then propose it at
         once."""
         while True:
             self._extend_write_set(pending)
-            if self.is_free(pending):
+            obstacle = self._obstacle(pending)
+            if obstacle is None:
                 return
-            if self._concerns_missing(pending.session, pending.change, pending.inodes):
-                await self._reclaimed.wait()
-            elif self._resolves_changing_names(pending.change):
-                await self._wait_next_finished()
-            else:
-                await self._recall_for(pending)
+            read = read_set(self._state, pending.change)
+            ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
+            await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
 
-    def _concerns_missing(self, session: int, change: Change[Any], written: Inodes) -> bool:
-        """Whether a missing session may rely on what the change affects, or may have changed what
-        decides its outcome."""
-        grace_period = self._grace_period
-        if not (
-            grace_period.others_may_have_leases(session)
-            or grace_period.others_may_have_changes(session)
-        ):
-            return False
-        if isinstance(change, _OF_VOLUMES):
-            return True  # a client that writes back changes must know the quota and the mode
-        inodes = self._state.tables.inodes
-        existing = [
-            inode
-            for inode in (*written, *read_set(self._state, change))
-            if inodes.get(inode) is not None
-        ]
-        return grace_period.may_hold_lease(session, existing)
+    async def _wait(
+        self,
+        obstacle: Obstacle,
+        session: int,
+        written: Inodes,
+        read: Inodes,
+        ahead: Sequence[int] = (),
+    ) -> None:
+        """Wait until the obstacle of a request may have gone."""
+        if obstacle is Obstacle.MISSING:
+            await self._reclaimed.wait()
+        elif obstacle is Obstacle.REQUESTS:
+            await self._wait_next_finished()
+        else:
+            new, awaited = self._arbiter.recall(session, written, read, ahead)
+            self._recalls.send(new)
+            await self._recalls.wait_complete(awaited)
 
     def proposed(self, pending: PendingChange) -> None:
         """Record that the change is logged, or will be logged before any later proposal."""
@@ -218,7 +211,7 @@ class Coherence:
         self._changing_names.remove(NO_SESSION, pending.names)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
-            self._barriers -= 1
+            self._arbiter.barriers -= 1
         self._one_finished()
 
     def detach(self, pending: PendingChange) -> None:
@@ -242,17 +235,6 @@ class Coherence:
         return resolves_names(change) and any(
             name in self._changing_names for name in changed_names(change)
         )
-
-    def _reads_exclusive(self, session: int, request: Request[Any]) -> bool:
-        return self._leases.is_exclusive_elsewhere(session, read_set(self._state, request))
-
-    async def _recall_for(self, pending: PendingChange) -> None:
-        session, written, leases = pending.session, pending.inodes, self._leases
-        read = read_set(self._state, pending.change)
-        self._recalls.send(leases.recall(session, (*written, *self._removed_next(pending))))
-        self._recalls.send(leases.recall_exclusive(session, read))
-        recalls = leases.pending(session, written) + leases.pending_exclusive(session, read)
-        await self._recalls.wait_complete(recalls)
 
     def _removed_next(self, pending: PendingChange) -> list[int]:
         """The inodes to recall ahead: those that follow a removed or renamed entry in listing
@@ -314,11 +296,7 @@ class Coherence:
 
     def is_readable(self, session: int, inodes: Inodes) -> bool:
         """Whether ``read`` would answer a read of these inodes immediately."""
-        grace_period = self._grace_period
-        return not self._leases.is_exclusive_elsewhere(session, inodes) and not (
-            grace_period.others_may_have_changes(session)
-            and grace_period.may_hold_lease(session, inodes)
-        )
+        return self._arbiter.for_read(session, inodes) is None
 
     def read(self, session: int, request: Request[Any], answer: Answering) -> Answered:
         """Answer a read of ``session`` (0: no session).
@@ -332,65 +310,44 @@ class Coherence:
             return answer()
         try:
             return self._read_now(session, request, answer)
-        except _HeldExclusivelyError as error:
-            if isinstance(request, ReadDirectory) and request.unhindered:
+        except _ObstructedError as error:
+            is_unhindered = isinstance(request, ReadDirectory) and request.unhindered
+            if is_unhindered and error.obstacle is Obstacle.LEASES:
                 raise TideError(
                     Code.WOULD_BLOCK, f"other sessions are changing {error.inodes}"
                 ) from None
-            return self._read_after_recall(session, request, answer, error)
-        except _MayBeOutdatedError:
-            return self._read_after_reclaim(session, request, answer)
-
-    async def _read_after_reclaim(
-        self, session: int, request: Request[Any], answer: Answering
-    ) -> Answer:
-        while self._grace_period.others_may_have_changes(session):
-            await self._reclaimed.wait()
-        found = self.read(session, request, answer)
-        return found if isinstance(found, Answer) else await found
+            return self._read_later(session, request, answer, error.inodes)
 
     def _read_now(self, session: int, request: Request[Any], answer: Answering) -> Answered:
-        """Answer a read without waiting. Raises _HeldExclusivelyError with the inodes to recall
-        first, or _MayBeOutdatedError if a missing session must first resume or end."""
-        inodes = read_set(self._state, request)
-        is_settled = not self._grace_period.others_may_have_changes(session)
-        if not is_settled and (not inodes or self._grace_period.may_hold_lease(session, inodes)):
-            raise _MayBeOutdatedError
-        self._check_shared(session, inodes)
+        """Answer a read without waiting, or raise _ObstructedError."""
+        self._check_readable(session, read_set(self._state, request))
         found = answer()
-        if isinstance(found, Answer):
-            described = reply_set(found.message)
-            if not is_settled and self._grace_period.may_hold_lease(session, described):
-                raise _MayBeOutdatedError
-            self._check_shared(session, described)
+        if isinstance(found, Answer) and (described := reply_set(found.message)):
+            self._check_readable(session, described)
         return found
 
-    def _check_shared(self, session: int, inodes: Inodes) -> None:
-        if self._leases.is_exclusive_elsewhere(session, inodes):
-            raise _HeldExclusivelyError(inodes)
+    def _check_readable(self, session: int, inodes: Inodes) -> None:
+        obstacle = self._arbiter.for_read(session, inodes)
+        if obstacle is not None:
+            raise _ObstructedError(obstacle, inodes)
 
-    async def _read_after_recall(
-        self,
-        session: int,
-        request: Request[Any],
-        answer: Answering,
-        error: _HeldExclusivelyError,
+    async def _read_later(
+        self, session: int, request: Request[Any], answer: Answering, inodes: Inodes
     ) -> Answer:
         while True:
-            inodes = error.inodes
-            self._reading.add(session, inodes)
+            obstacle = self._arbiter.for_read(session, inodes)
+            marked = inodes if obstacle is Obstacle.LEASES else ()
+            self._arbiter.reading.add(session, marked)
             try:
-                self._recalls.send(self._leases.recall_exclusive(session, inodes))
-                await self._recalls.wait_complete(self._leases.pending_exclusive(session, inodes))
+                if obstacle is not None:
+                    await self._wait(obstacle, session, (), inodes)
                 found = self._read_now(session, request, answer)
-            except _HeldExclusivelyError as again:
-                error = again
-            except _MayBeOutdatedError:
-                return await self._read_after_reclaim(session, request, answer)
+            except _ObstructedError as error:
+                inodes = error.inodes
             else:
                 return found if isinstance(found, Answer) else await found
             finally:
-                self._reading.remove(session, inodes)
+                self._arbiter.reading.remove(session, marked)
                 self._one_finished()
 
     # --- write leases ------------------------------------------------------------------------
@@ -408,7 +365,8 @@ class Coherence:
             with trio.move_on_after(WRITE_LEASE_TIMEOUT_MS / 1000):
                 while queue[0] is not ticket:
                     await self._wait_next_finished()
-                await self._wait_unused(session, inode)
+                while obstacle := self._arbiter.for_write_lease(session, inode):
+                    await self._wait(obstacle, session, inodes, ())
                 if is_connected() and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
                     return True
@@ -425,7 +383,7 @@ class Coherence:
     ) -> list[int]:
         """Grant write leases on those inodes that no other session uses and whose changes the
         session may buffer. Return these inodes. For ``scoped``, see ``Claim``."""
-        if self._barriers or not self._recalls.make_space(len(inodes)):
+        if self._arbiter.barriers or not self._recalls.make_space(len(inodes)):
             return []
         found = [inode for inode in inodes if self._can_grant_write_lease(session, inode, scoped)]
         for inode in found:
@@ -433,21 +391,11 @@ class Coherence:
         return found
 
     def _can_grant_write_lease(self, session: int, inode: int, scoped: bool) -> bool:
-        leases = self._leases
         return self._state.tables.inodes.get(inode) is not None and not (
-            self._may_be_held_by_missing(session, inode)
-            or leases.conflicts(session, (inode,))
-            or leases.changing.by_others(session, inode)
-            or leases.awaiting_write_lease.by_others(session, inode)
-            or self._reading.by_others(session, inode)
+            self._arbiter.for_write_lease(session, inode)
+            or self._leases.awaiting_write_lease.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
-        )
-
-    def _may_be_held_by_missing(self, session: int, inode: int) -> bool:
-        grace_period = self._grace_period
-        return grace_period.others_may_have_leases(session) and grace_period.may_hold_lease(
-            session, (inode,)
         )
 
     def _is_appended_by_others(self, session: int, inode: int) -> bool:
@@ -457,22 +405,3 @@ class Coherence:
         return locks.count_held(inode, LockKind.APPEND) > 0 and any(
             lock.session != session for lock in locks.held(inode, LockKind.APPEND)
         )
-
-    async def _wait_unused(self, session: int, inode: int) -> None:
-        """Wait until no other session holds a lease on the inode, changes it, or waits to read it.
-        So a session that repeatedly requests the write lease cannot starve the others."""
-        inodes, leases = (inode,), self._leases
-        while True:
-            if self._may_be_held_by_missing(session, inode):
-                await self._reclaimed.wait()
-            elif leases.conflicts(session, inodes):
-                self._recalls.send(leases.recall(session, inodes))
-                await self._recalls.wait_complete(leases.pending(session, inodes))
-            elif (
-                self._barriers
-                or leases.changing.by_others(session, inode)
-                or self._reading.by_others(session, inode)
-            ):
-                await self._wait_next_finished()
-            else:
-                return

@@ -14,17 +14,19 @@ from ...fs.flight_recorder import recorder
 from ...fs.limits import LEASES_MAX, LEASES_RECALLED_AT_ONCE
 from .counted_marks import NO_SESSION, CountedMarks
 
-GENERATION = 256
-"""This many consecutive leases share one generation number as their age, instead of one number
-each."""
+SAME_AGE = 256
+"""This many consecutive leases share one number as their age, which saves memory."""
 
 
 class PendingRecall:
     """The leases that one session must release. ``exclusive``: the inodes under write leases."""
 
-    __slots__ = ("_then", "exclusive", "inodes", "is_complete", "session")
+    __slots__ = ("_then", "exclusive", "generation", "inodes", "is_complete", "session")
 
-    def __init__(self, session: int, inodes: tuple[int, ...], exclusive: frozenset[int]) -> None:
+    def __init__(
+        self, session: int, inodes: tuple[int, ...], exclusive: frozenset[int], generation: int
+    ) -> None:
+        self.generation = generation
         self.session = session
         self.inodes = inodes
         self.exclusive = exclusive
@@ -47,6 +49,8 @@ class Leases:
 
     def __init__(self, most: int = LEASES_MAX) -> None:
         self.most = most
+        self.generation = 1
+        """The generation of the leases that are granted now."""
         self.count = 0
         """The number of held leases."""
         self.changing = CountedMarks[int]()
@@ -54,7 +58,7 @@ class Leases:
         self.awaiting_write_lease = CountedMarks[int]()
         """The inodes for which a session awaits a write lease."""
         self._inodes: dict[int, dict[int, int]] = {}
-        """The leased inodes of each session, the oldest first, with their generations."""
+        """The leased inodes of each session, the oldest first, with their ages."""
         self._holders: dict[int, int | set[int]] = {}
         """By inode: the only session that holds it, or at least two of them."""
         self._exclusive: dict[int, int] = {}
@@ -64,7 +68,7 @@ class Leases:
         """Pending recalls by session."""
         self._pending_exclusive = 0
         self._granted = 0
-        self._generation = 0
+        self._age = 0
 
     # --- granting ----------------------------------------------------------------------------
 
@@ -117,13 +121,13 @@ class Leases:
         held = self._inodes.setdefault(session, {})
         if inode in held:
             return
-        held[inode] = self._generation
+        held[inode] = self._age
         if recorder.is_on:
             recorder.record(inode, "lease granted", session=session)
         self.count += 1
         self._granted += 1
-        if self._granted % GENERATION == 0:
-            self._generation += 1
+        if self._granted % SAME_AGE == 0:
+            self._age += 1
         holders = self._holders.get(inode)
         if holders is None:
             self._holders[inode] = session
@@ -200,6 +204,11 @@ class Leases:
                 return True
         return False
 
+    def end_generation(self) -> int:
+        """Begin a new generation, and return the previous one."""
+        self.generation += 1
+        return self.generation - 1
+
     def recall(self, session: int, inodes: Iterable[int]) -> list[PendingRecall]:
         """Recall the leases of other sessions on these inodes. Return one PendingRecall for each
         session, or several if its inodes do not fit into one message."""
@@ -253,12 +262,12 @@ class Leases:
         return [] if holders is None or holders == session else [holders]
 
     def _by_age(self, session: int) -> Iterator[tuple[int, int, int]]:
-        for inode, generation in self._inodes[session].items():
-            yield generation, session, inode
+        for inode, age in self._inodes[session].items():
+            yield age, session, inode
 
     def _recall(self, session: int, inodes: list[int]) -> PendingRecall:
         exclusive = frozenset(i for i in inodes if self._exclusive.get(i) == session)
-        recall = PendingRecall(session, tuple(inodes), exclusive)
+        recall = PendingRecall(session, tuple(inodes), exclusive, self.end_generation())
         self._pending_by_session.setdefault(session, {})[recall] = None
         self._pending_exclusive += bool(exclusive)
         for inode in inodes:

@@ -1,8 +1,7 @@
 """Grants leases in replies, and ends them with a Recall on the same connection.
 
-A connection preserves order, so a Recall arrives after every reply that granted the lease. (Later
-replies can overtake a Recall that waits for a credit. The client then releases their leases as
-well, and only the leader still counts them as held, which is harmless.)
+A connection preserves order, so a Recall arrives after every reply that granted the lease. Later
+replies can overtake a Recall that waits for a credit; they have a later generation.
 """
 
 from __future__ import annotations
@@ -22,10 +21,13 @@ from ...fs.limits import (
     RECALL_TIMEOUT_MS,
 )
 from ...fs.messages.base import Message
-from ...fs.messages.leases import Downgrade, Nodes, Recall
+from ...fs.messages.leases import Downgrade, Nodes, Recall, Returned
+from ...fs.messages.locks import LockAnswer
+from ...fs.messages.meta import Grant
 from ...fs.rpc.peer import Peer
 from ..replication.pause_aware_clock import PauseAwareClock
 from ..state.machine import State
+from .arbiter import Arbiter
 from .connections import SessionConnections
 from .leases import Leases, PendingRecall
 from .read_write_sets import reply_set
@@ -67,12 +69,14 @@ class Recalls:
         self,
         state: State,
         sessions: SessionManager,
+        arbiter: Arbiter,
         connections: SessionConnections,
         clock: PauseAwareClock,
         statistics: RecallStatistics,
     ) -> None:
         self._state = state
         self._sessions = sessions
+        self._arbiter = arbiter
         self._connections = connections
         self._clock = clock
         self._statistics = statistics
@@ -110,17 +114,18 @@ class Recalls:
         session = self._connections.session_on(peer)
         if session not in self._leased_to:
             return reply
+        if type(reply) is LockAnswer:
+            return msgspec.structs.replace(reply, generation=self._leases.generation)
         inodes = reply_set(reply)
         if not inodes:
             return reply
-        grace_period = self._sessions.grace_period
-        if grace_period.others_may_have_leases(session) and grace_period.may_hold_lease(
-            session, inodes
-        ):
-            return reply  # a missing session may hold a write lease
-        if self.make_space(len(inodes)) and self._leases.lease(session, inodes):
-            return msgspec.structs.replace(reply, leased=True)
+        if self.make_space(len(inodes)) and self._arbiter.lease(session, inodes):
+            return msgspec.structs.replace(reply, leased=self.grant_for(peer))
         return reply
+
+    def grant_for(self, peer: Peer) -> Grant:
+        """The value of ``leased`` in a reply that grants leases now."""
+        return self._leases.generation if peer.version > 1 else True
 
     def confirmed(self, session: int, inodes: list[int]) -> Nodes:
         """The reply to a Confirm: the inodes that can be leased immediately."""
@@ -172,8 +177,9 @@ class Recalls:
                     nursery.start_soon(self._downgrade, session, peer, inodes)
 
     async def _downgrade(self, session: int, peer: Peer, inodes: list[int]) -> None:
+        request = Downgrade(self._leases.end_generation())
         try:
-            reply = await peer.call(Downgrade(), timeout_ms=RECALL_TIMEOUT_MS)
+            reply = await peer.call(request, timeout_ms=RECALL_TIMEOUT_MS)
         except TideError:  # for example, a client without this request: its leases are recalled
             return
         if self._connections.peer_of(session) is peer:
@@ -187,9 +193,11 @@ class Recalls:
             self._post(recall, peer, now_ns)
 
     def _post(self, recall: PendingRecall, peer: Peer, now_ns: int, delays: int = 0) -> None:
-        def done(outcome: Message | TideError, payload: memoryview) -> None:
+        def done(outcome: Returned | TideError, payload: memoryview) -> None:
             if isinstance(outcome, TideError):
                 self._failed(recall, peer, now_ns, outcome, delays + 1)
+            elif outcome.generation not in (0, recall.generation):
+                peer.close("it has answered a Recall with another generation")
             else:
                 self._statistics.answered += 1
                 self._leases.complete(recall)
@@ -198,7 +206,7 @@ class Recalls:
         for inode in recall.inodes if recorder.is_on else ():
             recorder.record(inode, "recall sent", session=recall.session)
         peer.post(
-            Recall(list(recall.inodes)),
+            Recall(list(recall.inodes), recall.generation),
             timeout_ms=self._sessions.session_leases.lease_ms,
             done=done,
         )

@@ -190,7 +190,7 @@ def test_a_forked_child_leaves_the_parent_alone(fs, start):
         assert os.waitpid(pid, 0)[1] == 0
         lock.check()
         meta = fs._connected().fs._tree.vfs.core.meta
-        assert (meta.session, meta.recalls) == (session, 1), "the connection never broke"
+        assert (meta.session, meta.generations.epoch) == (session, 1), "the connection never broke"
         file.close()
     """)
     assert (child.communicate()[1].count("Traceback"), child.returncode) == (0, 0)

@@ -8,6 +8,7 @@ from tidefs.client.cache.attributes import AttributesCache
 from tidefs.client.file_io.file import File
 from tidefs.client.file_io.read import Reader
 from tidefs.client.fuse.mappings import Mappings
+from tidefs.client.leases import LeaseTable
 from tidefs.client.modes import Validity
 from tidefs.client.modlog.log import Record, WriteBackLog
 from tidefs.client.modlog.reintegrate import Reintegrator
@@ -215,7 +216,7 @@ BROKEN_MOUNTS: dict[str, Mutation] = {
         patched=patching(cluster, "draw_drift", _drifts_too_far), options={**STRICT, **CUT_OFF}
     ),
     "keeps-promises": Mutation(
-        patched=patching(Recalls, "_keep_only", nothing),
+        patched=patching(LeaseTable, "_retain", nothing),
         options={**STRICT, "faults": ("reset", "reset", "partition"), "think_max_s": 0.3},
     ),
     "writes-without-claim": Mutation(

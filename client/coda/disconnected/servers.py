@@ -770,13 +770,13 @@ class DisconnectableServers:
         if not self.emulates and self._events is not None:
             self._events.granted(notice)
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
+    def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
         if self._events is None:
             return None
         local = [self.numbers.to_local(inode) for inode in inodes]
         if not self.emulates:
             self.changed_elsewhere(local)
-            return self._events.recalled(local)
+            return self._events.recalled(local, generation)
         others = [inode for inode in local if not self._emulator.log.touches(inode)]
         if others and self._nursery is not None and self.state is not State.DISCONNECTED:
             self._nursery.start_soon(self._learn_again, others)

@@ -96,9 +96,9 @@ class WriteLeases:
 
     # --- SessionEvents
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
+    def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
         """Release the leases now, or when they are no longer in use."""
-        rest = None if self._next is None else self._next.recalled(inodes)
+        rest = None if self._next is None else self._next.recalled(inodes, generation)
         if self._in_use.isdisjoint(inodes):
             self._held.difference_update(inodes)
             return rest

@@ -106,7 +106,9 @@ class ContentPrefetch:
         # The file cache fetches only the differences from an older version of a file with chunks.
         if held == attributes.data_version or inode in self._coming or is_in_trash(inode):
             return 0
-        if size > INLINE_MAX_BYTES and (held or self._unknown_on == self._attributes.connection):
+        if size > INLINE_MAX_BYTES and (
+            held or self._unknown_on == self._attributes.leases.connection
+        ):
             return 0
         return size + FILE_BYTES if self._is_current(attributes) else 0
 
@@ -170,7 +172,7 @@ class ContentPrefetch:
         await self._pace.transfer(_bytes_of(batch), fetch, splits=False)
 
     async def _fetch_chunks(self, batch: list[Attributes]) -> None:
-        connection = self._attributes.connection
+        connection = self._attributes.leases.connection
         try:
             reply = await self._meta.call(GetLayouts([one.inode for one in batch]))
         except TideError as error:
@@ -198,7 +200,7 @@ class ContentPrefetch:
         with suppress(TideError):
             started = chunks.start_read(location, 0, size, version)
             buffers = await (started or chunks.read(location, 0, size))
-            if connection != self._attributes.connection or not self._is_current(attributes):
+            if connection != self._attributes.leases.connection or not self._is_current(attributes):
                 return
             content = buffers[0] if len(buffers) == 1 else b"".join(buffers)
             if self._file_cache is None:

@@ -190,15 +190,15 @@ class TreeWalks:
 
     async def _read_tree(self, request: ReadTree) -> list[int]:
         """Fetch and cache listings. Returns the directories with which the walk continues."""
-        connection = self._attributes.connection
+        connection = self._attributes.leases.connection
 
         def learn(reply: Listings) -> list[int]:
-            if not reply.leased or connection != self._attributes.connection:
+            if not reply.leased or connection != self._attributes.leases.connection:
                 return []
             for listing in reply.listings:
                 inode = listing.directory.inode
                 if not self._reintegrator.touches(inode):  # otherwise the listing is outdated
-                    self._finish(inode, self._pages.learn_first(listing, leased=True))
+                    self._finish(inode, self._pages.learn_first(listing, leased=reply.leased))
             return reply.inodes
 
         if self._unknown_on != connection:

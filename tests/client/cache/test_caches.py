@@ -9,6 +9,7 @@ from tidefs.client.cache.blocks import BlockCache
 from tidefs.client.cache.dentries import ABSENT, DentryCache
 from tidefs.client.file_io.file_table import FileTable
 from tidefs.client.file_io.readahead import RANDOM_UNIT_BYTES, ReadAhead
+from tidefs.client.leases import LeaseTable
 from tidefs.client.modes import DEFAULT_MODE, MODES, Validity, ValidityBasis, mode_named
 from tidefs.client.vfs.open_files import Handles
 from tidefs.fs.attributes import Attributes, Kind
@@ -16,6 +17,10 @@ from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CACHE_BLOCK_BYTES, CHECKSUM_BLOCK_BYTES, KIB, READ_AHEAD_BYTES
 
 SECOND = 1_000_000_000
+
+
+def no_changes():
+    return LeaseTable(lambda inode: False)
 
 
 class Clock:
@@ -158,7 +163,7 @@ class TestNames:
 class TestAttributes:
     def test_the_time_to_live_grows_while_nothing_changes(self):
         clock = Clock()
-        cache = AttributesCache(clock, MODES["nfs"].attributes, lambda: 0)
+        cache = AttributesCache(clock, MODES["nfs"].attributes, no_changes(), lambda: 0)
         cache.see(attributes())
         assert cache.trust_ms(2) == 3_000
         clock.now += 3 * SECOND
@@ -171,13 +176,15 @@ class TestAttributes:
         assert cache.trust_ms(2) == 60_000
 
     def test_old_replies_are_refused(self):
-        cache = AttributesCache(Clock(), MODES["nfs"].attributes, lambda: 0)
+        cache = AttributesCache(Clock(), MODES["nfs"].attributes, no_changes(), lambda: 0)
         assert cache.see(attributes(change=5))
         assert not cache.see(attributes(change=4))
         assert cache.get(2).attributes.change == 5
 
     def test_bounds(self):
-        cache = AttributesCache(Clock(), MODES["nfs"].attributes, lambda: 0, capacity=3)
+        cache = AttributesCache(
+            Clock(), MODES["nfs"].attributes, no_changes(), lambda: 0, capacity=3
+        )
         for inode in range(5):
             cache.see(attributes(inode))
         assert cache.get(1) is None
@@ -189,7 +196,7 @@ class TestLeases:
         self.clock = Clock()
         self.lease_until_ns = self.clock.now + 10 * SECOND
         trust = Validity(ValidityBasis.LEASED)
-        self.cache = AttributesCache(self.clock, trust, lambda: self.lease_until_ns)
+        self.cache = AttributesCache(self.clock, trust, no_changes(), lambda: self.lease_until_ns)
 
     def test_attributes_without_a_lease_are_invalid(self):
         self.cache.see(attributes())
@@ -201,7 +208,7 @@ class TestLeases:
     def test_attributes_are_valid_until_the_lease_is_recalled(self):
         self.cache.see(attributes(), leased=True)
         self.cache.see(attributes(3), leased=True)
-        self.cache.recall(2)
+        self.cache.leases.recalled(2)
         assert self.cache.get_valid(2) is None
         assert self.cache.get_valid(3) is not None
         assert not self.cache.all_valid([2, 3])
@@ -209,14 +216,14 @@ class TestLeases:
 
     def test_a_new_connection_has_no_leases(self):
         self.cache.see(attributes(), leased=True)
-        self.cache.recall_all()
+        self.cache.leases.connected()
         assert self.cache.get_valid(2) is None
         self.cache.see(attributes(), leased=True)
         assert self.cache.get_valid(2) is not None
 
     def test_validity_ends_with_the_session_lease(self):
         self.cache.see(attributes(), leased=True)
-        self.cache.grant_write_lease(2)
+        self.cache.grant_write_lease(2, 1)
         self.clock.now += 10 * SECOND
         assert self.cache.get_valid(2) is None
         assert not self.cache.has_write_lease(2)
@@ -235,12 +242,12 @@ class TestLeases:
         assert known.attributes.change == 6
 
     def test_a_recall_also_ends_the_write_lease(self):
-        self.cache.grant_write_lease(2)
+        self.cache.grant_write_lease(2, 1)
         assert not self.cache.has_write_lease(2), "nothing is known of it"
-        for recall in (lambda: self.cache.recall(2), self.cache.recall_all):
+        for recall in (lambda: self.cache.leases.recalled(2), self.cache.leases.connected):
             self.cache.see(attributes(), leased=True)
             assert not self.cache.has_write_lease(2)
-            self.cache.grant_write_lease(2)
+            self.cache.grant_write_lease(2, 1)
             assert self.cache.has_write_lease(2)
             recall()
             assert not self.cache.has_write_lease(2)

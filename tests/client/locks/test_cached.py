@@ -117,7 +117,7 @@ async def test_a_failed_release_is_retried(autojump_clock, cluster, pair):
         cluster.weather.call_failures[locks.Unlock] = [TideError(Code.NO_LOCKS)]
         await trio.sleep(RELEASE_DELAY_S + 0.1)
         assert held(cluster, inode)
-        assert inode in first.vfs.core.locks.retained_write_leases()
+        assert inode in first.vfs.leases_to_reclaim()
         await trio.sleep(RELEASE_DELAY_S + 0.1)
         assert not held(cluster, inode)
 

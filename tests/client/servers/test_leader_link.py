@@ -388,7 +388,7 @@ class Letting:
         self.forgot_s: list[float] = []
         self.expired_sessions: list[int] = []
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None]:
+    def recalled(self, inodes: list[int], generation: int) -> Awaitable[None]:
         self.recalled_inodes.append(inodes)
         return self.may.wait()
 
@@ -410,17 +410,31 @@ async def test_a_repeated_recall_joins_the_one_in_progress(autojump_clock):
         peer = house.metas["a"]._peers[-1]
         for _ in range(100):
             with pytest.raises(TideError) as caught:
-                await peer.call(Recall([5, 6]), timeout_ms=SESSION_LEASE_MS)
+                await peer.call(Recall([5, 6], 1), timeout_ms=SESSION_LEASE_MS)
             assert caught.value.code is Code.BUSY
         assert events.recalled_inodes == [[5, 6]]
         with pytest.raises(TideError):
-            await peer.call(Recall([5]), timeout_ms=SESSION_LEASE_MS)
-        assert events.recalled_inodes == [[5, 6], [5]], "that is another one"
+            await peer.call(Recall([5, 6], 2), timeout_ms=SESSION_LEASE_MS)
+        assert events.recalled_inodes == [[5, 6], [5, 6]], "that is another one"
         events.may.set()
-        await trio.testing.wait_all_tasks_blocked()
-        assert events.recalled_inodes == [[5, 6], [5], [5, 6]], "once more for all repetitions"
-        await peer.call(Recall([5, 6]))
-        assert events.recalled_inodes == [[5, 6], [5], [5, 6], [5, 6]]
+        assert (await peer.call(Recall([5, 6], 1))).generation == 1
+
+
+async def test_each_recall_without_a_generation_ends_the_leases(autojump_clock):
+    async with house_of("a") as house:
+        await house.works()
+        events = Letting()
+        house.client.listen(events)
+        peer = house.metas["a"]._peers[-1]
+        first = events.may
+        for _ in range(2):
+            with pytest.raises(TideError, match="cannot be committed"):
+                await peer.call(Recall([5]), timeout_ms=SESSION_LEASE_MS)
+            events.may = trio.Event()
+            events.may.set()
+        assert events.recalled_inodes == [[5], [5]]
+        first.set()
+        await peer.call(Recall([5]))
 
 
 async def test_a_recall_in_the_next_session_is_a_separate_recall(autojump_clock):

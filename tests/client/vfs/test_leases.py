@@ -345,7 +345,7 @@ async def test_a_lost_write_lease_is_reacquired_before_the_next_write(autojump_c
         async with trio.open_nursery() as nursery:
             nursery.start_soon(mount.write, handle, 0, b"y" * 100_000)
             await trio.testing.wait_all_tasks_blocked()
-            mount.vfs.attributes.recall(inode)
+            mount.vfs.attributes.leases.expired()
         assert claimed[0]
         assert claimed[-1]
         assert cluster.content(inode) == b"y" * 100_000
@@ -365,7 +365,7 @@ async def test_a_writer_that_loses_its_write_lease_does_not_block_others(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(first.write, handle, 0, b"y" * 100_000)
                 await began.wait()
-                first.vfs.attributes.recall(inode)
+                first.vfs.attributes.leases.expired()
                 nursery.start_soon(second.write, other, 0, b"z" * 100_000)
         assert cluster.content(inode) in (b"y" * 100_000, b"z" * 100_000)
 

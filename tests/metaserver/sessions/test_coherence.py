@@ -5,6 +5,7 @@ import trio
 import trio.testing
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages import meta
+from tidefs.metaserver.sessions.arbiter import Arbiter
 from tidefs.metaserver.sessions.coherence import Coherence
 from tidefs.metaserver.sessions.grace_period import GracePeriod
 from tidefs.metaserver.sessions.leases import Leases
@@ -38,7 +39,9 @@ def leases():
 
 @pytest.fixture
 def coherence(cluster, files, leases):
-    return Coherence(cluster.state, leases, GracePeriod(), FakeRecalls())
+    grace_period = GracePeriod()
+    arbiter = Arbiter(leases, grace_period, lambda inode: True)
+    return Coherence(cluster.state, leases, grace_period, arbiter, FakeRecalls())
 
 
 def create(name, *, exclusive):

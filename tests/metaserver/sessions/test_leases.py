@@ -10,7 +10,7 @@ from hypothesis.stateful import (
     run_state_machine_as_test,
 )
 from tidefs.metaserver.sessions.counted_marks import NO_SESSION, CountedMarks
-from tidefs.metaserver.sessions.leases import GENERATION, Leases
+from tidefs.metaserver.sessions.leases import SAME_AGE, Leases
 
 A, B, C = 10, 20, 30
 
@@ -147,18 +147,18 @@ def test_leases_of_deleted_inodes_are_forgotten():
 
 
 def test_oldest_leases_are_recalled_to_free_space():
-    table = Leases(most=3 * GENERATION)
+    table = Leases(most=3 * SAME_AGE)
     for session in (A, B, C):
-        table.lease(session, range(session * 1000, session * 1000 + GENERATION))
+        table.lease(session, range(session * 1000, session * 1000 + SAME_AGE))
     assert table.lacks_space(1)
     table.grant_write_lease(A, A * 1000)
-    found = taken(table.recall_oldest(GENERATION + 1))
-    assert found == {A: tuple(range(A * 1000, A * 1000 + GENERATION)), B: (B * 1000,)}
-    assert not table.lacks_space(GENERATION + 1)
-    assert table.lacks_space(GENERATION + 2)
+    found = taken(table.recall_oldest(SAME_AGE + 1))
+    assert found == {A: tuple(range(A * 1000, A * 1000 + SAME_AGE)), B: (B * 1000,)}
+    assert not table.lacks_space(SAME_AGE + 1)
+    assert table.lacks_space(SAME_AGE + 2)
     table.lease(A, (A * 1000 + 1,))
-    found = taken(table.recall_oldest(2 * GENERATION))
-    assert [len(found[session]) for session in (B, C, A)] == [GENERATION - 1, GENERATION, 1]
+    found = taken(table.recall_oldest(2 * SAME_AGE))
+    assert [len(found[session]) for session in (B, C, A)] == [SAME_AGE - 1, SAME_AGE, 1]
 
 
 # --- comparison with a naive model ----------------------------------------------------------------

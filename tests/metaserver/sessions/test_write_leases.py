@@ -173,7 +173,7 @@ async def test_write_lease_request_waits_for_a_change_in_progress(server, nurser
     server.disk.sync_gate.set()
     await change.over()
     node = await claim.over()
-    assert (node.attributes.mode, node.leased) == (0o600, True)
+    assert (node.attributes.mode, bool(node.leased)) == (0o600, True)
 
 
 async def test_competing_write_lease_requests_are_served_in_order(server, nursery, ann, bob, inode):

@@ -1,7 +1,7 @@
 """A reply that is processed late grants no lease."""
 
 import pytest
-from tidefs.client.servers.retryable_errors import without_lease
+from tidefs.client.leases import Generations
 from tidefs.fs.messages import leases, meta, prefetch
 
 WITH_LEASE = {
@@ -18,5 +18,9 @@ def test_the_batch_replies_are_covered():
 
 @pytest.mark.parametrize("kind", sorted(WITH_LEASE, key=str), ids=lambda kind: kind.__name__)
 def test_a_late_reply_loses_its_lease(kind):
-    reply = kind(**dict.fromkeys(kind.__struct_fields__) | {"leased": True})
-    assert without_lease(reply).leased is False
+    reply = kind(**dict.fromkeys(kind.__struct_fields__) | {"leased": 7})
+    generations = Generations()
+    generations.end(6)
+    assert generations.checked(reply, 0) is reply
+    generations.end(7)
+    assert generations.checked(reply, 0).leased is False

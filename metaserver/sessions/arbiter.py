@@ -1,0 +1,104 @@
+"""The leader's side of the lease protocol: which request may proceed, and which must wait. Pure.
+
+``coherence.py`` finds the inodes of a request, and does the waiting. `tests/lease_check/` checks
+these rules, with the client's, in all interleavings.
+
+A *missing* session is one that has neither resumed nor ended since the failover.
+"""
+
+from collections.abc import Callable, Collection, Sequence
+from enum import Enum
+
+from .counted_marks import CountedMarks
+from .grace_period import GracePeriod
+from .leases import Leases, PendingRecall
+
+
+class Obstacle(Enum):
+    """What a request must wait for, before it asks again."""
+
+    MISSING = 1
+    """A missing session must resume or end."""
+    LEASES = 2
+    """Other sessions must return leases: see ``Arbiter.recall``."""
+    REQUESTS = 3
+    """Another request must finish."""
+
+
+class Arbiter:
+    """The rules of one leader. ``exists`` tests an inode."""
+
+    def __init__(
+        self, leases: Leases, grace_period: GracePeriod, exists: Callable[[int], bool]
+    ) -> None:
+        self.reading = CountedMarks[int]()
+        """The inodes for which reads await the end of a write lease."""
+        self.barriers = 0
+        """While this is positive, no write lease is granted."""
+        self._leases = leases
+        self._grace_period = grace_period
+        self._exists = exists
+
+    def for_read(self, session: int, inodes: Collection[int]) -> Obstacle | None:
+        """A read waits for the sessions that may have unsent changes of its inodes. A read that
+        names no inode may depend on any change of a missing session."""
+        grace_period = self._grace_period
+        if grace_period.others_may_have_changes(session) and (
+            not inodes or grace_period.may_hold_lease(session, inodes)
+        ):
+            return Obstacle.MISSING
+        return Obstacle.LEASES if self._leases.is_exclusive_elsewhere(session, inodes) else None
+
+    def for_change(
+        self, session: int, written: Sequence[int], read: Sequence[int], *, of_all: bool = False
+    ) -> Obstacle | None:
+        """A change waits for the sessions that may rely on what it writes, or may have changed what
+        it reads. ``of_all``: it concerns every write lease, as a snapshot does."""
+        grace_period, leases = self._grace_period, self._leases
+        if (
+            grace_period.others_may_have_leases(session)
+            or grace_period.others_may_have_changes(session)
+        ) and (
+            of_all or grace_period.may_hold_lease(session, filter(self._exists, (*written, *read)))
+        ):
+            return Obstacle.MISSING
+        if leases.conflicts(session, written) or leases.is_exclusive_elsewhere(session, read):
+            return Obstacle.LEASES
+        return None
+
+    def for_write_lease(self, session: int, inode: int) -> Obstacle | None:
+        """A write lease waits until no other session holds a lease on the inode, changes it, or
+        waits to read it. So a session that repeatedly requests it cannot starve the others."""
+        leases = self._leases
+        if self._may_be_held_by_missing(session, (inode,)):
+            return Obstacle.MISSING
+        if leases.conflicts(session, (inode,)):
+            return Obstacle.LEASES
+        if (
+            self.barriers
+            or leases.changing.by_others(session, inode)
+            or self.reading.by_others(session, inode)
+        ):
+            return Obstacle.REQUESTS
+        return None
+
+    def lease(self, session: int, inodes: Collection[int]) -> bool:
+        """Grant shared leases on all of these inodes, if that needs no waiting."""
+        return not self._may_be_held_by_missing(session, inodes) and self._leases.lease(
+            session, inodes
+        )
+
+    def recall(
+        self, session: int, written: Sequence[int], read: Sequence[int], ahead: Sequence[int] = ()
+    ) -> tuple[list[PendingRecall], list[PendingRecall]]:
+        """Recall the leases that obstruct a request, and those on the inodes ``ahead``. Return the
+        recalls to send, and the recalls to wait for."""
+        leases = self._leases
+        new = leases.recall(session, (*written, *ahead)) + leases.recall_exclusive(session, read)
+        return new, leases.pending(session, written) + leases.pending_exclusive(session, read)
+
+    def _may_be_held_by_missing(self, session: int, inodes: Collection[int]) -> bool:
+        grace_period = self._grace_period
+        return grace_period.others_may_have_leases(session) and grace_period.may_hold_lease(
+            session, inodes
+        )
