@@ -9,6 +9,7 @@ outside rounds, in batches, and data that the network did not accept immediately
 for the next deadline. A request needs its own task only if its handler returns an awaitable.
 """
 
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
@@ -51,6 +52,8 @@ READS_PER_PASS = 16
 SLOW_FRAME_MS = 250
 """A frame that takes longer to arrive shows that the link, not the peer, is delaying replies."""
 
+_numbers = itertools.count(1)
+
 
 class Peer:
     """One connection, in both directions. Created by ``connect`` and ``serve``."""
@@ -67,6 +70,8 @@ class Peer:
     ) -> None:
         """``once`` deduplicates warnings across several connections."""
         self.closed = False
+        self.number = next(_numbers)
+        """Orders the connections of this process by their age."""
         self._clock = clock
         self._stream = stream
         self._connection = connection

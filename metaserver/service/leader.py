@@ -198,6 +198,7 @@ class Leader:
             log.info("session %d has expired", session)
         self.chunks.end_session(session, expired=expired)
         self.sessions.end(session)
+        self.connections.end(session)
         self.mutations.end_session(session)
         self.recalls.end(session)
         self.coherence.session_reclaimed()

@@ -433,6 +433,7 @@ class Service:
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
         assert isinstance(opened, meta.SessionOpened)
+        self._connections.check_not_superseded(opened.session, caller.peer)
         self._sessions.opened(opened.session)
         self._bind(caller.peer, opened.session)
         lease_ms = self._sessions.session_leases.lease_ms
@@ -454,6 +455,7 @@ class Service:
     def _resume_session(self, request: meta.ResumeSession, caller: Caller) -> Answer:
         self._clients.check_not_evicted(caller.peer, request.session)
         self._check_alive(request.session)
+        self._connections.check_not_superseded(request.session, caller.peer)
         earlier = self._resuming.pop(caller.peer, None)
         if earlier is not None and earlier.session == request.session:
             request = msgspec.structs.replace(

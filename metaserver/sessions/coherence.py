@@ -72,10 +72,12 @@ class _ObstructedError(Exception):
 class PendingChange:
     """A change, from its request until its outcome is known."""
 
-    __slots__ = ("change", "inodes", "names", "session")
+    __slots__ = ("change", "inodes", "marked_for", "names", "session")
 
     def __init__(self, session: int, change: Change[Any], inodes: Inodes) -> None:
         self.session = session
+        self.marked_for = session
+        """The session that may still be granted leases on the write set."""
         self.change = change
         self.inodes = inodes
         """The write set, as far as it is known."""
@@ -207,7 +209,7 @@ class Coherence:
 
     def end(self, pending: PendingChange) -> None:
         """Unmark a change whose outcome is known."""
-        self._leases.changing.remove(pending.session, pending.inodes)
+        self._leases.changing.remove(pending.marked_for, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
@@ -215,10 +217,11 @@ class Coherence:
         self._one_finished()
 
     def detach(self, pending: PendingChange) -> None:
-        """Treat a change as another session's, for the purpose of leases. Its session has moved to
-        a new connection, and may never receive the outcome."""
-        self._leases.changing.remove(pending.session, pending.inodes)
-        pending.session = NO_SESSION
+        """Withhold new leases on what a change affects from its own session too. The session has
+        moved to a new connection, and may never receive the outcome. The write leases that it has
+        reclaimed are not recalled, because the answer may wait for this very change."""
+        self._leases.changing.remove(pending.marked_for, pending.inodes)
+        pending.marked_for = NO_SESSION
         self._leases.changing.add(NO_SESSION, pending.inodes)
 
     def _one_finished(self) -> None:
@@ -270,7 +273,7 @@ class Coherence:
     def _extend_write_set(self, pending: PendingChange) -> None:
         found, known = self._write_set(pending.change), set(pending.inodes)
         more = tuple(inode for inode in found if inode not in known)
-        self._leases.changing.add(pending.session, more)
+        self._leases.changing.add(pending.marked_for, more)
         pending.inodes += more
 
     def grant_on_created(self, session: int, inodes: Sequence[int]) -> None:

@@ -105,12 +105,14 @@ async def test_inode_found_during_the_wait_is_also_recalled(cluster, coherence, 
     assert leases.count == 0
 
 
-def test_detached_change_belongs_to_no_session(coherence, files, leases):
+def test_detached_change_blocks_new_leases_of_its_session_but_recalls_none(
+    coherence, files, leases
+):
     change = coherence.begin(ANN, meta.SetAttributes(files[b"a"], mode=0o600))
     assert leases.lease(ANN, (files[b"a"],))
     coherence.detach(change)
     assert not leases.lease(ANN, (files[b"a"],))
-    assert not coherence.is_free(change), "not even the session of which it was"
+    assert coherence.is_free(change), "the answer to a recall could wait for this change"
     coherence.end(change)
     assert leases.lease(ANN, (files[b"a"],))
 

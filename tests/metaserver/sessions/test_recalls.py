@@ -10,7 +10,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
-from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents
+from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, Returned
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
 from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
@@ -465,6 +465,34 @@ async def test_change_sent_before_a_resumption_counts_as_foreign(server, nursery
     server.disk.sync_gate.set()
     assert (await again.over()).leased
     assert (await ann.leased(inode)).mode == 0o600
+
+
+async def test_delayed_resumption_on_an_older_connection_ends_no_lease(server):
+    ann, bob = await LeaseHolder.begin(server), await server.client()
+    inode = await ann.create("file")
+    abandoned = await server.connect(ann.handle)
+    await ann.resume()
+    await ann.leased(inode)
+    await refused(Code.DISCONNECTED, abandoned.call(meta.ResumeSession(ann.session, [], [])))
+    await bob.change(mode(inode, 0o600))
+    assert ann.recalled == [[inode]]
+
+
+async def test_grants_recalls_and_locks_have_generations(server, nursery):
+    ann, bob = await LeaseHolder.begin(server), await server.client()
+    inode = await ann.create("file")
+    first = await ann.claim(inode)
+    lock = await ann.change(SetLock(inode, LockKind.WHOLE, 1, True, 0, LOCK_END, False, 1))
+    ann.holds_back = True
+    change = Task(nursery, bob.change, mode(inode, 0o600))
+    await until(lambda: ann.held_back)
+    assert ann.held_back[0].request.generation == lock.generation == first
+    ann.held_back[0].reply(Returned(first + 1))
+    await ann.peer.wait_closed()
+    assert not change.is_over
+    await ann.resume()
+    await change.over()
+    assert await ann.claim(inode) > first
 
 
 async def test_inode_created_by_write_back_is_write_leased_to_its_creator(server):
