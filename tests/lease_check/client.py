@@ -1,0 +1,240 @@
+"""A client: the product's ``LeaseTable``, ``Generations`` and ``CachedLocks``, called as
+`client/vfs/recalls.py`, `client/servers/` and `client/locks/manager.py` call them."""
+
+from typing import NamedTuple
+
+from tidefs.client import leases
+from tidefs.client.locks.cached import CachedLocks
+from tidefs.client.locks.table import Holder, LockTable, Piece
+from tidefs.fs.limits import LOCK_END
+from tidefs.fs.messages.leases import Recall
+from tidefs.fs.messages.locks import LockKind
+
+from .messages import CHANGES, NEXT_SESSION, Call, Process
+
+WHOLE = Piece(0, LOCK_END, True)
+
+
+def holder(inode):
+    return Holder(inode, LockKind.WHOLE, 1)
+
+
+class ClientView(NamedTuple):
+    """What the invariants need to know."""
+
+    session: int
+    connection: tuple[int, int]
+    reads: dict[int, int]
+    """The version that a read would return from the cache, by inode."""
+    writes: set[int]
+    locks: set[int]
+    unsent: set[int]
+    waits: bool
+
+
+class Client(Process):
+    """Makes ``calls`` calls of any of the ``kinds``, which may overlap."""
+
+    def __init__(self, index, inodes, kinds, calls):
+        super().__init__()
+        self.inodes, self.kinds, self.calls = inodes, kinds, calls
+        self.session, self.connection = index + 1, (index, 0)
+        self.is_linked = self.has_session_lease = True
+        self.table = leases.LeaseTable(self.is_in_use)
+        self.generations = leases.Generations()
+        self.held = LockTable()
+        self.locks = CachedLocks(self.held, self.write_lease)
+        self.versions = dict.fromkeys(inodes, 0)
+        self.writing = set()
+        """The inodes for which a program has requested a write lease, to write once."""
+        self.dirty = set()
+        self.sent = {}
+        """The unanswered calls, with their epochs."""
+        self.numbers = 0
+        self.late = set()
+        self.recalls = {}
+        """By identity: the recall, the table's connection, and the requests that await it."""
+
+    def is_in_use(self, inode):
+        return inode in self.dirty or self.locks.has_unreported(inode)
+
+    def write_lease(self, inode, since):
+        return self.table.number(inode, since) if self.has_session_lease else 0
+
+    def is_calling(self, inode, *kinds):
+        return any(call.inode == inode and call.kind in kinds for call in self.sent)
+
+    def view(self):
+        usable = self.inodes if self.has_session_lease else ()
+        return ClientView(
+            self.session,
+            self.connection,
+            {
+                inode: self.versions[inode]
+                for inode in usable
+                if inode in self.table.readable and not self.is_calling(inode, *CHANGES)
+            },
+            set(filter(self.table.may_finish, usable)),
+            {inode for inode in usable if self.held.holds(holder(inode))},
+            set(filter(self.is_in_use, self.inodes)),
+            bool(self.sent or self.recalls or not self.is_linked),
+        )
+
+    def events(self):
+        yield "disconnection", ("reconnect",)
+        for reply in self.late:
+            yield "due", ("process_late", reply)
+        for identity, (recall, _, waiting) in self.recalls.items():
+            if not any(map(self.is_in_use, filter(self.table.is_returning, recall.inodes))):
+                yield "due", ("finish_recall", identity)
+            if waiting:
+                yield "repetition", ("answer_busy", identity)
+        for inode in self.inodes:
+            if inode in self.table.readable:
+                yield "eviction", ("evict", inode)
+            if self.is_linked:
+                yield from self._calls_on(inode)
+
+    def _calls_on(self, inode):
+        is_locking = self.is_calling(inode, "lock", "unlock")
+        if inode in self.dirty:  # it is sent before any other request about the inode
+            if not self.is_calling(inode, "commit"):
+                yield "due", ("call", "commit", inode)
+            return
+        if inode in self.writing and self.write_lease(inode, 0):
+            yield "may", ("write", inode)
+        if self.locks.has_unreported(inode) and not is_locking:
+            yield "due", ("call", "unlock", inode)
+        if self.held.holds(holder(inode)):
+            yield "may", ("unlock", inode)
+        is_needless = {
+            "read": inode in self.table.readable,
+            "lock": is_locking or self.held.holds(holder(inode)),
+        }
+        for kind in self.kinds if self.calls else ():
+            if not (is_needless.get(kind) or self.is_calling(inode, kind)):
+                yield "may", ("begin", kind, inode)
+
+    # --- programs
+
+    def begin(self, kind, inode):
+        self.calls -= 1
+        if kind == "claim":
+            self.writing.add(inode)
+            if self.write_lease(inode, 0):
+                return
+        if not (kind == "lock" and self.locks.lock(holder(inode), WHOLE, 0)):
+            self.call(kind, inode)
+
+    def write(self, inode):
+        self.writing.remove(inode)
+        self.dirty.add(inode)
+
+    def unlock(self, inode):
+        if not self.locks.unlock(holder(inode), 0, LOCK_END):
+            self.held.unlocked(holder(inode), 0, LOCK_END)
+            self.locks.unlocked(holder(inode), 0, LOCK_END)
+            self.call("unlock", inode)
+
+    def evict(self, inode):
+        self.table.forgotten(inode)
+
+    # --- calls
+
+    def send(self, *message):
+        self.out.append((self.connection, message))
+
+    def call(self, kind, inode):
+        self.numbers += 1
+        call = Call(kind, inode, self.numbers, self.session)
+        self.sent[call] = self.generations.epoch
+        self.send("call", call)
+
+    def reply(self, reply):
+        kind, inode = reply.call.kind, reply.call.inode
+        if self.sent.pop(reply.call, None) is None or reply.version is None:
+            return
+        if reply.version >= self.versions[inode]:
+            self.versions[inode] = reply.version
+            if reply.leased:
+                self.table.granted(inode, reply.leased)
+        if kind == "claim" and reply.leased:
+            self.table.granted_write(inode, reply.leased)
+        elif kind == "commit":
+            self.dirty.remove(inode)
+        elif kind == "unlock":
+            self.locks.unlocked(holder(inode), 0, LOCK_END)
+        elif kind == "lock":
+            self.held.granted(holder(inode), WHOLE, 1, 0)
+            self.locks.granted(
+                holder(inode), WHOLE, 1, 0, self.write_lease(inode, reply.generation)
+            )
+
+    def put_aside(self, reply):
+        """Leave a reply to a task, which runs after any number of later messages."""
+        self.late.add(reply)
+
+    def process_late(self, reply):
+        self.late.remove(reply)
+        if reply.call in self.sent:
+            self.reply(self.generations.checked(reply, self.sent[reply.call]))
+
+    # --- recalls
+
+    def recall(self, inodes, generation):
+        recall = Recall(inodes, generation)
+        identity = leases.identity_of(recall)
+        if identity not in self.recalls:
+            self.generations.end(generation)
+            for inode in inodes:
+                self.table.recalled(inode, generation)
+            self.recalls[identity] = recall, self.table.connection, []
+        self.recalls[identity][2].append(generation)
+
+    def answer_busy(self, identity):
+        self.send("busy", self.recalls[identity][2].pop(0))
+
+    def finish_recall(self, identity):
+        recall, connection, waiting = self.recalls.pop(identity)
+        for inode in recall.inodes:
+            self.table.returned(inode, recall.generation, connection)
+        for generation in waiting:
+            self.send("returned", generation)
+
+    def downgrade(self, generation):
+        self.generations.end(generation)
+        self.send("downgraded", tuple(self.table.downgraded(())))
+
+    # --- the session
+
+    def reconnect(self):
+        for identity in list(self.recalls):  # their work ends without an answer
+            self.recalls[self.connection, identity] = (*self.recalls.pop(identity)[:2], [])
+        self.connection = self.connection[0], self.connection[1] + 1
+        self._resume()
+
+    def _resume(self):
+        self.is_linked = False
+        self.generations.end_all()
+        self.send("resume", self.session, tuple(self.table.disconnected()))
+
+    def resumed(self):
+        self.is_linked = self.has_session_lease = True
+        self.generations.end_all()
+        self.table.connected()
+        for call in sorted(self.sent, key=lambda call: call.number):
+            if all(reply.call != call for reply in self.late):
+                self.send("call", call)
+
+    def outlive_session_lease(self):
+        self.has_session_lease = False
+
+    def expired(self, session):
+        if session == self.session:
+            self.session += NEXT_SESSION
+            self.has_session_lease = False
+            self.table.expired()
+            for lost in (self.dirty, self.held, self.locks, self.recalls):
+                lost.clear()
+            self.sent = {reply.call: self.sent[reply.call] for reply in self.late if reply.leased}
+            self._resume()

@@ -1,0 +1,114 @@
+"""The lease protocol is correct in all interleavings, and the check finds seeded defects."""
+
+import re
+from pathlib import Path
+
+import pytest
+from tidefs.client import leases
+from tidefs.client.leases import Generations, LeaseTable
+from tidefs.metaserver.sessions.arbiter import Arbiter
+from tidefs.metaserver.sessions.connections import SessionConnections
+from tidefs.metaserver.sessions.counted_marks import NO_SESSION, CountedMarks
+from tidefs.metaserver.sessions.grace_period import GracePeriod
+
+from ..sim.mutation import nothing, patching
+from .search import Bounds, ViolationError, explore
+
+PAGE = Path(__file__).parents[2] / "docs/design/leases.md"
+ANY = "read claim change lock"
+WRITER, READER, CHANGER, LOCKER = ("claim", 1), ("read", 1), ("change", 1), ("lock", 1)
+OF_MESSAGES = ("late-reply", "overtaking", "repetition")
+
+CONFIGURATIONS = {
+    "small": Bounds((WRITER, (ANY, 1)), 1, 1),
+    "any-calls": Bounds(((ANY, 2), (ANY, 1)), 1, 1),
+    "two-faults": Bounds((WRITER, (ANY, 1)), 1, 2),
+    "reconnections": Bounds(((ANY, 1), (ANY, 1)), 1, 2, ("disconnection",) * 2),
+    "messages": Bounds((("read claim", 2), READER, CHANGER), 1, 2, OF_MESSAGES),
+    "two-inodes": Bounds((("claim", 2), ("read change", 1)), 2, 1),
+    "three-clients": Bounds((WRITER, WRITER, READER), 1, 1),
+    "failover": Bounds((WRITER, LOCKER), 1, 3, ("failover", "expiry", "snapshot")),
+}
+
+
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(one, marks=() if one == "small" else pytest.mark.slow) for one in CONFIGURATIONS],
+)
+def test_no_interleaving_violates_an_invariant(name):
+    states = explore(CONFIGURATIONS[name])
+    documented = re.findall(rf"^\| `{name}` .*\| ([\d,]+) \|$", PAGE.read_text(), re.MULTILINE)
+    assert documented == [f"{states:,}"], "the protocol is correct; update the page"
+
+
+def returning(result):
+    return lambda _: lambda *_: result
+
+
+def _recalls_from_all(for_change):
+    return lambda self, session, *rest, **named: for_change(self, NO_SESSION, *rest, **named)
+
+
+def _downgrades_all(downgraded):
+    return lambda self, wanted: downgraded(self, wanted)[:0]
+
+
+def _after(*faults):
+    return Bounds((WRITER, CHANGER), 1, len(faults), faults)
+
+
+DEFECTS = {
+    "takes an equal recall for a repetition": (
+        patching(leases, "identity_of", lambda _: lambda recall: recall.inodes),
+        Bounds((("claim read", 2), READER, CHANGER)),
+        "a stale read",
+    ),
+    "accepts a grant after its recall": (
+        patching(Generations, "end", nothing),
+        Bounds((READER, CHANGER), 1, 1, ("late-reply",)),
+        "a stale read",
+    ),
+    "grants a lease during a change": (
+        patching(CountedMarks, "any_by_others", returning(False)),
+        Bounds((READER, CHANGER)),
+        "a stale read",
+    ),
+    "reclaims no write lease": (
+        patching(LeaseTable, "disconnected", returning([])),
+        Bounds((WRITER, WRITER), 1, 1, ("disconnection",)),
+        "two writers",
+    ),
+    "has no grace period": (
+        patching(GracePeriod, "may_hold_lease", returning(False)),
+        Bounds((READER, CHANGER), 1, 1, ("failover",)),
+        "a stale read",
+    ),
+    "downgrades a lease that is in use": (
+        patching(LeaseTable, "downgraded", _downgrades_all),
+        _after("snapshot"),
+        "a request misses a buffered change",
+    ),
+    "retains leases beyond the session": (
+        patching(LeaseTable, "_retain", nothing),
+        Bounds((READER, CHANGER), 1, 1, ("expiry",)),
+        "a stale read",
+    ),
+    "resumes on an abandoned connection": (
+        patching(SessionConnections, "check_not_superseded", nothing),
+        Bounds((READER, CHANGER), 1, 2, ("disconnection",) * 2),
+        "a stale read",
+    ),
+    "lets a change wait for its own session": (
+        patching(Arbiter, "for_change", _recalls_from_all),
+        _after(),
+        "deadlock",
+    ),
+}
+
+
+@pytest.mark.parametrize("name", DEFECTS)
+def test_a_seeded_defect_is_found(name):
+    """The configurations above include these bounds, and so are the control runs."""
+    defect, bounds, violation = DEFECTS[name]
+    with defect(), pytest.raises(ViolationError, match=f"^{violation}, after"):
+        explore(bounds)
