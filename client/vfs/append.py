@@ -6,9 +6,10 @@ operation log, so a client that got the lock without waiting retains it briefly
 (``APPEND_LOCK_HOLD_MS``); others wait that long at most. A client that had to wait releases the
 lock as soon as it has no more appends queued.
 
-The lock is also needed to truncate a file without a write lease, or to replace its contents.
-Otherwise the next append would go to the old end and leave zeros before it. In modes with leases,
-the cached size is used only while no other client can change it.
+In modes with leases, the cached size is used only while no other client can change it. In other
+modes, the leader delays changes of the size until the lock is released
+(`metaserver/sessions/append_holders.py`). A leader of release 0.3 does not, so a client also takes
+the lock to truncate a file without a write lease, or to replace its contents.
 
 The appends of one mount to one file queue on ``WriteState.appending``, which also guards the append
 lock.

@@ -12,7 +12,8 @@ names.
 No deadlock is possible. A session that answers a recall waits only for the commit of its changes
 under write leases. A change waits for recalls and for logged changes, which wait for nothing. A
 read waits only for recalls. A request for a write lease waits for all of these, and for earlier
-such requests.
+such requests. Changes and requests for write leases may also wait for an append lock
+(`append_holders.py`).
 
 A *missing* session is one that has neither resumed nor ended since the failover.
 """
@@ -35,6 +36,7 @@ from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..state.machine import State
 from ..state.read_requests import Answer
+from .append_holders import AppendHolders
 from .counted_marks import NO_SESSION, CountedMarks
 from .grace_period import GracePeriod
 from .leases import Leases
@@ -79,10 +81,10 @@ class _MayBeOutdatedError(Exception):
 class PendingChange:
     """A change, from its request until its outcome is known."""
 
-    __slots__ = ("change", "inodes", "names", "session")
+    __slots__ = ("change", "inodes", "names", "sender", "session")
 
     def __init__(self, session: int, change: Change[Any], inodes: Inodes) -> None:
-        self.session = session
+        self.session = self.sender = session
         self.change = change
         self.inodes = inodes
         """The write set, as far as it is known."""
@@ -100,6 +102,7 @@ class Coherence:
         self._leases = leases
         self._grace_period = grace_period
         self._recalls = recalls
+        self._appends = AppendHolders(state, leases)
         self._changing_names = CountedMarks[tuple[int, bytes]]()
         """The directory entries that are affected by logged changes that are not applied yet."""
         self._reading = CountedMarks[int]()
@@ -118,6 +121,7 @@ class Coherence:
 
     def session_reclaimed(self) -> None:
         """Wake the waiting requests, because a missing session may have resumed or ended."""
+        self._one_finished()  # the append locks of an ended session are free
         if self._grace_period.lease_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
@@ -172,6 +176,7 @@ class Coherence:
             or (self._changing_names and self._resolves_changing_names(pending.change))
             or leases.conflicts(session, pending.inodes)
             or (leases.has_exclusive and self._reads_exclusive(session, pending.change))
+            or self._appends.delays(pending, pending.sender, pending.change)
         )
 
     async def wait_free(self, pending: PendingChange) -> None:
@@ -183,7 +188,9 @@ class Coherence:
                 return
             if self._concerns_missing(pending.session, pending.change, pending.inodes):
                 await self._reclaimed.wait()
-            elif self._resolves_changing_names(pending.change):
+            elif self._resolves_changing_names(pending.change) or self._appends.delays(
+                pending, pending.sender, pending.change
+            ):
                 await self._wait_next_finished()
             else:
                 await self._recall_for(pending)
@@ -211,11 +218,13 @@ class Coherence:
         """Record that the change is logged, or will be logged before any later proposal."""
         pending.names = changed_names(pending.change)
         self._changing_names.add(NO_SESSION, pending.names)
+        self._appends.proposed(pending, pending.sender, pending.change)
 
     def end(self, pending: PendingChange) -> None:
         """Unmark a change whose outcome is known."""
         self._leases.changing.remove(pending.session, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
+        self._appends.end(pending)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
             self._barriers -= 1
@@ -408,13 +417,14 @@ class Coherence:
             with trio.move_on_after(WRITE_LEASE_TIMEOUT_MS / 1000):
                 while queue[0] is not ticket:
                     await self._wait_next_finished()
-                await self._wait_unused(session, inode)
+                await self._wait_unused(session, inode, ticket)
                 if is_connected() and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
                     return True
         finally:
             self._leases.awaiting_write_lease.remove(session, inodes)
             queue.remove(ticket)
+            self._appends.end(ticket)
             if not queue:
                 del self._write_lease_queues[inode]
             self._one_finished()
@@ -442,6 +452,7 @@ class Coherence:
             or self._reading.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
+            or self._appends.is_requested(inode)
         )
 
     def _may_be_held_by_missing(self, session: int, inode: int) -> bool:
@@ -458,7 +469,7 @@ class Coherence:
             lock.session != session for lock in locks.held(inode, LockKind.APPEND)
         )
 
-    async def _wait_unused(self, session: int, inode: int) -> None:
+    async def _wait_unused(self, session: int, inode: int, ticket: object) -> None:
         """Wait until no other session holds a lease on the inode, changes it, or waits to read it.
         So a session that repeatedly requests the write lease cannot starve the others."""
         inodes, leases = (inode,), self._leases
@@ -472,6 +483,7 @@ class Coherence:
                 self._barriers
                 or leases.changing.by_others(session, inode)
                 or self._reading.by_others(session, inode)
+                or self._appends.excludes(ticket, session, inode)
             ):
                 await self._wait_next_finished()
             else:
