@@ -187,6 +187,9 @@ further change waits for the servers."""
 WRITE_BACK_LOG_MAX_BYTES = 8 * MIB
 """The maximum amount of file data that belongs to the changes in the write-back log of a mount. At
 the limit, a call that makes a further change waits for the servers."""
+BUFFERED_DELETION_DEPTH_MAX = 32
+"""The maximum number of directories above a name, within its volume, for a client to buffer the
+deletion of the name."""
 BUFFERED_FILE_MAX_BYTES = 8 * MIB
 """The maximum size up to which a client buffers a new file that it has not reported to the
 servers."""

@@ -34,7 +34,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.modlog import CREATING_CHANGES, BatchedChange
+from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange
 
 T = TypeVar("T")
 
@@ -74,6 +74,16 @@ class Record(msgspec.Struct, eq=False):
     after: tuple[Attributes, ...]
     file: Any = None
     buffered_bytes: int = 0
+    ancestors: tuple[Ancestor, ...] = ()
+    """The directories above a deleted name, whose names and permissions the trash records."""
+
+    @property
+    def deletes_in(self) -> int:
+        """The directory in which the change removes or replaces a name; 0: none."""
+        if isinstance(self.request, Unlink | RemoveDirectory):
+            return self.request.parent
+        # The fourth inode of a rename is the one that loses its name.
+        return self.after[2].inode if len(self.after) > 3 else 0
 
     @property
     def created_inode(self) -> int:
@@ -130,6 +140,11 @@ class Record(msgspec.Struct, eq=False):
         if self.before is not None:
             self.before = _renumbered(self.before, numbers)
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
+        new = numbers.get
+        self.ancestors = tuple(
+            replace(one, inode=new(one.inode, one.inode), parent=new(one.parent, one.parent))
+            for one in self.ancestors
+        )
 
     def __str__(self) -> str:
         """The kind of change and its name or inode, for messages."""
@@ -210,8 +225,8 @@ class WriteBackLog:
         self.bytes = 0
         self.taken = 0
         """How many changes have left the log."""
-        self._deletions_end = 0
-        """``end`` after the last deletion."""
+        self._ancestors: dict[int, int] = {}
+        """The directories above deleted names, each with its number of records."""
 
     @property
     def end(self) -> int:
@@ -232,9 +247,8 @@ class WriteBackLog:
         self._mergeable = record if type(record.request) is SetAttributes else None
         self.count += 1
         self.bytes += len(record.payload)
-        # The fourth inode of a rename is the one that loses its name.
-        if type(record.request) in (Unlink, RemoveDirectory) or len(record.after) > 3:
-            self._deletions_end = self.taken + self.count
+        for ancestor in record.ancestors:
+            self._ancestors[ancestor.inode] = self._ancestors.get(ancestor.inode, 0) + 1
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
@@ -297,9 +311,9 @@ class WriteBackLog:
         record.buffered_bytes += more_bytes
         self.bytes += more_bytes
 
-    def has_deletions(self) -> bool:
-        """Whether the log removes or replaces a name."""
-        return self.taken < self._deletions_end
+    def relies_on(self, inode: int) -> bool:
+        """Whether the log changes the inode, or deletes a name below it."""
+        return inode in self._touched or inode in self._ancestors
 
     def is_transferred(self, inode: int) -> bool:
         """Whether the log may have buffered data of a file for a previous user or group."""
@@ -322,6 +336,7 @@ class WriteBackLog:
         self._made.update(made)
         self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
         _move(self._touched, numbers)
+        _move(self._ancestors, numbers)
         _move(self.kept, numbers)
         _move(self._written, numbers)
 
@@ -352,6 +367,7 @@ class WriteBackLog:
             elif record.before is None:
                 self._made.discard(record.after[0].inode)
             _count_down(self._touched, record.after)
+            _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:
@@ -363,7 +379,7 @@ class WriteBackLog:
         return records
 
 
-def _count_down(counts: dict[int, int], changed: Iterable[Attributes]) -> None:
+def _count_down(counts: dict[int, int], changed: Iterable[Attributes | Ancestor]) -> None:
     for attributes in changed:
         if counts[attributes.inode] > 1:
             counts[attributes.inode] -= 1

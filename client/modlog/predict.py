@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from ...fs import acl
 from ...fs.attributes import Attributes, Kind
-from ...fs.limits import INLINE_MAX_BYTES, LINKS_MAX
+from ...fs.limits import BUFFERED_DELETION_DEPTH_MAX, INLINE_MAX_BYTES, LINKS_MAX
 from ...fs.messages.base import Message
 from ...fs.messages.leases import Scope
 from ...fs.messages.meta import (
@@ -35,6 +35,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
+from ...fs.messages.modlog import Ancestor
 from ..cache.attributes import ROOT_SCOPE, AttributesCache
 from ..cache.dentries import ABSENT, Absence, DentryCache
 
@@ -65,6 +66,20 @@ class ExclusiveView:
         """The scope of an inode that is or was under a write lease."""
         known = self._attributes.peek(inode)
         return ROOT_SCOPE if known is None else known.scope
+
+    def ancestors(self, directory: int) -> tuple[tuple[Ancestor, ...], int]:
+        """The path from a directory up to the root of its volume, as far as leases guarantee it,
+        and the next directory on the path; 0: the path is complete."""
+        volume = self.scope(directory).volume
+        found: list[Ancestor] = []
+        while directory and len(found) < BUFFERED_DELETION_DEPTH_MAX:
+            known = self._attributes.get_valid(directory)
+            parent = 0 if directory == volume else self._names.get(directory, b"..")
+            if known is None or not isinstance(parent, int):
+                break
+            found.append(Ancestor.of(known.attributes, parent))
+            directory = parent
+        return tuple(found), directory
 
     def in_one_volume(self, inode: int, other: int) -> bool:
         """Whether two leased inodes are in the same volume. Links cannot cross volumes (EXDEV)."""

@@ -5,7 +5,7 @@ the servers would send, and the change goes into the write-back log. The log is 
 
 - within WRITE_BACK_MS, or FEED_WRITE_BACK_MS after a change that watchers wait for;
 - before fsync(2) of any file or directory returns, and before the mount ends;
-- before a ``Recall`` of an inode in it is answered;
+- before a ``Recall`` of an inode in it, or of a directory above a deletion in it, is answered;
 - before any other change is sent, and any query about an inode in it.
 
 The whole log is sent each time, in order. So no client sees an effect before its cause, and if this
@@ -46,6 +46,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.internal_errors import log_bug
 from ...fs.limits import (
+    BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
     WRITE_BACK_FREE_MIN_BYTES,
@@ -71,7 +72,14 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
+from ...fs.messages.modlog import (
+    Ancestor,
+    BatchedChange,
+    BeginLog,
+    Refused,
+    Reintegrate,
+    Reintegrated,
+)
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
 from ..servers.future import Future
@@ -144,7 +152,7 @@ class Reintegrator:
         self._renumbered = renumbered
         self._log = changes
         self.touches = changes.touches
-        self.has_deletions = changes.has_deletions
+        self.relies_on = changes.relies_on
         self.is_new = changes.is_new
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
@@ -185,9 +193,8 @@ class Reintegrator:
         """Apply a change locally and return the predicted reply; None if it must be sent
         instead."""
         predictor = PREDICTORS.get(type(request))
-        if predictor is None or not self._accepts():
-            return None
-        if self._only_whole_files and _is_partial(request):
+        is_excluded = self._only_whole_files and _is_partial(request)
+        if predictor is None or is_excluded or not self._accepts():
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
@@ -197,6 +204,10 @@ class Reintegrator:
         if type(logged) is Create:  # the open is reported when the lease ends
             logged = replace(logged, open=False, exclusive=True)
         record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
+        if directory := record.deletes_in:
+            record.ancestors, unleased = self._view.ancestors(directory)
+            if unleased:
+                return None
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)
         if scope.quotas:
@@ -215,6 +226,14 @@ class Reintegrator:
         if scope.volume in self.watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
+
+    def unleased_above(self, directory: int) -> int:
+        """The next directory on which a deletion in a directory under a write lease needs a lease;
+        0: none."""
+        if self._view.attributes(directory) is None or not self._meta.is_linked:
+            return 0
+        found, unleased = self._view.ancestors(directory)
+        return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -568,6 +587,8 @@ class Reintegrator:
                 changes.append(record.made(staged[at].request, is_exclusive=True))
             else:
                 changes.append(record.refusable())
+        if not self._only_whole_files:  # mode coda has its own inode numbers and versions
+            _state_ancestors(batch, changes)
         payload = [record.payload for record in batch if record.payload]
         request = self._sender.request(changes, overwritten, self.closes.for_request())
         began_ns = self._clock.wall_ns()
@@ -714,6 +735,15 @@ def _is_partial(request: Change[Any]) -> bool:
     """Whether a request changes part of a file's data."""
     is_truncation = isinstance(request, SetAttributes) and request.size is not None
     return is_truncation or isinstance(request, Commit)
+
+
+def _state_ancestors(batch: Sequence[Record], changes: list[BatchedChange]) -> None:
+    """Add the ancestors to the deletions: their leases end with the connection."""
+    stated: dict[int, Ancestor] = {}
+    for at, record in enumerate(batch):
+        if news := [one for one in record.ancestors if stated.get(one.inode) != one]:
+            stated.update((one.inode, one) for one in news)
+            changes[at] = replace(changes[at], ancestors=tuple(news))
 
 
 def _give_up_staged(staged: Mapping[int, Staged]) -> None:

@@ -6,10 +6,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, TypeVar
 
+from ...fs.errors import TideError
 from ...fs.messages.base import Message
-from ...fs.messages.meta import Change
+from ...fs.messages.meta import Change, Entry, Lookup
 from ..cache.dentries import Absence
 from ..modlog.reintegrate import Reintegrator
 from ..servers.future import then
@@ -30,6 +32,25 @@ class LocalChanges:
         self._write_leases = write_leases
         self._reintegrator = reintegrator
         self.is_new = reintegrator.is_new
+
+    def before_deletion(self, directory: int) -> Awaitable[None] | None:
+        """Acquire leases on the ancestors of a directory under a write lease, because the trash
+        records them. None: no lease is missing."""
+        unleased = self._reintegrator.unleased_above(directory)
+        return self._lease_ancestors(directory, unleased) if unleased else None
+
+    async def _lease_ancestors(self, directory: int, unleased: int) -> None:
+        def learn(reply: Entry) -> None:
+            self._metadata.absorb(reply.parent, leased=reply.leased)
+            self._metadata.absorb(reply.attributes, leased=reply.leased)
+            self._metadata.is_in(reply.attributes.inode, reply.parent)
+
+        tried = {0}
+        with suppress(TideError):  # the deletion is then sent
+            while unleased not in tried:
+                tried.add(unleased)
+                await self._metadata.send(unleased, Lookup(unleased, b".."), learn)
+                unleased = self._reintegrator.unleased_above(directory)
 
     def change(
         self,

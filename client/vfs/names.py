@@ -264,7 +264,7 @@ class Names:
     # --- remove
 
     def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
-        announcing = self._open_files.before_removal(parent, name)
+        announcing = self._before_removal(parent, name)
         if announcing is None:
             return self._remove(Unlink(parent, name), process)
         return then(announcing, lambda _: self._remove(Unlink(parent, name), process))
@@ -272,7 +272,13 @@ class Names:
     def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
         if self._has_entries(parent, name):
             raise TideError(Code.NOT_EMPTY, f"{name!r} in directory {parent}")
-        return self._remove(RemoveDirectory(parent, name), process)
+        leasing = self._local_changes.before_deletion(parent)
+        return then(leasing, lambda _: self._remove(RemoveDirectory(parent, name), process))
+
+    def _before_removal(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
+        is_absent = self._names.get(parent, name) is ABSENT
+        leasing = None if is_absent else self._local_changes.before_deletion(parent)
+        return then(leasing, lambda _: self._open_files.before_removal(parent, name))
 
     def _has_entries(self, parent: int, name: bytes) -> bool:
         """Whether a directory is certainly not empty, which is known if it and its parent are under
@@ -304,7 +310,7 @@ class Names:
     ) -> MaybeAwaitable[None]:
         _check_name(new_name)
         request = Rename(parent, name, new_parent, new_name, flags)
-        announcing = self._open_files.before_removal(new_parent, new_name)
+        announcing = self._before_removal(new_parent, new_name)
         if announcing is None:
             return self._rename(request)
         return then(announcing, lambda _: self._rename(request))

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Iterable
 
 import trio
 
-from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.limits import WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
@@ -59,10 +58,9 @@ class Recalls:
         began under them has finished; None means that it already has."""
         busy = []
         has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
-        has_unsent = has_unsent or self._may_lead_to_deletions(inodes)
         for inode in inodes:
             self._write_leases.recalled(inode)
-            has_unsent = has_unsent or self._reintegrator.touches(inode)
+            has_unsent = has_unsent or self._reintegrator.relies_on(inode)
             file = self._files.peek(inode)
             if file is not None and file.modified and self._attributes.owned(inode):
                 self._leases.unanswered.add(inode)
@@ -83,15 +81,6 @@ class Recalls:
     def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
         self._kernel.suspect_pages(inodes)
         return self._kernel.invalidate(inodes)
-
-    def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
-        """Whether one of the inodes may be a directory above a deletion in the write-back log. The
-        trash records the names and permissions that those directories have when the deletion
-        arrives, so it must arrive before another client changes them."""
-        return self._reintegrator.has_deletions() and any(
-            known is None or known.attributes.kind is Kind.DIRECTORY
-            for known in map(self._attributes.peek, inodes)
-        )
 
     async def _return_leases(
         self, files: list[File], inodes: list[int], forgotten: Awaitable[None] | None

@@ -16,9 +16,10 @@ from typing import Any
 
 import msgspec
 
+from ..attributes import Attributes
 from ..codec import convert
 from ..errors import Code, TideError
-from .base import METHODS, Embedded, Message, method
+from .base import METHODS, Embedded, Message, Since2, method
 from .meta import (
     Change,
     Commit,
@@ -42,18 +43,42 @@ LOGGABLE_CHANGES = (
 CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 
 
+class Ancestor(Message):
+    """The permissions of a directory above a deleted name, at the time of the deletion.
+
+    ``parent``: 0 for the root of the volume. ``revision`` stands for the ACL: it counts the changes
+    other than those of entries, and is None without extended attributes.
+    """
+
+    inode: int
+    parent: int
+    mode: int
+    uid: int
+    gid: int
+    revision: int | None
+
+    @staticmethod
+    def of(known: Attributes, parent: int) -> "Ancestor":
+        revision = known.change - known.data_version if known.has_xattrs else None
+        return Ancestor(known.inode, parent, known.mode, known.uid, known.gid, revision)
+
+
 class BatchedChange(Embedded, dict=True):
     """One change in a write-back log: the method and fields of its request, and its time.
 
     ``inode``: the number of the inode that the change creates, or to which the removed or renamed
     name must refer (0: any). ``base``: the required ``change`` of the file (0: any). Both protect
     against a client that has lost its write lease meanwhile.
+
+    ``ancestors``: of a deletion, unless an earlier change of the batch has stated the same. They
+    can only restrict the access to the trash.
     """
 
     time_ns: int
     payload_bytes: int = 0
     inode: int = 0
     base: int = 0
+    ancestors: Since2[tuple[Ancestor, ...]] = ()
 
     @cached_property
     def request(self) -> Change[Any]:

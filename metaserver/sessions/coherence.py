@@ -48,6 +48,7 @@ from .read_write_sets import (
     reply_set,
     resolves_names,
     snapshot_inodes,
+    trash_path,
     write_set,
 )
 from .recalls import Recalls
@@ -253,11 +254,18 @@ class Coherence:
         )
 
     def _reads_exclusive(self, session: int, request: Request[Any]) -> bool:
-        return self._leases.is_exclusive_elsewhere(session, read_set(self._state, request))
+        return self._leases.is_exclusive_elsewhere(session, self._read_by(session, request))
+
+    def _read_by(self, session: int, change: Request[Any]) -> Inodes:
+        """The read set of a change. A session that deletes under a write lease reads the ancestors
+        itself: it may delay a recall until its change is answered."""
+        path = trash_path(self._state, change)
+        is_leased = self._leases.is_exclusive_elsewhere(NO_SESSION, path[:1])
+        return (*read_set(self._state, change), *(() if is_leased else path))
 
     async def _recall_for(self, pending: PendingChange) -> None:
         session, written, leases = pending.session, pending.inodes, self._leases
-        read = read_set(self._state, pending.change)
+        read = self._read_by(session, pending.change)
         self._recalls.send(leases.recall(session, (*written, *self._removed_next(pending))))
         self._recalls.send(leases.recall_exclusive(session, read))
         recalls = leases.pending(session, written) + leases.pending_exclusive(session, read)

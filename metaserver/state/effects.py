@@ -1,10 +1,11 @@
 """The context that an operation receives, and the effects that it has outside the state."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from ...fs.errors import TideError
 from ...fs.messages.base import Message
+from ...fs.messages.modlog import Ancestor
 
 DROPPED_AT_ONCE = 10_000
 
@@ -109,3 +110,5 @@ class Context(NamedTuple):
     """The cluster's wall-clock time. In a batch, ``time_ns`` is the client's."""
     session: int = 0
     """The session that has sent the entry; 0: the leader."""
+    ancestors: Mapping[int, Ancestor] = {}
+    """In a batch, the directories as its client saw them at a deletion, by inode."""

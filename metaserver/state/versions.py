@@ -64,3 +64,8 @@ CHANGE_FEEDS = 3
 PROTOCOL_2_FIELDS = 4
 """Entries and cached replies keep the message fields that are marked ``Since2``. Below this version
 the leader logs a request without these fields, so that every member applies their defaults."""
+STATED_ANCESTORS = 4
+"""The trash grants no more access than the ancestors that a buffered deletion states."""
+APPENDS_CONFLICT = 4
+"""A buffered change of a file's size that has outlived its write lease is refused while another
+session holds the append lock."""

@@ -28,12 +28,6 @@ RETAINED_CHANGE = Excuse(
 
 # --- bugs of TideFS ------------------------------------------------------------------------------
 
-LATE_DELETION = Excuse(
-    "late-deletion",
-    "the trash shows the path and permissions that an ancestor received after a buffered deletion",
-    "reference/posix.md#known-exceptions",
-    "tests/known_bugs/test_late_changes.py::test_the_trash_has_the_permissions_of_the_deletion",
-)
 OWN_CONFLICT = Excuse(
     "own-conflict",
     "a coda mount that died before it recorded a reply takes its own change for another client's",

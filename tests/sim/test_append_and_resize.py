@@ -99,3 +99,23 @@ def test_a_dead_appender_delays_a_change_until_its_session_ends():
         assert await contents(stage) == b"ol\0\0\0"
 
     play(scene)
+
+
+def test_a_truncation_that_outlives_its_session_conflicts_with_an_appender():
+    async def scene(stage: Stage) -> None:
+        log, there, file = await log_on_two_mounts(stage, "nfs", "strict")
+        leader = stage.leader().host
+        await file.write(0, b"o")
+        await trio.sleep(2)
+        await file.read(0, 2)  # the mount learns that the data is inline
+        with stage.kept_back("c1", leader):
+            with trio.fail_after(0.1):
+                await file.truncate(0)
+            await trio.sleep(20)
+            await log.write(0, b"d")
+        with stage.kept_back("c0", leader):
+            await there.sync_directory(())
+        await log.close()
+        assert await contents(stage) == b"old"
+
+    play(scene)

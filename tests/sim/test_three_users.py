@@ -25,7 +25,6 @@ from tidefs.tests.three_users.system import QUOTA_BYTES, Status, decode_acl
 from tidefs.tests.three_users.workload import Workload
 
 from .final_checks import check_servers
-from .simulation import excuses_in_words
 from .stage import Stage, play
 from .user import User, settled
 
@@ -293,7 +292,6 @@ def run(seed, monkeypatch, *, migrates=False):
         await faults.healed()
         await check_servers(stage.cluster, [])
         assert check(state()) == []
-        print(*excuses_in_words(workload.excuses.usages()), sep="\n")  # noqa: T201 - pytest -rP
 
     servers = {"members": 3, "chunkservers": 2, "replicas": 2}
     play(scene, **servers, checkpoint_entries=100, kept_state=seed % 2 == 1)

@@ -10,11 +10,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-import trio
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger, Scope
 from tidefs.fs.acl import ACCESS
 from tidefs.fs.limits import INLINE_MAX_BYTES
-from tidefs.tests.sim.excused import LATE_DELETION
 
 from . import comparison
 from .comparison import MismatchError, Trash, expect, text
@@ -85,7 +82,6 @@ class Workload:
         self.model = Model()
         self.counts: Counter[str] = Counter()
         self.outcomes: set[tuple[str, bool]] = set()
-        self.excuses = ExcuseLedger()
         self._system = system
         self._random = random.Random(f"{seed} three users")
         self._weights = WEIGHTS | COMMAND_WEIGHTS if system.is_real else WEIGHTS
@@ -93,8 +89,6 @@ class Workload:
         self._steps: list[str] = []
         self._unsent: list[Node] = []
         """Nodes with a name that the servers may not have yet."""
-        self._deleting: list[tuple[int, Node, float]] = []
-        """The ancestors of the deletions that may be in write-back logs: (mount, node, time)."""
 
     async def prepare(self) -> None:
         """Give the roots of the volumes the permissions of the model."""
@@ -203,24 +197,11 @@ class Workload:
         self._steps.append("sync")
         await self._system.sync()
         self._unsent.clear()
-        self._deleting.clear()
 
     async def _before_deletion(self, path: Path) -> None:
         """A name that is created and removed within one write-back log need not reach the trash."""
         if self.model.find(path) in self._unsent:
             await self._sync()
-        if self.model.has_trash and self.model.find(path):
-            ancestors = (self.model.at(path[:depth]) for depth in range(len(path)))
-            self._deleting += [(self._mount, node, trio.current_time()) for node in ancestors]
-
-    async def _before_change(self, path: Path) -> None:
-        """Avoid LATE_DELETION: send another mount's deletions below a directory first."""
-        for mount, ancestor, since_s in self._deleting:
-            if mount != self._mount and ancestor is self.model.at(path):
-                scope = Scope(text(path), str(mount), since_s, trio.current_time())
-                self.excuses.use(LATE_DELETION, scope)
-                await self._sync()
-                return
 
     async def _trash(self) -> Trash:
         await self._sync()
@@ -324,7 +305,6 @@ class Workload:
         new_path = self._target(DIRECTORY_NAMES, volume_of(path))
         if is_within(new_path, path):
             raise ImpossibleError
-        await self._before_change(path)
         names = self._may_change_names(path, new_path)
         itself = self._may(WRITE if path[:-1] != new_path[:-1] else 0, path)
         await self._call(lambda user: names(user) and itself(user), "rename", path, new_path)
@@ -355,13 +335,11 @@ class Workload:
         node = self.model.at(path)
         modes = DIRECTORY_MODES if node.is_directory else FILE_MODES
         mode = self._pick(VOLUME_MODES if path in VOLUMES else modes)
-        await self._before_change(path)
         await self._call(self._owns(path), "chmod", path, mode)
         node.permissions = node.permissions._replace(mode=mode)
 
     async def _chown(self) -> None:
         path, owner = self._any_path(), self._pick(USERS)
-        await self._before_change(path)
         await self._call_as(ROOT, "chown", path, owner)
         node = self.model.at(path)
         node.permissions = node.permissions._replace(uid=owner.uid, gid=owner.gid)
@@ -371,7 +349,6 @@ class Workload:
         node = self.model.at(path)
         acl = Acl(self._pick(USERS).uid, self._pick((0, 1, 5, 7)), self._pick((0, 5, 7)))
         new = node.permissions._replace(mode=node.permissions.mode | 0o050, acl=acl)
-        await self._before_change(path)
         await self._call(self._owns(path), "set_xattr", path, ACCESS, encode_acl(new))
         node.permissions = new
 

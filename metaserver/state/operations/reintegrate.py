@@ -7,6 +7,7 @@ from ....fs.attributes import Attributes
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
+from ....fs.messages.locks import LockKind
 from ....fs.messages.meta import (
     Change,
     Commit,
@@ -18,6 +19,7 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.modlog import (
     CREATING_CHANGES,
+    Ancestor,
     BatchedChange,
     BatchedClose,
     BeginLog,
@@ -34,6 +36,7 @@ from ..rights import check_rights
 from ..tables.catalog import Tables
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
+from ..versions import APPENDS_CONFLICT, STATED_ANCESTORS
 from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
 
@@ -100,6 +103,7 @@ def _apply_batch(
     refused: list[Refused] = []
     versions: dict[int, tuple[int, int, int]] = {}
     taken = 0
+    ancestors: dict[int, Ancestor] = {}
     recorder = Recorder(tables, context) if tables.feeds.records else None
     closed: dict[int, list[int]] = {}
     for close in closes:
@@ -118,6 +122,7 @@ def _apply_batch(
             record_closes(at)
         piece = payload[taken : taken + batched.payload_bytes]
         taken += batched.payload_bytes
+        _add_ancestors(tables, ancestors, batched)
         try:
             if log.machine:
                 check_rights(tables, log.machine, request)
@@ -125,14 +130,14 @@ def _apply_batch(
             if isinstance(request, CREATING_CHANGES):
                 log.take(number := batched.inode)
             else:
-                _check_unchanged(tables, batched, request)
+                _check_unchanged(tables, batched, request, context.session)
             perform = decide(tables, request, piece)
         except TideError as error:
             refused.append(Refused(at, int(error.code), error.detail))
             continue
         if not isinstance(request, Unlink | RemoveDirectory) or is_in_trash(request.parent):
             tables.trash.tree.forget_paths()
-        own = context._replace(time_ns=batched.time_ns, inode=number)
+        own = context._replace(time_ns=batched.time_ns, inode=number, ancestors=ancestors)
         reply = perform(own) if recorder is None else recorder.perform(request, perform, own)
         for attributes in _attributes_in(reply):
             versions[attributes.inode] = (
@@ -146,7 +151,16 @@ def _apply_batch(
     return Reintegrated(refused, list(versions.values()))
 
 
-def _check_unchanged(tables: Tables, batched: BatchedChange, request: Change[Any]) -> None:
+def _add_ancestors(tables: Tables, ancestors: dict[int, Ancestor], batched: BatchedChange) -> None:
+    for stated in batched.ancestors if tables.totals.version >= STATED_ANCESTORS else ():
+        if stated.inode in ancestors:
+            tables.trash.tree.forget_paths()
+        ancestors[stated.inode] = stated
+
+
+def _check_unchanged(
+    tables: Tables, batched: BatchedChange, request: Change[Any], session: int
+) -> None:
     """Refuse a change if another client has changed its base, which the request names."""
     if batched.inode and isinstance(request, Unlink | RemoveDirectory | Rename):
         found = tables.names.resolve(request.parent, request.name)
@@ -157,7 +171,9 @@ def _check_unchanged(tables: Tables, batched: BatchedChange, request: Change[Any
             )
     if batched.base and isinstance(request, SetAttributes | Commit | Publish):
         change = tables.inodes.require(request.inode).change
-        if change != batched.base:
+        is_resized = request.size is not None and tables.totals.version >= APPENDS_CONFLICT
+        appends = tables.locks.held(request.inode, LockKind.APPEND) if is_resized else ()
+        if change != batched.base or any(lock.session != session for lock in appends):
             raise TideError(
                 Code.STALE_VERSION, f"inode {request.inode} was changed by others meanwhile"
             )

@@ -11,10 +11,14 @@ the next one ``NAME.~2~``, like the numbered backups of cp(1).
 
 from collections.abc import Iterator
 from itertools import islice
+from stat import S_ISVTX
+
+from msgspec.structs import replace
 
 from ....fs.acl import ACCESS
 from ....fs.attributes import Kind
 from ....fs.codec import pack, unpack
+from ....fs.messages.modlog import Ancestor
 from ....fs.replicated_limits import NAME_MAX_BYTES
 from .. import keys
 from ..effects import Context, Orphaned
@@ -29,6 +33,7 @@ from .trash_records import Deleted, Hour, Permissions, TrashDirectory, TrashEntr
 from .xattrs import Xattrs
 
 _STEM_MAX_BYTES = NAME_MAX_BYTES - len(b".~%d~" % keys.NUMBER_MAX)
+_ROOT_ONLY = Permissions(0o700, 0, 0, b"")
 
 
 class TrashTree:
@@ -141,6 +146,21 @@ class TrashTree:
         acl = self._xattrs.of_name(inode, ACCESS)
         return Permissions(inode.mode, inode.uid, inode.gid, acl or b"")
 
+    def _permissions_at_deletion(self, source: Inode, context: Context) -> Permissions:
+        """Permissions that allow no more than a directory allows now, nor than it allowed when the
+        client buffered the deletion. The two differ only if the client has lost its lease."""
+        permissions, then = self._permissions_of(source), context.ancestors.get(source.number)
+        if then is None:
+            return permissions
+        now = Ancestor.of(
+            source.attributes(), 0 if source.number == source.volume else source.parent
+        )
+        if now == then:
+            return permissions
+        if permissions.acl or now != replace(then, mode=now.mode):
+            return _ROOT_ONLY
+        return permissions._replace(mode=now.mode & then.mode | (now.mode | then.mode) & S_ISVTX)
+
     # --- deletions
 
     def add(
@@ -159,11 +179,11 @@ class TrashTree:
             return
         deleted_ns = context.cluster_ns + self._deletions
         self._deletions += 1
-        self._save_times(current, directory)
+        self._save_times(current, directory, context)
         current.source_change = directory.change + 1
         if inode.kind is Kind.DIRECTORY:
             removed = self._directory_for(current, name, inode, context)
-            self._save_times(removed, inode)
+            self._save_times(removed, inode, context)
             removed.deleted_ns, removed.ctime_ns = deleted_ns, context.wall_ns
             removed.process = process
             self.put(removed)
@@ -213,12 +233,13 @@ class TrashTree:
         self, parent: TrashDirectory, name: bytes, source: Inode, context: Context
     ) -> TrashDirectory:
         """The record of a directory with its current permissions; a new one if there is none."""
+        permissions = self._permissions_at_deletion(source, context)
         entry = self.find(parent, name)
         found = self._stored(entry.target) if entry is not None and entry.is_directory else None
         if (
             found is not None
             and found.source == source.number
-            and self.permissions(found) == self._permissions_of(source)
+            and self.permissions(found) == permissions
         ):
             return found
         number = self._next_number()
@@ -226,8 +247,8 @@ class TrashTree:
             number, parent.hour or number, parent.number, source.volume, source.number
         )
         new.ctime_ns = context.wall_ns
-        new.mode, new.uid, new.gid = source.mode, source.uid, source.gid
-        self._save_times(new, source)
+        new.mode, new.uid, new.gid, _ = permissions
+        self._save_times(new, source, context)
         self.put(new)
         self._enter(parent, name, TrashEntry(number, True, 0))
         self.put(parent)
@@ -237,7 +258,7 @@ class TrashTree:
         self._totals.trash_directory += 1
         return self._totals.trash_directory
 
-    def _save_times(self, directory: TrashDirectory, source: Inode) -> None:
+    def _save_times(self, directory: TrashDirectory, source: Inode, context: Context) -> None:
         """Keep the times and extended attributes from before a series of deletions."""
         if directory.source_change == source.change:
             return
@@ -245,6 +266,8 @@ class TrashTree:
         directory.atime_ns, directory.mtime_ns = source.atime_ns, source.mtime_ns
         old = self.xattrs(directory)
         new = dict(self._xattrs.of(source.number)) if source.xattrs else {}
+        if ACCESS in new and self._permissions_at_deletion(source, context) is _ROOT_ONLY:
+            del new[ACCESS]
         for name in old.keys() - new.keys():
             self._kv.delete(records.key_in(directory, records.XATTR, name))
         for name, value in new.items() - old.items():
