@@ -76,6 +76,15 @@ class LocksRecord(Struct):
     waits: list[WaitRecord]
 
 
+class ProcessRecord(Struct):
+    """A process with locks. ``lost``: inode, kind, owner and handle of its lost locks. ``files``:
+    the open files that it has changed under a lock."""
+
+    pid: int
+    lost: list[tuple[int, int, int, int]]
+    files: list[int]
+
+
 # --- open files
 
 
@@ -142,6 +151,7 @@ class VfsRecord(Struct):
     errors: list[ErrorRecord]
     locks: LocksRecord
     write_back_log: int
+    processes: list[ProcessRecord] = []
 
 
 # --- the file cache
@@ -294,6 +304,7 @@ class ModeRecord(Struct):
     variants: dict[int, tuple[int, int]]
     named_by: dict[int, int]
     seen_directories: list[Attributes]
+    openers: dict[int, tuple[int, int]] = {}
 
 
 class DriverRecord(Struct):

@@ -1,5 +1,6 @@
 """The services of the mount that file I/O uses, and queries for layouts and extents."""
 
+from collections.abc import Container
 from typing import NamedTuple, Protocol
 
 import trio
@@ -37,6 +38,14 @@ class Backend(NamedTuple):
     offline_timeout_ms: int | None = None
     """How long an operation waits for chunkservers if the mount can continue offline. None: use
     ``timeout_ms``."""
+    bound: Container[int] = ()
+    """See ``LockingProcesses.bound``."""
+
+    def session_for(self, file: File) -> int | None:
+        """The only session in which the changes of a file may be applied; None: any."""
+        if file.locks.session is None and file.inode in self.bound:
+            return self.meta.session
+        return file.locks.session
 
     def retry(self) -> Retry:
         """Create the retry state for an operation that starts now."""

@@ -55,7 +55,7 @@ class Committer:
             reply = self._backend.reintegrator.do(request, payload) if is_unlocked else None
             if reply is None:
                 meta = self._backend.meta
-                reply = await meta.call(request, payload, session=file.locks.session)
+                reply = await meta.call(request, payload, session=self._backend.session_for(file))
         except BaseException:
             self._not_patched(file)
             raise
@@ -91,7 +91,7 @@ class Committer:
         )
         attempt, request = self._chunks(file)
         try:
-            reply = await self._backend.meta.call(request, session=file.locks.session)
+            reply = await self._backend.meta.call(request, session=self._backend.session_for(file))
         except BaseException as error:
             file.writes.commit_failed(attempt.written)
             if getattr(error, "code", None) is Code.OVER_QUOTA and self._backend.buffers:
@@ -165,7 +165,7 @@ class Committer:
                 return
             chunks = [chunk for chunk in request.chunks if chunk.index * CHUNK_BYTES < size]
             front = replace(request, size=size, chunks=chunks)
-            reply = await self._backend.meta.call(front, session=file.locks.session)
+            reply = await self._backend.meta.call(front, session=self._backend.session_for(file))
             self._backend.absorb(reply.attributes)
 
     def _unfinished(self, file: File, attempt: _Attempt) -> list[NewChunk]:

@@ -24,6 +24,7 @@ from ..servers.future import settled
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileSystem, KernelCaches, Known
 from .dispatch import Dispatcher
+from .fencing import Fencing
 from .nodeids import OTHER_MODES
 from .notifications import KernelNotifier
 from .operations import table_of
@@ -44,6 +45,8 @@ def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
         coherence.implied = dispatcher.implied
         moved.is_held = lambda inode: dispatcher.may_hold(inode) or coherence.is_expiring(inode)
     dispatcher.tables[served.number] = table_of(served)
+    if served.vfs.locking_processes is not None:
+        Fencing(served, dispatcher, served.vfs.locking_processes)
 
 
 class DirectoryModes:

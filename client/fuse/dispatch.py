@@ -66,6 +66,7 @@ class _Waiting(msgspec.Struct, eq=False):
     scope: trio.CancelScope | None = None
     request: bytes = b""
     """A copy of a request that waits for a lock, for a successor."""
+    cancelled_with: int = errno.EINTR
 
     @property
     def is_plain_lock_wait(self) -> bool:
@@ -105,6 +106,7 @@ class Dispatcher:
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
         self._renaming_thread = 0
+        self._when_answered: dict[int, list[Callable[[], None]]] = {}
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
@@ -196,10 +198,23 @@ class Dispatcher:
             timings.waits.observe(NAMES[waiting.header[OPCODE]], waited_s)
         if waiting.operation.keeps_buffer:
             self._release_buffer(waiting.buffer)
+        if self._when_answered:
+            for call in self._when_answered.pop(waiting.header[UNIQUE], ()):
+                call()
+
+    def when_answered(self, unique: int, call: Callable[[], None]) -> None:
+        """Call a function after the reply to a request that has to wait."""
+        self._when_answered.setdefault(unique, []).append(call)
+
+    def fail(self, unique: int, number: int) -> None:
+        """End a request with this errno, if it is waiting."""
+        if unique in self.waiting:
+            self._cancel(self.waiting[unique], number)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
         """End a waiting request with this errno, now or soon."""
         if waiting.scope is not None:
+            waiting.cancelled_with = number
             waiting.scope.cancel()
         elif waiting.answer is not None:
             waiting.answer.cancel()
@@ -247,7 +262,7 @@ class Dispatcher:
                 self._reply(waiting.header, waiting.operation, answer)
                 del answer  # the traceback of an error holds this frame
             if scope.cancelled_caught:
-                number = errno.EINTR
+                number = waiting.cancelled_with
         finally:
             if number:
                 self._device.send(replies.failed(waiting.header[UNIQUE], number))

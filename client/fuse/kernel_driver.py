@@ -14,6 +14,8 @@
     kept_listings.py        which of their listings the kernel may use again
     late_replies.py         the threads that an invalidation must wait for
     callers.py              inspects the thread that sent a request
+    kinship.py              the process of that thread, and its ancestors
+    fencing.py              refuses the changes of a process that has lost a lock
     mappings.py             shared mappings alongside direct I/O
     passthrough.py          files that the kernel reads directly
     inherited_files.py      close(2) by a child that inherited the file

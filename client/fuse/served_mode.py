@@ -66,6 +66,8 @@ class ServedMode:
         self.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
+        self.openers: dict[int, tuple[int, int]] = {}
+        """For each handle of a file, its inode and the thread that opened it."""
         self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:

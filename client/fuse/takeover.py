@@ -101,6 +101,7 @@ def export(driver: KernelDriver) -> DriverRecord:
                 served.caches.nodes.export(),
                 {inode: numbers[outer] for inode, outer in served.named_by.items()},
                 [] if served.directories is None else [*served.directories.attributes.values()],
+                served.openers,
             )
             for name, served in named.items()
         ],
@@ -132,6 +133,7 @@ def inherit(
         if served.coherence is not None and mode.coherence is not None:
             served.coherence.cached.inherit(mode.coherence)
         served.mappings.inherit(mode.mappings)
+        served.openers.update(mode.openers or mode.mappings.handles)
         served.caches.nodes.inherit(mode.variants)
         for inode, number in mode.named_by.items():
             if (outer := coherences[number]) is not None:

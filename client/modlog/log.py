@@ -5,7 +5,7 @@ from the front, in batches, when the servers have executed them.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -74,6 +74,10 @@ class Record(msgspec.Struct, eq=False):
     after: tuple[Attributes, ...]
     file: Any = None
     buffered_bytes: int = 0
+    is_bound: bool = False
+    """Whether the change was made under a lock, and may be applied only in that session."""
+    is_void: bool = False
+    """Whether the change must not be applied any more."""
 
     @property
     def created_inode(self) -> int:
@@ -118,7 +122,7 @@ class Record(msgspec.Struct, eq=False):
         return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
 
     def refusable(self) -> BatchedChange:
-        """A change that the servers refuse, sent in place of stale data."""
+        """A change that the servers refuse, sent in place of stale data or a void change."""
         inode = self.after[0].inode
         fields = list(to_wire(Commit(inode, 0, None, [], [], 0, False)))
         return BatchedChange(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
@@ -190,7 +194,9 @@ class Stage(Protocol):
 class WriteBackLog:
     """The unsent changes of one mount."""
 
-    def __init__(self) -> None:
+    def __init__(self, bound: Collection[int] = ()) -> None:
+        """``bound``: see ``LockingProcesses.bound``."""
+        self._bound = bound
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
         self.touches: Callable[[int], bool] = self._touched.__contains__
@@ -238,6 +244,7 @@ class WriteBackLog:
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
+            record.is_bound |= attributes.inode in self._bound
         inode = record.after[0].inode
         if record.request is None:
             self._written[inode] = record
@@ -276,6 +283,7 @@ class WriteBackLog:
         )
         last.after = (replace(after, change=last.after[0].change),)
         last.time_ns = after.ctime_ns
+        last.is_bound |= request.inode in self._bound
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
         return last.after[0]
@@ -284,6 +292,24 @@ class WriteBackLog:
         """The record of a file's buffered data, if nothing has changed the inode since and the
         record is not being sent."""
         return self._written.get(inode)
+
+    def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
+        """Add a further write to the record of a file's buffered data."""
+        record.after, record.time_ns = (after,), time_ns
+        record.is_bound |= after.inode in self._bound
+
+    def void_bound(self) -> list[Any]:
+        """At the end of a session, void its bound changes, and the later changes of the same
+        inodes, which may rely on them. Returns the files whose buffered data must be dropped."""
+        inodes = set()
+        for record in self._records:
+            if record.is_bound or record.after[0].inode in inodes:
+                record.is_void = True
+                inodes.add(record.after[0].inode)
+        files = {one.file: None for one in self._records if one.is_void and one.request is None}
+        for record in self._records:  # all records of a file share its data
+            record.is_void |= record.file in files
+        return list(files)
 
     def is_overwritten(self, inode: int) -> bool:
         """Whether the only logged change of a file overwrites data without changing its size."""

@@ -17,7 +17,7 @@ Under a quota, a change is applied locally only if this mount's budgets cover it
 The log outlives the session. When the session expires, other clients may change the same inodes.
 Each change is then sent with its base version, and is refused if the inode has a different one, as
 in Coda's reintegration. A refused change is lost. It is reported in the process's log, and when the
-mount ends.
+mount ends. A change that was made under a lock is always lost with its session.
 
 Metaservers forget a log that is unused for WRITE_BACK_LOG_RETENTION_MS; some do so even while its
 session lives. So a log that has been unused for hours is replaced before it takes more changes. If
@@ -74,6 +74,7 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
+from ..locks.processes import fenced
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
@@ -146,6 +147,7 @@ class Reintegrator:
         self.touches = changes.touches
         self.has_deletions = changes.has_deletions
         self.is_new = changes.is_new
+        self.void_bound = changes.void_bound
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
@@ -311,7 +313,7 @@ class Reintegrator:
             self._log.add(record)
             self._wake_if_due()
         else:
-            record.after, record.time_ns = (after,), now_ns
+            self._log.rewrite(record, after, now_ns)
         if length:
             self._log.grow(record, length)
             if self._log.is_large:
@@ -562,13 +564,15 @@ class Reintegrator:
         ended, other clients may have written since."""
         changes = []
         for at, record in enumerate(batch):
-            if record.request is not None:
+            if record.is_void:
+                changes.append(record.refusable())
+            elif record.request is not None:
                 changes.append(record.made(record.request, is_exclusive=self._is_exclusive))
             elif at in staged:  # no other client has changed the file
                 changes.append(record.made(staged[at].request, is_exclusive=True))
             else:
                 changes.append(record.refusable())
-        payload = [record.payload for record in batch if record.payload]
+        payload = [record.payload for record in batch if record.payload and not record.is_void]
         request = self._sender.request(changes, overwritten, self.closes.for_request())
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
@@ -701,6 +705,10 @@ class Reintegrator:
             )
 
     def _refused(self, record: Record, refused: Refused) -> None:
+        if record.is_void:
+            log.warning("lost: %s", fenced(record).detail)
+            self._lost([attributes.inode for attributes in record.after], fenced(record))
+            return
         if refused.code == Code.STALE_HANDLE and not record.after[0].links:
             return  # it was deleted and closed since
         log.warning("%s, which was already applied locally, is refused: %s", record, refused.detail)

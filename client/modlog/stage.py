@@ -76,6 +76,6 @@ def _bytes_of_files(batch: Sequence[Record]) -> dict[int, list[int]]:
     """The positions of the buffered writes in the batch, by inode."""
     found: dict[int, list[int]] = {}
     for at, record in enumerate(batch):
-        if record.request is None:
+        if record.request is None and not record.is_void:
             found.setdefault(record.after[0].inode, []).append(at)
     return found

@@ -183,7 +183,8 @@ class InflightRequests:
     async def _repeat(self, flight: _Flight, error: TideError) -> Any:
         request, change = flight.request, flight.change
         if change is not None:
-            change.in_doubt = error.code in IN_DOUBT
+            # The change of a cancelled caller is never sent in a later session.
+            change.in_doubt = error.code in IN_DOUBT or flight.cancelled
         reply, payload = await self._repeater.repeat(
             request, flight.payload, change, Failure(flight.link, error)
         )

@@ -19,6 +19,7 @@ from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
+from ..locks.processes import LockingProcesses
 from ..modes import Mode
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
@@ -93,7 +94,8 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        changes = WriteBackLog()
+        processes = self.locking_processes = LockingProcesses(self._is_open)
+        changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         self.kernel = Kernel(leases=mode.leases)
         self.kernel_pages = KernelPages(self.kernel)
@@ -111,7 +113,9 @@ class Core:
             self.kernel,
             file_cache,
         )
-        self.open_files = OpenFiles(meta, self.files, self.metadata, handles, leases=mode.leases)
+        self.open_files = OpenFiles(
+            meta, self.files, self.metadata, handles, processes, leases=mode.leases
+        )
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
@@ -146,6 +150,7 @@ class Core:
             self.reintegrator,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
+            bound=processes.bound,
         )
         self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
@@ -177,6 +182,7 @@ class Core:
             self.writer,
             self.deferred_writes,
             file_cache,
+            self.kernel,
         )
         self.attributes = InodeAttributes(
             self.files,
@@ -244,3 +250,6 @@ class Core:
             self.prefetch,
             exclusive,
         )
+
+    def _is_open(self, inode: int) -> bool:
+        return self.open_files.is_open(inode)

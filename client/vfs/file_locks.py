@@ -14,6 +14,7 @@ from ...fs.messages.locks import LockKind, LockList, TestLock
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.manager import LockRequest
+from ..locks.processes import Acquired
 from ..locks.table import Holder
 from ..servers.future import then
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -34,6 +35,10 @@ class FileLocks:
         self._closing = core.open_files.closing
         self._manager = core.locks.manager
         self._reintegrator = core.reintegrator
+        self._processes = core.locking_processes
+        self._files = core.files
+        self._writer = core.writer
+        self._buffers = core.backend.buffers
 
     # --- requests of applications
 
@@ -92,6 +97,7 @@ class FileLocks:
             and self._closing.is_none(file.inode)
             and self._manager.lock_locally(wanted)
         ):
+            self._processes.acquired(Acquired(wanted.holder, handle, wanted.pid))
             return None
         return self._set_remotely(opened, wanted)
 
@@ -100,7 +106,7 @@ class FileLocks:
         await self._closing.wait_none(file.inode)
         downgrades = holder.kind is LockKind.WHOLE or not wanted.exclusive
         if downgrades and self._manager.held.holds_exclusively(holder):
-            await self._contents.before_unlock(file)
+            await self._before_unlock(file, holder)
         await self._acquire(opened, wanted)
 
     async def _acquire(self, opened: OpenFile, wanted: LockRequest) -> None:
@@ -108,6 +114,8 @@ class FileLocks:
             wanted, lambda answer: self._contents.lock_granted(opened, answer)
         )
         opened.check_not_lost()
+        if self._manager.held.holds(wanted.holder):  # another thread may have released the lock
+            self._processes.acquired(Acquired(wanted.holder, wanted.handle, wanted.pid))
 
     def unlock(
         self, handle: int, owner: int, start: int, end: int, *, flock: bool
@@ -129,9 +137,21 @@ class FileLocks:
 
     async def _unlock(self, file: File, holder: Holder, start: int, end: int) -> None:
         try:
-            await self._contents.before_unlock(file)
+            await self._before_unlock(file, holder)
         finally:
             await self._manager.release(holder, start, end)
+
+    async def _before_unlock(self, file: File, holder: Holder) -> None:
+        """Commit the writes under a lock. A process that is killed may close the locked file first,
+        and its writes to other files must not arrive after those of the next holder."""
+        for inode in self._processes.changed_under(holder) if self._buffers else ():
+            other = self._files.peek(inode)
+            if other is not None and other is not file and other.modified:
+                try:
+                    await self._writer.write_back(other)
+                except TideError as error:
+                    self._writer.lose(other, error)
+        await self._contents.before_unlock(file)
 
     def _is_sent(self, file: File) -> bool:
         """Whether the servers have everything that was written to the file, as the next holder of a

@@ -214,7 +214,11 @@ class FileOperations:
     ) -> MaybeAwaitable[None]:
         """Handle one close(2). If the mode requires it, other clients then see all writes. The
         closing process's fcntl locks on the file are released."""
-        opened = self._open_files.usable(handle)
+        opened = self._open_files.handles.get(handle)
+        if opened.lost:
+            if owner is not None:
+                self._open_files.processes.closed(handle, owner)
+            raise opened.loss()
         holders = self._file_locks.at_close(opened.file, owner)
         if holders:
             flushing: MaybeAwaitable[None] = self._file_locks.unlock_all(opened.file, holders)
@@ -251,6 +255,8 @@ class FileOperations:
     def _release(self, handle: int) -> MaybeAwaitable[None]:
         opened = self._open_files.handles.pop(handle)
         opened.close()
+        if opened.lost:
+            self._open_files.processes.closed(handle, None)
         file = opened.file
         if self._errors.inodes:
             self._errors.closed(file.inode, opened)

@@ -23,6 +23,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.messages.meta import DirectoryEntry, Space
 from ...fs.permissions import User
+from ..locks.processes import LockingProcesses
 from ..servers.counters import Counters
 from ..servers.maybe_awaitable import MaybeAwaitable
 
@@ -120,7 +121,7 @@ class NewAttributes(NamedTuple):
 
 class LockRange(NamedTuple):
     """A lock of fcntl(2) or flock(2) on the bytes ``start`` to ``end - 1``. An ``end`` of LOCK_END
-    is unbounded. ``pid`` is only for display."""
+    is unbounded. ``pid``: the calling process."""
 
     exclusive: bool
     start: int
@@ -133,6 +134,8 @@ class FileSystem(Protocol):
 
     counters: Counters
     """A driver counts the kernel's requests here, by the opcode's name in lower case."""
+    locking_processes: LockingProcesses | None
+    """A driver reports the changing calls of these processes. None: no lock can be lost."""
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
     def forget(self, inodes: Iterable[tuple[int, int]]) -> None: ...

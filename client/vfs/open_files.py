@@ -17,6 +17,7 @@ from ...fs.messages.meta import Content, Open
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.readahead import ReadAhead
+from ..locks.processes import LockingProcesses
 from ..servers.future import settled, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -169,12 +170,14 @@ class OpenFiles:
         files: FileTable,
         metadata: Metadata,
         tables: HandleTables,
+        processes: LockingProcesses,
         *,
         leases: bool,
     ) -> None:
         """``leases``: files may be opened under a lease."""
         self.handles = tables.files
         self.directories = tables.directories
+        self.processes = processes
         self.unannounced: set[int] = set()
         """Inodes that are open under a lease, without the knowledge of the metaservers."""
         self.closing = InProgress()
@@ -220,7 +223,7 @@ class OpenFiles:
         self._meta.opened(inode)
         self.unannounced.discard(inode)
         self._metadata.absorb(attributes, leased=reply.leased)
-        if attributes.links == 0 and not self._is_open(inode):
+        if attributes.links == 0 and not self.is_open(inode):
             # Another client has removed the last name: the kernel looks the path up again.
             self._meta.released(inode)
             gone = TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
@@ -237,7 +240,7 @@ class OpenFiles:
             self.unannounced.discard(attributes.inode)
         return self._opened(attributes)
 
-    def _is_open(self, inode: int) -> bool:
+    def is_open(self, inode: int) -> bool:
         file = self._files.peek(inode)
         return file is not None and file.openings > 0
 
@@ -252,6 +255,8 @@ class OpenFiles:
         self._meta.released(file.inode, known=file.inode not in self.unannounced)
         if not file.openings:
             self.unannounced.discard(file.inode)
+            if file.inode in self.processes.bound:
+                self.processes.file_closed(file.inode)
         self._metadata.closed(file)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:

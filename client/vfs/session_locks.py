@@ -3,7 +3,7 @@
 While the session holds a lock on a file, this mount changes the file only in that session, and its
 writes carry the lock's fencing token (Chubby section 2.4). If the session expires, other clients
 may get the lock and change the file. So files that were open when a lock was lost fail with EIO
-from then on.
+from then on, and the other changes of its holder are dropped (`client/locks/processes.py`).
 """
 
 from __future__ import annotations
@@ -20,8 +20,10 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
 from ..locks.manager import LockManager
+from ..locks.processes import fenced
 from ..modes import Mode
 from .append import Appender
+from .kernel import Kernel
 from .leases import Leases
 from .metadata import FileCache, Metadata
 from .open_files import OpenFiles
@@ -44,6 +46,7 @@ class SessionLocks:
         writer: Writer,
         deferred_writes: DeferredWrites,
         file_cache: FileCache | None,
+        kernel: Kernel,
     ) -> None:
         self._nursery = backend.nursery
         self._meta = backend.meta
@@ -54,6 +57,10 @@ class SessionLocks:
         self._open_files = open_files
         self._writer = writer
         self._file_cache = file_cache
+        self._kernel = kernel
+        self._reintegrator = backend.reintegrator
+        self._processes = open_files.processes
+        self._processes.discard = self._discard
         self.manager = LockManager(
             backend.meta,
             backend.nursery,
@@ -88,6 +95,7 @@ class SessionLocks:
             await self._writer.pusher.renew_grants(file)
 
     def _changed(self, inode: int) -> None:
+        self._processes.unlocked(inode, self.manager.held.holds)
         file = self._files.peek(inode)
         if file is None:
             return
@@ -103,6 +111,8 @@ class SessionLocks:
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session, with all its locks."""
+        for file in self._reintegrator.void_bound():  # their records report the loss
+            self._writer.lose(file, fenced(f"inode {file.inode}"), reported=True)
         if self._mode.write_through:
             self._lose_writes(session)
         self.manager.expired(session)
@@ -132,6 +142,22 @@ class SessionLocks:
             if file is not None and inode in locked:
                 self._writer.lose(file, error, reported=True)
             self.appender.lose(inode, error)
+        handles, caches = self._open_files.handles.by_handle(), self._kernel.caches
+        self._processes.lose(locked, handles)
+        if locked and caches is not None:
+            # Dirty pages of mappings must arrive while their process is fenced.
+            for opened in handles.values():
+                if opened.writable:
+                    caches.invalidate_inode(opened.file.inode, attributes_only=False)
+
+    def _discard(self, inode: int) -> None:
+        file, error = self._files.peek(inode), fenced(f"a write to inode {inode}")
+        if file is None:
+            return
+        self._writer.lose(file, error)
+        if self._file_cache is not None and self._file_cache.changed(inode):
+            self._file_cache.lose_changes(inode)
+            file.report_loss(error)
 
     # --- locks while the mount is offline (HeldLocks)
 

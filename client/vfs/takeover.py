@@ -81,6 +81,7 @@ def export(core: Core, *, files: bool, directories: bool) -> VfsRecord:
         errors,
         core.locks.manager.export(with_waits=core.local is None or not core.local.emulates),
         core.reintegrator.log_id,
+        core.locking_processes.export(),
     )
 
 
@@ -127,6 +128,7 @@ def inherit(core: Core, record: VfsRecord, reopen: Reopen = reopen_paged) -> Non
         lost = TideError(Code(error.code), error.detail)
         core.files.errors.inherit(error.inodes, lost, waiting, is_reported=error.is_reported)
     core.locks.manager.inherit(record.locks)
+    core.locking_processes.inherit(record.locks, record.processes)
     core.reintegrator.inherit(record.write_back_log)
 
 

@@ -30,6 +30,7 @@ import trio
 
 from ...fs.limits import ATIME_BATCH_MS, ATIME_UNMOUNT_TIMEOUT_MS
 from ...fs.messages.locks import LocksGranted
+from ..locks.processes import LockingProcesses
 from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
@@ -50,6 +51,7 @@ class Vfs:
         self.core = core
         self.contents = contents
         self.counters = core.meta.counters
+        self.locking_processes: LockingProcesses | None = core.locking_processes
         names, directories, xattrs = core.names, core.directories, core.xattrs
         self.lookup, self.forget, self.readlink = names.lookup, names.forget, names.readlink
         self.mknod, self.mkdir, self.symlink = names.mknod, names.mkdir, names.symlink

@@ -118,7 +118,7 @@ class Transfers:
         since been replaced, or they were never published.
         """
         retry = self._backend.retry()
-        locked_in, known = file.locks.session, file.version
+        locked_in, known = self._backend.session_for(file), file.version
         in_doubt: InDoubtError | None = None
         while True:
             session = self._backend.meta.session

@@ -66,6 +66,7 @@ class MemoryFileSystem:
     def __init__(self, trust_ms: int = 0) -> None:
         self.trust_ms = trust_ms
         self.counters = Counters()
+        self.locking_processes = None
         self.nodes: dict[int, Node] = {}
         self.handles: dict[int, Node] = {}
         self.counter = 0

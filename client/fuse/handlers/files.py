@@ -55,6 +55,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
+        self._served.openers[opened.handle] = header[NODEID], header[PID]
         if flags & os.O_ACCMODE == os.O_RDWR:
             return self._mappings.opened(header[NODEID], opened, flags, header[PID])
         return opened
@@ -82,6 +83,7 @@ class FileHandlers:
     ) -> tuple[Known, Opened]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
+        self._served.openers[opened.handle] = known.attributes.inode, thread
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
@@ -163,6 +165,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
+        self._served.openers.pop(handle, None)
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:

@@ -1,0 +1,132 @@
+"""Checks each changing request against the processes that hold locks or have lost them.
+
+The table of operations has this check only while there are such processes
+(`client/locks/processes.py`). A lock request names a process (fs/fuse/file.c, ``fuse_setlk``), but
+all other requests name a thread. Both are 0 outside the pid namespace of the mount, so all such
+callers count as one process.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from functools import lru_cache, partial
+from typing import Any
+
+from ...fs.messages.locks import LockKind
+from ..locks.processes import Acquired, LockingProcesses, Process, fenced
+from .dispatch import NAMES, Dispatcher
+from .kinship import exists, has_open, is_thread_of, lineage
+from .operations import Call
+from .protocol.opcodes import WRITE_CACHE, Opcode
+from .protocol.requests import NODEID, OPCODE, PID, UNIQUE, Arguments, Header
+from .served_mode import ServedMode
+
+_COPIES = (Opcode.COPY_FILE_RANGE, Opcode.COPY_FILE_RANGE_64)
+CHANGING = (
+    *(Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.CREATE, Opcode.TMPFILE),
+    *(Opcode.UNLINK, Opcode.RMDIR, Opcode.RENAME, Opcode.RENAME2),
+    *(Opcode.SETATTR, Opcode.SETXATTR, Opcode.REMOVEXATTR),
+    *(Opcode.OPEN, Opcode.WRITE, Opcode.FALLOCATE, *_COPIES),
+)
+
+
+class Fencing:
+    """The check for one mode."""
+
+    def __init__(
+        self, served: ServedMode, dispatcher: Dispatcher, processes: LockingProcesses
+    ) -> None:
+        self._served = served
+        self._dispatcher = dispatcher
+        self._processes = processes
+        self._table = dispatcher.tables[served.number]
+        self._plain = {opcode: one for opcode, one in self._table.items() if opcode in CHANGING}
+        self._checked = {
+            opcode: one._replace(call=partial(self._check, one.call))
+            for opcode, one in self._plain.items()
+        }
+        self._inherited = lru_cache(maxsize=256)(self._inherited_by)
+        processes.on_change = self._locks_changed
+        self._locks_changed()
+
+    def _locks_changed(self) -> None:
+        self._inherited.cache_clear()
+        self._table.update(self._checked if self._processes.by_pid else self._plain)
+
+    def _check(self, call: Call, header: Header, arguments: Arguments) -> Any:
+        opcode, unique = header[OPCODE], header[UNIQUE]
+        if opcode == Opcode.OPEN and not arguments[0] & os.O_TRUNC:
+            return call(header, arguments)
+        inode = self._served.second_inode(arguments[2]) if opcode in _COPIES else header[NODEID]
+        is_mapping = opcode == Opcode.WRITE and arguments[3] & WRITE_CACHE
+        holders = []
+        for process, lost in (
+            self._of_mapping(arguments[0]) if is_mapping else self._of(header[PID])
+        ):
+            if lost:
+                raise fenced(f"{NAMES[opcode]} of inode {inode}")
+            if process.held:
+                holders.append(process)
+        if not holders:
+            return call(header, arguments)
+        fail = partial(self._dispatcher.fail, unique, errno.EIO)
+
+        def end() -> None:
+            for process in holders:
+                self._processes.end_call(process, fail)
+
+        for process in holders:
+            self._processes.begin_call(process, inode, fail)
+        answer = None
+        try:
+            answer = call(header, arguments)
+        finally:
+            if hasattr(answer, "__await__"):
+                self._dispatcher.when_answered(unique, end)
+            else:
+                end()
+        return answer
+
+    def _of(self, thread: int) -> list[tuple[Process, bool]]:
+        """The processes whose locks a thread has, each with whether one of those locks is lost."""
+        found = []
+        for process in self._processes.by_pid.values():
+            lost = process.lost
+            if not is_thread_of(thread, process.pid):
+                inherited = self._inherited(thread, process)
+                if not inherited:
+                    continue
+                lost = lost & inherited
+            found.append((process, any(self._may_have(thread, lock) for lock in lost)))
+        return found
+
+    def _of_mapping(self, handle: int) -> list[tuple[Process, bool]]:
+        """The pages of a mapping have no caller, and count as a change by the thread that opened
+        the file. If that thread has ended, any process may have the mapping."""
+        opener = self._served.openers.get(handle, (0, 0))[1]
+        if not opener or exists(opener):
+            return self._of(opener)
+        return [(process, bool(process.lost)) for process in self._processes.by_pid.values()]
+
+    def _inherited_by(self, thread: int, process: Process) -> set[Acquired]:
+        """The flock(2) locks of another process that a thread has through fork(2), as with
+        flock(1). Its descriptor is taken to be from its nearest ancestor that opened the file."""
+        locks = [one for one in process.held | process.lost if one.holder.kind is LockKind.WHOLE]
+        unresolved = {lock.holder.inode for lock in locks}
+        openers = {key: one for key, one in self._served.openers.items() if one[0] in unresolved}
+        handles: set[int] = set()
+        for ancestor in lineage(thread) if openers else ():
+            opened = {
+                handle: inode
+                for handle, (inode, opener) in openers.items()
+                if inode in unresolved and is_thread_of(opener, ancestor)
+            }
+            handles.update(opened)
+            unresolved.difference_update(opened.values())
+        return {one for one in locks if one.handle in handles and self._may_have(thread, one)}
+
+    def _may_have(self, thread: int, lock: Acquired) -> bool:
+        """False if the thread has no descriptor of a locked file. The lock of an open file outlasts
+        the descriptor of its process, and even the process, whose id is then reused."""
+        return has_open(thread, self._served.numbering(lock.holder.inode)) is not False
