@@ -20,6 +20,8 @@ FORMAT = 1
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""
+Sent = list[tuple[int, bytes, int]]
+"""Directory, name and inode of entries; or an inode, an empty name and 0 for attributes."""
 
 
 # --- the session
@@ -305,6 +307,7 @@ class ModeRecord(Struct):
     named_by: dict[int, int]
     seen_directories: list[Attributes]
     openers: dict[int, tuple[int, int]] = {}
+    timed: Sent = []
 
 
 class DriverRecord(Struct):

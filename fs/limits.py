@@ -161,6 +161,11 @@ KERNEL_BARRIER_TIMEOUTS_MAX = 25
 thread holds the directory's kernel lock."""
 KERNEL_RESTART_TTL_MS = 60_000
 """How long a client remembers that it made the kernel restart a thread's system call."""
+LOOKUP_PIN_MS = 2_000
+"""How long a call that Linux has restarted after ESTALE retains the files that it looks up. The
+time for which the call waits for the servers does not count."""
+LOOKUP_PINS_MAX = 128
+"""The most lookups of such a call that retain a file or a symbolic link."""
 KERNEL_MOVE_TIMEOUT_MS = 1_000
 """How long the lookup of a directory that another mount has moved waits for renames on this mount,
 which prevent the kernel from moving the directory."""

@@ -29,6 +29,7 @@ from .nodeids import OTHER_MODES
 from .notifications import KernelNotifier
 from .operations import table_of
 from .served_mode import ServedMode
+from .timed_caches import KernelTimedCaches
 
 log = logging.getLogger(__name__)
 
@@ -44,7 +45,10 @@ def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
         coherence.is_busy = dispatcher.may_hold
         coherence.implied = dispatcher.implied
         moved.is_held = lambda inode: dispatcher.may_hold(inode) or coherence.is_expiring(inode)
+    served.restarts = dispatcher.restarts
     dispatcher.tables[served.number] = table_of(served)
+    if served.vfs.revalidation is not None and not served.is_immutable:
+        served.timed = served.vfs.revalidation.kernel = KernelTimedCaches(served, dispatcher)
     if served.vfs.locking_processes is not None:
         Fencing(served, dispatcher, served.vfs.locking_processes)
 

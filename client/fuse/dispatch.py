@@ -40,6 +40,7 @@ from .protocol.requests import (
     decode_header,
 )
 from .recording import record_reply, record_request
+from .restarts import Restarts
 
 log = logging.getLogger(__name__)
 
@@ -105,6 +106,7 @@ class Dispatcher:
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
+        self.restarts = Restarts()
         self._renaming_thread = 0
         self._when_answered: dict[int, list[Callable[[], None]]] = {}
 
@@ -116,9 +118,13 @@ class Dispatcher:
             for waiting in self.waiting.values()
         )
 
+    def waiting_threads(self) -> set[int]:
+        """The threads with unanswered requests."""
+        return {one.header[PID] for one in self.waiting.values()}
+
     def recent_threads(self) -> set[int]:
         """The threads with unanswered requests, and the one that has sent the last rename."""
-        return {self._renaming_thread, *(one.header[PID] for one in self.waiting.values())} - {0}
+        return {self._renaming_thread, *self.waiting_threads()} - {0}
 
     def handle(self, buffer: memoryview, length: int) -> bool:  # noqa: C901, PLR0912 - the hot path
         """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
@@ -228,6 +234,8 @@ class Dispatcher:
             return
         if recorder.is_on:
             record_reply(header, answer)
+        if self.restarts.by_thread:
+            self.restarts.answered(header)
         try:
             if operation.encode is None or self._device.send(
                 operation.encode(header[UNIQUE], answer)
@@ -308,6 +316,8 @@ class Dispatcher:
             number = error.errno
             if number == errno.ENOSYS:  # ENOSYS would disable the operation permanently
                 number = errno.EOPNOTSUPP
+            elif number == errno.ESTALE and not operation.outlives:
+                self.restarts.begin(header[PID], self.nursery, self.waiting_threads)
         else:
             number = errno.EIO
             if isinstance(error, MalformedRequestError):

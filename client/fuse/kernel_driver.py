@@ -16,6 +16,8 @@
     callers.py              inspects the thread that sent a request
     kinship.py              the process of that thread, and its ancestors
     fencing.py              refuses the changes of a process that has lost a lock
+    timed_caches.py         expires what the kernel caches for a time to live
+    restarts.py             pins the inodes of a call that Linux restarts after ESTALE
     mappings.py             shared mappings alongside direct I/O
     passthrough.py          files that the kernel reads directly
     inherited_files.py      close(2) by a child that inherited the file

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known
+from ..vfs.interface import FileSystem, Known, TimedCaches
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .moved_directories import MovedDirectories
@@ -19,6 +19,7 @@ from .nodeids import INODE_MASK, mode_of, node_in
 from .notifications import KernelNotifier
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
+from .restarts import Restarts
 from .st_ino import Numbering, st_ino_of
 from .streams import SeenDirectories
 
@@ -68,6 +69,8 @@ class ServedMode:
         self.mappings = Mappings(caches)
         self.openers: dict[int, tuple[int, int]] = {}
         """For each handle of a file, its inode and the thread that opened it."""
+        self.timed: TimedCaches | None = None
+        self.restarts = Restarts()
         self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:

@@ -102,6 +102,7 @@ def export(driver: KernelDriver) -> DriverRecord:
                 {inode: numbers[outer] for inode, outer in served.named_by.items()},
                 [] if served.directories is None else [*served.directories.attributes.values()],
                 served.openers,
+                [] if served.timed is None else served.timed.export(),
             )
             for name, served in named.items()
         ],
@@ -133,6 +134,8 @@ def inherit(
         if served.coherence is not None and mode.coherence is not None:
             served.coherence.cached.inherit(mode.coherence)
         served.mappings.inherit(mode.mappings)
+        if served.timed is not None:
+            served.timed.add(mode.timed)
         served.openers.update(mode.openers or mode.mappings.handles)
         served.caches.nodes.inherit(mode.variants)
         for inode, number in mode.named_by.items():

@@ -146,8 +146,7 @@ class Reintegrator:
         self._log = changes
         self.touches = changes.touches
         self.has_deletions = changes.has_deletions
-        self.is_new = changes.is_new
-        self.void_bound = changes.void_bound
+        self.is_new, self.void_bound = changes.is_new, changes.void_bound
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)

@@ -28,7 +28,7 @@ from ...fs.limits import MOUNT_CONNECT_TIMEOUT_MS, RELEASE_BATCH_MS, RELEASES_MA
 from ...fs.messages.base import Done, Message, Notice, Request
 from ...fs.messages.leases import Recall
 from ...fs.messages.locks import LocksGranted
-from ...fs.messages.meta import CloseSession, CreateUnnamed, Open, Release
+from ...fs.messages.meta import CloseSession, CreateUnnamed, Lookup, Open, Release
 from ...fs.messages.monitoring import Transfers
 from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
@@ -262,7 +262,7 @@ class MetaClient:
 
     def start(self, request: Request[R], payload: Sequence[Buffer] = ()) -> Awaitable[R]:
         """Like ``call``, but returns a Future if no task is needed."""
-        if self._needs_task(request):
+        if self._needs_task(request) or (type(request) is Lookup and request.pin):
             return self._late(request, payload)
         sent = self._inflight.send(request, lambda reply, _: reply, payload)
         return sent or self._late(request, payload)
@@ -368,6 +368,8 @@ class MetaClient:
     async def _answered(
         self, request: Request[R], payload: Sequence[Buffer], session: int | None
     ) -> tuple[R, memoryview]:
+        if type(request) is Lookup and request.pin:
+            return await self._pin(cast("Request[R]", request))
         send = self._change if is_change(request) else self._repeat
         if not opens(request):
             return await send(request, payload, session)
@@ -379,6 +381,17 @@ class MetaClient:
         finally:
             self._opens.end_opening()
         return answer
+
+    async def _pin(self, request: Request[R]) -> tuple[R, memoryview]:
+        """Repeat a lookup until no Release has crossed its pin."""
+        while True:
+            since = self._opens.begin_opening()
+            try:
+                answer = await self._repeat(request, (), None)
+                if not self._opens.crossed(since, opened_inode(request, answer[0])):
+                    return answer
+            finally:
+                self._opens.end_opening()
 
     async def keep_open(self, since: int, inode: int) -> None:
         """Reopen an inode that was just opened, if a Release for it was in flight."""

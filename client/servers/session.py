@@ -87,6 +87,7 @@ class OpenInodes:
         self._round = 0  # the number of batches so far
         self._sent: dict[int, int] = {}  # inode -> round of the batch that released it last
         self._opening = 0
+        self._known: set[int] = set()  # open inodes for which the last close is due a Release
 
     def opened(self, inode: int, *, known: bool = True) -> None:
         """Count one open. Unless it is ``known`` to the server, an earlier Release remains due."""
@@ -100,9 +101,12 @@ class OpenInodes:
         assert count >= 0, f"inode {inode} is released more often than opened"
         if count:
             self._counts[inode] = count
+            if known:
+                self._known.add(inode)
         else:
             del self._counts[inode]
-            if known:
+            if known or inode in self._known:
+                self._known.discard(inode)
                 self._closed[inode] = self._round
 
     @property

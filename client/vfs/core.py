@@ -20,7 +20,7 @@ from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
 from ..locks.processes import LockingProcesses
-from ..modes import Mode
+from ..modes import Mode, ValidityBasis
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
@@ -44,6 +44,7 @@ from .prefetch.listings import Prefetch
 from .prefetch.tree_walks import TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
+from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
@@ -250,6 +251,9 @@ class Core:
             self.prefetch,
             exclusive,
         )
+        self.revalidation = None
+        if mode.attributes.basis is ValidityBasis.UNTIL:
+            self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
 
     def _is_open(self, inode: int) -> bool:
         return self.open_files.is_open(inode)

@@ -10,12 +10,12 @@ from __future__ import annotations
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import LOCK_END
-from ...fs.messages.locks import LockKind, LockList, TestLock
+from ...fs.messages.locks import LockAnswer, LockKind, LockList, TestLock
 from ...fs.snapshot_inodes import is_in_snapshot
 from ..file_io.file import File
 from ..locks.manager import LockRequest
 from ..locks.processes import Acquired
-from ..locks.table import Holder
+from ..locks.table import Holder, Piece
 from ..servers.future import then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .core import Core
@@ -36,6 +36,7 @@ class FileLocks:
         self._manager = core.locks.manager
         self._reintegrator = core.reintegrator
         self._processes = core.locking_processes
+        self._revalidation = core.revalidation
         self._files = core.files
         self._writer = core.writer
         self._buffers = core.backend.buffers
@@ -110,9 +111,16 @@ class FileLocks:
         await self._acquire(opened, wanted)
 
     async def _acquire(self, opened: OpenFile, wanted: LockRequest) -> None:
-        await self._manager.acquire(
-            wanted, lambda answer: self._contents.lock_granted(opened, answer)
-        )
+        piece = Piece(wanted.start, wanted.end, wanted.exclusive)
+        is_fcntl = wanted.holder.kind is LockKind.RANGE  # flock(2) converts by releasing first
+        is_held = is_fcntl and self._manager.held.covers(wanted.holder, piece)
+
+        async def prepare(answer: LockAnswer) -> None:
+            if self._revalidation is not None and not is_held:
+                await self._revalidation.run()
+            await self._contents.lock_granted(opened, answer)
+
+        await self._manager.acquire(wanted, prepare)
         opened.check_not_lost()
         if self._manager.held.holds(wanted.holder):  # another thread may have released the lock
             self._processes.acquired(Acquired(wanted.holder, wanted.handle, wanted.pid))

@@ -26,6 +26,7 @@ from ...fs.permissions import User
 from ..locks.processes import LockingProcesses
 from ..servers.counters import Counters
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import Sent
 
 
 class Caller(NamedTuple):
@@ -136,8 +137,17 @@ class FileSystem(Protocol):
     """A driver counts the kernel's requests here, by the opcode's name in lower case."""
     locking_processes: LockingProcesses | None
     """A driver reports the changing calls of these processes. None: no lock can be lost."""
+    revalidation: "Revalidating | None"
+    """None: nothing is cached for a time to live."""
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
+    def lookup_pinned(
+        self, parent: int, name: bytes, pinned: Callable[[Callable[[], None]], None]
+    ) -> MaybeAwaitable[Known]:
+        """Look up a name on the servers. Its inode stays usable, even without a name, until the
+        function that ``pinned`` receives is called."""
+        ...
+
     def forget(self, inodes: Iterable[tuple[int, int]]) -> None: ...
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]: ...
     def setattr(
@@ -383,6 +393,32 @@ class LeasedCaches(Protocol):
     def names_changed(self, directory: int) -> None:
         """Report that a namespace change has changed the attributes of a directory."""
         ...
+
+
+InodeOf = Callable[[int, bytes], Awaitable[int | None]]
+"""Returns the current inode of a name in a directory, if any."""
+
+
+class TimedCaches(Protocol):
+    """The names and attributes that the kernel caches for a time to live."""
+
+    async def wait_answered(self) -> None:
+        """Wait for the requests in progress that may cache names or attributes."""
+        ...
+
+    async def expire(self, inode_of: InodeOf) -> None:
+        """A kernel that cannot expire names (before Linux 6.2) drops those that have changed."""
+        ...
+
+    def expire_attributes(self) -> None: ...
+    def export(self) -> Sent: ...
+    def add(self, sent: Sent) -> None: ...
+
+
+class Revalidating(Protocol):
+    """Expires the caches of a vfs, and the ``kernel`` caches that a driver has set."""
+
+    kernel: TimedCaches | None
 
 
 class Driver(Protocol):

@@ -133,7 +133,16 @@ class Names:
 
         return self._metadata.send(parent, GetAttributes(parent), learn)
 
-    def _lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
+    def lookup_pinned(
+        self, parent: int, name: bytes, pinned: Callable[[Callable[[], None]], None]
+    ) -> MaybeAwaitable[Known]:
+        def pin(known: Known) -> Known:
+            pinned(self._open_files.pin(known.attributes.inode))
+            return msgspec.structs.replace(known, entry_ttl_ms=0)
+
+        return then(self._lookup(parent, name, pin=True), pin)
+
+    def _lookup(self, parent: int, name: bytes, *, pin: bool = False) -> MaybeAwaitable[Known]:
         version = self._names.version(parent)
 
         def learn(reply: Entry) -> Known:
@@ -148,7 +157,7 @@ class Names:
             elif error.code is not Code.NO_ENTRY:
                 self._metadata.failed_in(parent, error)
 
-        return then(self._meta.start(Lookup(parent, name)), learn, failed)
+        return then(self._meta.start(Lookup(parent, name, pin)), learn, failed)
 
     def _enter(self, parent: int, name: bytes, reply: Entry) -> int | None:
         """Cache a name and its inode. Returns ``parent`` if the name is still current, so that the

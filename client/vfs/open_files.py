@@ -8,7 +8,8 @@ removes the name.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Generic, TypeVar
 
 from ...fs.attributes import Attributes
@@ -186,6 +187,7 @@ class OpenFiles:
         closes a file and locks it again must not conflict with its own old lock, so new locks wait
         for these closes."""
         self._announcing = InProgress()
+        self._pinned: Counter[int] = Counter()
         self._meta = meta
         self._files = files
         self._metadata = metadata
@@ -223,13 +225,24 @@ class OpenFiles:
         self._meta.opened(inode)
         self.unannounced.discard(inode)
         self._metadata.absorb(attributes, leased=reply.leased)
-        if attributes.links == 0 and not self.is_open(inode):
+        if attributes.links == 0 and not self.is_open(inode) and inode not in self._pinned:
             # Another client has removed the last name: the kernel looks the path up again.
             self._meta.released(inode)
             gone = TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
             self._metadata.failed(inode, gone)
             raise gone
         return self._opened(attributes)
+
+    def pin(self, inode: int) -> Callable[[], None]:
+        """Record that a lookup has opened an inode on the leader, until the result is called."""
+        self._meta.opened(inode)
+        self._pinned[inode] += 1
+
+        def unpin() -> None:
+            self._pinned -= Counter([inode])
+            self._meta.released(inode)
+
+        return unpin
 
     def open_created(self, attributes: Attributes, *, is_local: bool = False) -> File:
         """Open a file that the same call has created. ``is_local``: no server knows it yet."""

@@ -35,7 +35,7 @@ from .core import Core
 from .file_contents import FileContents
 from .file_locks import FileLocks
 from .files import FileOperations
-from .interface import KernelCaches
+from .interface import KernelCaches, Revalidating
 from .ranges import Ranges
 
 log = logging.getLogger(__name__)
@@ -52,11 +52,12 @@ class Vfs:
         self.contents = contents
         self.counters = core.meta.counters
         self.locking_processes: LockingProcesses | None = core.locking_processes
+        self.revalidation: Revalidating | None = core.revalidation
         names, directories, xattrs = core.names, core.directories, core.xattrs
         self.lookup, self.forget, self.readlink = names.lookup, names.forget, names.readlink
         self.mknod, self.mkdir, self.symlink = names.mknod, names.mkdir, names.symlink
         self.link, self.unlink, self.rmdir = names.link, names.unlink, names.rmdir
-        self.rename = names.rename
+        self.rename, self.lookup_pinned = names.rename, names.lookup_pinned
         self.opendir, self.readdir = directories.opendir, directories.readdir
         self.releasedir, self.fsyncdir = directories.releasedir, directories.fsyncdir
         self.open_listing, self.listing_state = directories.open_listing, directories.listing_state
@@ -129,6 +130,8 @@ class Vfs:
     def leases_to_reclaim(self) -> list[int]:
         """Before the session is resumed on a new connection, return the write leases to reclaim:
         those of inodes with changes that must not be seen in part."""
+        if self.core.revalidation is not None:
+            self.core.revalidation.if_resumed()
         return self.core.recalls.keep(self.core.locks.retained_write_leases())
 
     def linked(self) -> None:

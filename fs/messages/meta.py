@@ -216,10 +216,14 @@ class Status(Message):
 
 @method(0x0101)
 class Lookup(Request[Entry]):
-    """Look up ``name`` in a directory. ``.`` and ``..`` work; ``..`` of the root is the root."""
+    """Look up ``name`` in a directory. ``.`` and ``..`` work; ``..`` of the root is the root.
+
+    ``pin``: the session also has the inode open, as after ``Open``. Release 0.3 ignores this.
+    """
 
     parent: int
     name: bytes
+    pin: bool = False
 
 
 @method(0x0102)

@@ -187,6 +187,8 @@ class Service:
             ):
                 return self._reply_later(incoming, self._without_data(request, incoming.peer))
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
+        if type(request) is meta.Lookup and request.pin:
+            return self._respond(incoming, self._pin(request, Caller(incoming.peer, None)))
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current:
             self._reply(incoming, read(self._state, request))
@@ -196,7 +198,10 @@ class Service:
             if is_in_virtual_trash(request):
                 return self._change_in_own_trash(incoming, request, done)
             return self._mutations.submit(incoming.mutation, request, incoming.payload, done)
-        found = self._answer(request, Caller(incoming.peer, incoming.mutation))
+        caller = Caller(incoming.peer, incoming.mutation)
+        return self._respond(incoming, self._answer(request, caller))
+
+    def _respond(self, incoming: Incoming, found: Answered) -> Awaitable[None] | None:
         if isinstance(found, Answer):
             self._reply(incoming, found)
             return None
@@ -333,6 +338,21 @@ class Service:
         if is_in_snapshot(request.inode):  # deletion in a snapshot does not depend on open files
             return opened(self._state, request)
         return self._read(request, caller, lambda: self._open_now(request, session))
+
+    def _pin(self, request: meta.Lookup, caller: Caller) -> Answered:
+        """Look up a name and open its inode in one step. As with a lease, the session then needs no
+        path to the inode, but still needs the inode's own permissions."""
+        session = self._session(caller)
+
+        def pin() -> Answer:
+            self._check_alive(session)  # the session may have ended during a recall
+            answer = READS[meta.Lookup](self._state, request)
+            assert isinstance(answer.message, meta.Entry)
+            if not is_in_snapshot(inode := answer.message.attributes.inode):
+                self._sessions.open_files.open(session, inode)
+            return answer
+
+        return self._read(request, caller, pin)
 
     def _open_now(self, request: meta.Open, session: int) -> Answer:
         self._check_alive(session)  # the session may have ended during a recall

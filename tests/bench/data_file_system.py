@@ -31,7 +31,7 @@ class DataFileSystem:
 
     def __init__(self, size_bytes: int) -> None:
         self.counters = Counters()
-        self.locking_processes = None
+        self.locking_processes = self.revalidation = None
         self._size_bytes = size_bytes
         self._bytes = memoryview(bytearray(b"x" * size_bytes))
 

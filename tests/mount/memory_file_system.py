@@ -66,7 +66,7 @@ class MemoryFileSystem:
     def __init__(self, trust_ms: int = 0) -> None:
         self.trust_ms = trust_ms
         self.counters = Counters()
-        self.locking_processes = None
+        self.locking_processes = self.revalidation = None
         self.nodes: dict[int, Node] = {}
         self.handles: dict[int, Node] = {}
         self.counter = 0
@@ -117,6 +117,9 @@ class MemoryFileSystem:
         if node.kind is Kind.DIRECTORY:
             node.parent = self.nodes[parent]
         return self.entry(node)
+
+    def lookup_pinned(self, parent: int, name: bytes, pinned: object) -> Known:
+        return self.lookup(parent, name)
 
     def lookup(self, parent: int, name: bytes) -> Known:
         if name == b".":

@@ -44,7 +44,18 @@ class NameHandlers:
 
     def lookup(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Known]:
         found = self._vfs.lookup(header[NODEID], arguments[0])
+        restarts = self._served.restarts
+        if restarts.by_thread and restarts.pins(header[PID]):
+            found = after(found, self._pin, header, arguments[0])
         return after(found, self._found, header, arguments)
+
+    def _pin(self, header: Header, name: bytes, known: Known) -> MaybeAwaitable[Known]:
+        """Repeat a lookup with a pin. A removed directory needs none: it counts as empty."""
+        if known.attributes.kind is Kind.DIRECTORY or self._served.is_immutable:
+            return known
+        self._vfs.forget([(known.attributes.inode, 1)])
+        pinned = partial(self._served.restarts.pinned, header[PID])
+        return self._vfs.lookup_pinned(header[NODEID], name, pinned)
 
     def _found(self, header: Header, arguments: Arguments, known: Known) -> MaybeAwaitable[Known]:
         if recorder.is_on:

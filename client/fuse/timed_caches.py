@@ -1,0 +1,118 @@
+"""Tracks the names and attributes that the kernel caches for a time to live, and expires them.
+
+Only what the kernel was sent since the last expiry is tracked, so an expiry costs no more than
+those replies did. The kernel caches no negative entry, since a failed lookup is an error reply. It
+uses a listing again only after an OPENDIR, which queries the servers.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from functools import partial
+from typing import Any
+
+import trio
+
+from ...fs.limits import NFS_TTL_MAX_MS
+from ..takeover_record import Sent
+from ..vfs.interface import InodeOf
+from .callers import wait_processed
+from .dispatch import MS_PER_S, Dispatcher
+from .handlers import after
+from .operations import Call
+from .protocol import notify
+from .protocol.opcodes import Opcode
+from .protocol.requests import NODEID, OPCODE, PID, Arguments, Header
+from .served_mode import ServedMode
+
+_OPENING = (Opcode.CREATE, Opcode.TMPFILE)
+_RENAMES = (Opcode.RENAME, Opcode.RENAME2)
+_ATTRIBUTES = (Opcode.GETATTR, Opcode.SETATTR)
+_TRACKED = (
+    *(Opcode.LOOKUP, Opcode.MKNOD, Opcode.MKDIR, Opcode.SYMLINK, Opcode.LINK, Opcode.READDIRPLUS),
+    *(*_OPENING, *_RENAMES, *_ATTRIBUTES),
+)
+_AWAITED = {*_TRACKED, Opcode.UNLINK, Opcode.RMDIR, Opcode.SETXATTR, Opcode.REMOVEXATTR}
+"""The requests that may cache an old reply: a repeated change gets its original reply."""
+_RETAINED_S = 2 * NFS_TTL_MAX_MS / MS_PER_S
+
+
+class KernelTimedCaches:
+    """Implements ``TimedCaches`` for one mode."""
+
+    def __init__(self, served: ServedMode, dispatcher: Dispatcher) -> None:
+        self._served = served
+        self._caches = served.caches
+        self._dispatcher = dispatcher
+        self._sent: OrderedDict[tuple[int, bytes], tuple[int, int, float]] = OrderedDict()
+        """By directory and name: the inode (0: unknown), the thread of a lookup, and the time.
+        Attributes are under their inode and an empty name."""
+        self._expiring = trio.Lock()
+        table = dispatcher.tables[served.number]
+        for opcode in _TRACKED:
+            table[opcode] = table[opcode]._replace(call=partial(self._call, table[opcode].call))
+
+    def _call(self, call: Call, header: Header, arguments: Arguments) -> Any:
+        return after(call(header, arguments), self._replying, header, arguments)
+
+    def _replying(self, header: Header, arguments: Arguments, reply: Any) -> Any:
+        opcode, node = header[OPCODE], header[NODEID]
+        if opcode in _ATTRIBUTES:
+            self.add([(node, b"", 0)])
+        elif opcode in _RENAMES:  # an entry moves with its time to live
+            ends = (node, arguments[-2]), (self._served.second_inode(arguments[0]), arguments[-1])
+            inodes = [self._sent.get(end, (0,))[0] for end in ends]
+            self.add([(*ends[0], inodes[1]), (*ends[1], inodes[0])])
+        elif opcode == Opcode.READDIRPLUS:  # it may cache all names or none
+            self.add([(node, *one) for one in zip(reply.names, reply.inodes, strict=False)])
+            self.add([(inode, b"", 0) for inode in reply.inodes])
+        else:
+            inode = (reply[0] if opcode in _OPENING else reply).attributes.inode
+            name = arguments[0 if opcode == Opcode.SYMLINK else -1]
+            self.add([(node, name, inode), (inode, b"", 0)], header[PID])
+        return reply
+
+    def add(self, sent: Sent, thread: int = 0) -> None:
+        now_s = trio.current_time()
+        for node, name, inode in sent:
+            self._sent[node, name] = inode, thread, now_s
+            self._sent.move_to_end((node, name))
+        while sent and next(iter(self._sent.values()))[2] < now_s - _RETAINED_S:
+            self._sent.popitem(last=False)
+
+    def export(self) -> Sent:
+        return [(*key, inode) for key, (inode, _, _) in self._sent.items()]
+
+    async def wait_answered(self) -> None:
+        waiting = self._dispatcher.waiting
+        for unique in [key for key, one in waiting.items() if one.header[OPCODE] in _AWAITED]:
+            if unique in waiting:
+                answered = trio.Event()
+                self._dispatcher.when_answered(unique, answered.set)
+                await answered.wait()
+
+    def expire_attributes(self) -> None:
+        for node, name in self._sent:
+            if not name:
+                self._caches.invalidate_inode(node, attributes_only=True)
+
+    async def expire(self, inode_of: InodeOf) -> None:
+        async with self._expiring:  # an expiry in progress has taken a part of the entries
+            sent, self._sent = self._sent, OrderedDict()
+            # A thread that has yet to process its reply would set the time to live again.
+            for thread in {one[1] for one in sent.values()} - self._dispatcher.waiting_threads():
+                await wait_processed(thread)
+            notifications = []
+            for (node, name), one in sent.items():
+                if not name:
+                    notifications.append(notify.invalidate_attributes(node))
+                elif self._caches.can_expire:
+                    notifications.append(notify.expire_name(node, name))
+                elif one[2] < trio.current_time() - _RETAINED_S:
+                    continue
+                elif await inode_of(node, name) == one[0]:  # invalidation would detach its mounts
+                    self._sent.setdefault((node, name), one)
+                else:
+                    notifications.append(notify.invalidate_name(node, name))
+            if notifications:
+                await self._caches.send_from_thread(notifications)
