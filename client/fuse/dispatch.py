@@ -40,6 +40,7 @@ from .protocol.requests import (
     decode_header,
 )
 from .recording import record_reply, record_request
+from .restarts import Restarts
 
 log = logging.getLogger(__name__)
 
@@ -66,6 +67,7 @@ class _Waiting(msgspec.Struct, eq=False):
     scope: trio.CancelScope | None = None
     request: bytes = b""
     """A copy of a request that waits for a lock, for a successor."""
+    cancelled_with: int = errno.EINTR
 
     @property
     def is_plain_lock_wait(self) -> bool:
@@ -104,7 +106,9 @@ class Dispatcher:
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
+        self.restarts = Restarts()
         self._renaming_thread = 0
+        self._when_answered: dict[int, list[Callable[[], None]]] = {}
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
@@ -114,9 +118,13 @@ class Dispatcher:
             for waiting in self.waiting.values()
         )
 
+    def waiting_threads(self) -> set[int]:
+        """The threads with unanswered requests."""
+        return {one.header[PID] for one in self.waiting.values()}
+
     def recent_threads(self) -> set[int]:
         """The threads with unanswered requests, and the one that has sent the last rename."""
-        return {self._renaming_thread, *(one.header[PID] for one in self.waiting.values())} - {0}
+        return {self._renaming_thread, *self.waiting_threads()} - {0}
 
     def handle(self, buffer: memoryview, length: int) -> bool:  # noqa: C901, PLR0912 - the hot path
         """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
@@ -196,10 +204,23 @@ class Dispatcher:
             timings.waits.observe(NAMES[waiting.header[OPCODE]], waited_s)
         if waiting.operation.keeps_buffer:
             self._release_buffer(waiting.buffer)
+        if self._when_answered:
+            for call in self._when_answered.pop(waiting.header[UNIQUE], ()):
+                call()
+
+    def when_answered(self, unique: int, call: Callable[[], None]) -> None:
+        """Call a function after the reply to a request that has to wait."""
+        self._when_answered.setdefault(unique, []).append(call)
+
+    def fail(self, unique: int, number: int) -> None:
+        """End a request with this errno, if it is waiting."""
+        if unique in self.waiting:
+            self._cancel(self.waiting[unique], number)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
         """End a waiting request with this errno, now or soon."""
         if waiting.scope is not None:
+            waiting.cancelled_with = number
             waiting.scope.cancel()
         elif waiting.answer is not None:
             waiting.answer.cancel()
@@ -213,6 +234,8 @@ class Dispatcher:
             return
         if recorder.is_on:
             record_reply(header, answer)
+        if self.restarts.by_thread:
+            self.restarts.answered(header)
         try:
             if operation.encode is None or self._device.send(
                 operation.encode(header[UNIQUE], answer)
@@ -247,7 +270,7 @@ class Dispatcher:
                 self._reply(waiting.header, waiting.operation, answer)
                 del answer  # the traceback of an error holds this frame
             if scope.cancelled_caught:
-                number = errno.EINTR
+                number = waiting.cancelled_with
         finally:
             if number:
                 self._device.send(replies.failed(waiting.header[UNIQUE], number))
@@ -293,6 +316,8 @@ class Dispatcher:
             number = error.errno
             if number == errno.ENOSYS:  # ENOSYS would disable the operation permanently
                 number = errno.EOPNOTSUPP
+            elif number == errno.ESTALE and not operation.outlives:
+                self.restarts.begin(header[PID], self.nursery, self.waiting_threads)
         else:
             number = errno.EIO
             if isinstance(error, MalformedRequestError):

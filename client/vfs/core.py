@@ -19,7 +19,8 @@ from ..file_io.file_table import FileTable
 from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
-from ..modes import Mode
+from ..locks.processes import LockingProcesses
+from ..modes import Mode, ValidityBasis
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
@@ -43,6 +44,7 @@ from .prefetch.listings import Prefetch
 from .prefetch.tree_walks import TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
+from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
@@ -93,7 +95,8 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        changes = WriteBackLog()
+        processes = self.locking_processes = LockingProcesses(self._is_open)
+        changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         self.kernel = Kernel(leases=mode.leases)
         self.kernel_pages = KernelPages(self.kernel)
@@ -111,7 +114,9 @@ class Core:
             self.kernel,
             file_cache,
         )
-        self.open_files = OpenFiles(meta, self.files, self.metadata, handles, leases=mode.leases)
+        self.open_files = OpenFiles(
+            meta, self.files, self.metadata, handles, processes, leases=mode.leases
+        )
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
@@ -146,6 +151,7 @@ class Core:
             self.reintegrator,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
+            bound=processes.bound,
         )
         self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
@@ -177,6 +183,7 @@ class Core:
             self.writer,
             self.deferred_writes,
             file_cache,
+            self.kernel,
         )
         self.attributes = InodeAttributes(
             self.files,
@@ -244,3 +251,9 @@ class Core:
             self.prefetch,
             exclusive,
         )
+        self.revalidation = None
+        if mode.attributes.basis is ValidityBasis.UNTIL:
+            self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
+
+    def _is_open(self, inode: int) -> bool:
+        return self.open_files.is_open(inode)

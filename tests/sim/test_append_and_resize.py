@@ -107,7 +107,8 @@ def test_a_truncation_that_outlives_its_session_conflicts_with_an_appender():
         leader = stage.leader().host
         await file.write(0, b"o")
         await trio.sleep(2)
-        await file.read(0, 2)  # the mount learns that the data is inline
+        await file.write(0, b"o")  # with a write lease and a write-back log
+        await file.fsync()
         with stage.kept_back("c1", leader):
             with trio.fail_after(0.1):
                 await file.truncate(0)
