@@ -20,6 +20,7 @@ from ..fs.messages.chunk import (
     CloneChunk,
     GetChunkRanges,
     GetFingerprints,
+    GetReceipts,
     Keys,
     LocateChunk,
     ReadChunk,
@@ -82,7 +83,7 @@ class CapabilityCheck:
             raise TideError(Code.UNAVAILABLE, "this chunkserver has not received the leader's keys")
         if isinstance(request, ReadChunk | LocateChunk | GetFingerprints | GetChunkRanges):
             self._require(keys, request.capability, request.handle, TO_READ)
-        elif isinstance(request, SyncChunk):
+        elif isinstance(request, SyncChunk | GetReceipts):
             self._require(keys, request.capability, request.handle, TO_SYNC)
         elif isinstance(request, WriteChunk):
             self._require_write(keys, request)

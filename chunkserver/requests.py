@@ -24,6 +24,7 @@ from ..fs.messages.chunk import (
     ChunkDigest,
     ChunkFile,
     ChunkRanges,
+    ChunkReceipts,
     CloneChunk,
     Cloned,
     CopyChunk,
@@ -33,9 +34,11 @@ from ..fs.messages.chunk import (
     GetBlockSums,
     GetChunkRanges,
     GetFingerprints,
+    GetReceipts,
     LocateChunk,
     ReadAll,
     ReadChunk,
+    Receipt,
     SetKeys,
     SetVersion,
     SetWriteFloor,
@@ -109,6 +112,7 @@ class Service:
             ReadChunk: self._read,
             WriteChunk: write_chain.handle,
             SyncChunk: self._sync,
+            GetReceipts: self._get_receipts,
             CloneChunk: self._clone,
             LocateChunk: self._locate,
             GetBlockSums: self._get_block_sums,
@@ -193,6 +197,7 @@ class Service:
                 f"{request.length} bytes at {request.offset} are not within a chunk",
             )
         version = self._recent_version(request.handle, request.version)
+        self._write_order.check_readable(request.handle, request.offset, request.length)
         data = self._store.read_nowait(request.handle, request.offset, request.length)
         if data is None:
             return self._read_slowly(incoming, request)
@@ -201,6 +206,7 @@ class Service:
 
     async def _read_slowly(self, incoming: Incoming, request: ReadChunk) -> None:
         data = await self._store.read(request.handle, request.offset, request.length)
+        self._write_order.check_readable(request.handle, request.offset, request.length)
         version = self._recent_version(request.handle, request.version)
         incoming.reply(ChunkData(version, self._store.lost(request.handle)), [data])
 
@@ -219,6 +225,16 @@ class Service:
         self._recent_version(request.handle, request.version)
         await self._store.sync(request.handle, request.since)
         incoming.reply(Done())
+
+    def _get_receipts(self, incoming: Incoming) -> None:
+        request = incoming.request
+        assert isinstance(request, GetReceipts)
+        found = self._store.receipts(request.handle)
+        incoming.reply(ChunkReceipts([one for one in found if request.session in (0, one.session)]))
+
+    def _add_receipts(self, handle: int, receipts: Iterable[Receipt]) -> None:
+        for receipt in sorted(receipts):
+            self._store.of(handle).store.receipts.add(handle, receipt)
 
     def _clone(self, incoming: Incoming) -> Awaitable[None]:
         """Handle CloneChunk. A client's clone counts as a write; the leader's is a
@@ -241,6 +257,8 @@ class Service:
         assert isinstance(request, CloneChunk)
         async with limiter:
             digest = await clone_chunk(self._store, self._peers, self._server, request, committing)
+        if incoming.peer.remote.role == METASERVER:
+            self._add_receipts(request.handle, self._store.receipts(request.source_handle))
         # The new chunk has received no write yet.
         self._write_order.begin(request.handle, request.version)
         incoming.reply(Cloned(digest))
@@ -319,7 +337,8 @@ class Service:
         self._recent_version(request.handle, request.version)
         # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
-            incoming.reply(ChunkDigest(digest_of(chunk.sums)))
+            newest = max((one[:2] for one in self._store.receipts(request.handle)), default=(0, 0))
+            incoming.reply(ChunkDigest(digest_of(chunk.sums), newest))
 
     async def _read_all(self, incoming: Incoming) -> None:
         request = incoming.request
@@ -333,13 +352,30 @@ class Service:
             self._write_order.end(handle)
         incoming.reply(Done())
 
+    async def _common_receipts(self, request: CopyChunk) -> set[Receipt]:
+        """The receipts that hold for a copy from any of the sources."""
+        common: set[Receipt] = set()
+        for source in request.sources:
+            try:
+                reply, _ = await self._peers.exchange(source, GetReceipts(request.handle))
+            except TideError:  # the source is down, or runs release 0.3
+                return set()
+            common = common.intersection(reply.receipts) if common else set(reply.receipts)
+            if not common:
+                break
+        return common
+
     async def _copy(self, incoming: Incoming) -> None:
         request = incoming.request
         assert isinstance(request, CopyChunk)
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         async with self._copies:
+            receipts = await self._common_receipts(request)
+            for disk in self._store.disks:
+                await disk.store.receipts.erase(handle)
             if not await self._ahead.complete(handle, version, request.sources):
                 await copy_chunk(self._store, self._peers, handle, version, request.sources)
+        self._add_receipts(handle, receipts)
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)

@@ -163,6 +163,8 @@ class ErrorData(NamedTuple):
     """CROSS_DEVICE: the inodes are in different volumes."""
     is_soft_timeout: bool = False
     """TIMED_OUT: the timeout of a soft mount has passed."""
+    is_damaged: bool = False
+    """REPLICA_FAILED: the write needs a damaged block of a failed replica."""
 
 
 NO_DATA = ErrorData()
@@ -188,6 +190,11 @@ class TideError(Exception):
     def copy(self, detail: str | None = None) -> "TideError":
         """A new error with the same code and data, and optionally another detail."""
         return TideError(self.code, self.detail if detail is None else detail, data=self.data)
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether a damaged block caused the error, on the server or further down its chain."""
+        return self.code is Code.BAD_CHECKSUM or self.data.is_damaged
 
     @property
     def is_disk_full(self) -> bool:

@@ -382,6 +382,10 @@ DIRECT_MAX_BYTES = 64 * KIB
 along the replica chain."""
 WRITE_BEHIND_AGE_MS = 5_000
 """The interval at which a client writes buffered file data back in the background."""
+GRANTS_RETURNED_AFTER_MS = 10_000
+"""The interval at which a client returns the write grants of files that it has closed."""
+GRANTS_RETURNED_MAX = 1_000
+"""The number of files whose write grants one request returns."""
 ATTRIBUTES_CACHED_MAX = 65_536
 """The maximum number of inodes whose attributes a client caches."""
 NAMES_CACHED_MAX = 131_072

@@ -151,3 +151,6 @@ FEED_LINKS_MAX = 64
 """The maximum number of a file's hard links for which a change of the file gives an event."""
 FEED_TRIMMED_AT_ONCE = 256
 """The maximum number of events that one log entry trims from a feed."""
+
+WRITERS_DROPPED_MAX = 250
+"""The number of records of chunk writers that one log entry adds or deletes."""

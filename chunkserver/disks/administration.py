@@ -16,6 +16,7 @@ from ...fs.process.quantities import format_size
 from ..storage.chunk_format import CHUNKS, INCOMING
 from ..storage.format import check_vacant, format_directory
 from ..storage.journal_format import JOURNAL
+from ..storage.receipts import RECEIPTS
 from ..storage.recovery import BOOT
 from .candidates import check_not_nested, check_path, disk_id
 from .disk_set import DiskSet
@@ -268,7 +269,8 @@ class DiskAdministration:
         """Empty the directory of a removed disk. After an interruption, it can be added again."""
         disk = self._disks.disk_at(record.path)
         try:
-            for name in (TABLE, TERM, FLOOR, BOOT, IDENTITY, JOURNAL, INCOMING, CHUNKS, LOCK):
+            files = TABLE, TERM, FLOOR, BOOT, RECEIPTS, IDENTITY
+            for name in (*files, JOURNAL, INCOMING, CHUNKS, LOCK):
                 if disk.exists(name):
                     await disk.remove_large(name)
                     await disk.sync_directory("")

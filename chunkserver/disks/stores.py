@@ -15,7 +15,7 @@ import trio
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion
-from ...fs.messages.chunk import ChunkReport
+from ...fs.messages.chunk import ChunkReport, Receipt
 from ...fs.ports.disk import DiskSpace
 from ..storage.chunk import Chunk
 from ..storage.chunk_table import Entry
@@ -104,6 +104,11 @@ class Stores:
     def lost(self, handle: int) -> int:
         entry = self.entry(handle)
         return 0 if entry is None else entry.lost
+
+    def receipts(self, handle: int) -> list[Receipt]:
+        """Return the receipts of a chunk, which stay behind when it moves to another disk."""
+        found = (one for disk in self.disks for one in disk.store.receipts.of(handle))
+        return [one for one in found if one.version > self.lost(handle)]
 
     def handles(self) -> set[int]:
         """Return the handles of all indexed chunks."""

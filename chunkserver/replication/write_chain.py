@@ -21,7 +21,7 @@ from ...fs.errors import Code, ErrorData, TideError
 from ...fs.ids import ChunkHandle, ChunkVersion, ServerId, server_name
 from ...fs.limits import CHUNK_BYTES, DIRECT_MAX_BYTES, FRAME_PAYLOAD_MAX_BYTES
 from ...fs.messages.base import Message
-from ...fs.messages.chunk import WriteChunk, Written
+from ...fs.messages.chunk import Receipt, WriteChunk, Written
 from ...fs.messages.locations import ServerAddress
 from ...fs.rpc.frames import EMPTY
 from ...fs.rpc.peer import Incoming, Mutation
@@ -46,6 +46,7 @@ class _Write(msgspec.Struct, eq=False):
     data: memoryview
     serial: int
     waiting: list[Incoming]
+    session: int
     done: int = 0
     """How many of its extents are written on this server."""
     store: Store | None = None
@@ -95,7 +96,10 @@ class _Write(msgspec.Struct, eq=False):
             servers += named or [server]
             reasons.append(error.detail if named else f"{server_name(ServerId(server))}: {error}")
             is_disk_full |= error.is_disk_full
-        data = ErrorData(failed_servers=tuple(servers), is_disk_full=is_disk_full)
+        is_damaged = any(error.is_damaged for _, error in self.failed + own)
+        data = ErrorData(
+            failed_servers=tuple(servers), is_disk_full=is_disk_full, is_damaged=is_damaged
+        )
         return TideError(Code.REPLICA_FAILED, "; ".join(reasons), data=data)
 
 
@@ -132,7 +136,11 @@ class WriteChain:
         if known is not None:
             known.answer(incoming)
             return None
-        write = _Write(self._server, request, data, self._admit(request, len(data)), [incoming])
+        session = 0 if mutation is None else mutation.session
+        if request.identity < 0 or (request.identity and session < 1):
+            raise TideError(Code.INVALID, f"identity {request.identity} of session {session}")
+        serial = self._admit(request, len(data))
+        write = _Write(self._server, request, data, serial, [incoming], session)
         if key is not None:
             self._replies.put(key, write)
         if request.chain:
@@ -185,9 +193,12 @@ class WriteChain:
         request = write.request
         chains = [request.chain]
         if request.serial == 0:  # this is the primary
-            small = request.sync and len(write.data) <= DIRECT_MAX_BYTES
+            small = request.sync and not request.identity and len(write.data) <= DIRECT_MAX_BYTES
             if self._routes.begin(request.handle, direct=small):
                 chains = [[location] for location in request.chain]
+        if request.identity:
+            ranges = [(at, at + len(data)) for at, data in extents(request, write.data)]
+            self._write_order.hide(request.handle, write.serial, ranges)
         write.parts += len(chains)
         write.in_flight = len(chains)
         for chain in chains:
@@ -209,6 +220,7 @@ class WriteChain:
             request.fence,
             request.sync,
             request.also,
+            identity=request.identity,
         )
         done = partial(self._forwarded, write, successor.server)
         self._peers.post(successor, onward, [write.data], mutation, done)
@@ -218,6 +230,8 @@ class WriteChain:
     ) -> None:
         if isinstance(outcome, TideError):
             write.failed += ((server, outcome),)
+        elif write.request.identity:
+            self._write_order.reveal(write.request.handle, write.request.version, write.serial)
         write.in_flight -= 1
         if not write.in_flight and write.request.serial == 0:
             self._routes.end(write.request.handle)
@@ -256,6 +270,9 @@ class WriteChain:
                 return False
             write.needed = max(write.needed, needed)
             write.done += 1
+        if request.identity:
+            receipt = Receipt(request.version, write.serial, write.session, request.identity)
+            store.receipts.add(request.handle, receipt)
         return True
 
     def _fail_local_write(self, write: _Write, error: TideError) -> None:

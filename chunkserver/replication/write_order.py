@@ -31,6 +31,8 @@ class _ChunkOrder(msgspec.Struct, gc=False):
     """The highest fencing token at this version."""
     fence_before: int = 0
     """The highest fencing token at earlier versions, as far as it is known."""
+    hidden: dict[int, list[tuple[int, int]]] = msgspec.field(default_factory=dict)
+    """By serial number, the ranges of writes that the rest of the chain has not confirmed."""
 
 
 _NONE = _ChunkOrder(0, 0)
@@ -61,6 +63,22 @@ class WriteOrder:
     def end(self, handle: int) -> None:
         """Refuse further writes, because the chunk was deleted or this replica missed a write."""
         self._chunks.pop(handle, None)
+
+    def hide(self, handle: int, serial: int, ranges: list[tuple[int, int]]) -> None:
+        """Refuse reads of a write that was just counted, until ``reveal`` or the next version.
+        Otherwise a later read of another replica could return older data."""
+        self._chunks[handle].hidden[serial] = ranges
+
+    def reveal(self, handle: int, version: int, serial: int) -> None:
+        order = self._chunks.get(handle, _NONE)
+        if order.version == version:
+            order.hidden.pop(serial, None)
+
+    def check_readable(self, handle: int, offset: int, length: int) -> None:
+        """Raise OUT_OF_ORDER if a range is hidden. The last replica of the chain can answer."""
+        for ranges in self._chunks.get(handle, _NONE).hidden.values():
+            if any(start < offset + length and offset < end for start, end in ranges):
+                raise TideError(Code.OUT_OF_ORDER, f"chunk {handle:016x} is being written")
 
     def check_fence(self, handle: int, version: int, fence: int) -> None:
         """Raise FENCED if a write at ``version`` has a lower token than an earlier write.

@@ -51,6 +51,7 @@ from .journal_format import (
     version_body,
     write_body,
 )
+from .receipts import Receipts
 from .staged_chunk import StagedChunk
 
 log = logging.getLogger(__name__)
@@ -124,6 +125,7 @@ class Store:
         self.checkpointer = Checkpointer(disk, clock, self.table, self.journal, on_damage)
         self.journal.on_synced = self.checkpointer.apply_synced
         self.inventory = Inventory(disk, self.table, self.checkpointer)
+        self.receipts = Receipts(disk)
         self._disk = disk
         self._clock = clock
         self._settings = settings
@@ -140,6 +142,7 @@ class Store:
         Raises CORRUPT if the journal is damaged, and DEVICE_ERROR if it cannot be synced.
         """
         try:
+            await self.receipts.load()
             found = await recovery.load(self._disk, self.table, self.journal)
             async with trio.open_nursery() as nursery:
                 self.checkpointer.jobs.nursery = nursery

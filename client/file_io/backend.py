@@ -51,9 +51,11 @@ async def fetch_layout(
     *,
     write: bool = False,
     session: int | None = None,
+    grows_to: int = 0,
 ) -> Layout:
     """Fetch the locations of chunks: see GetLayout."""
-    request = GetLayout(inode, first, count, write, backend.reintegrator.volume_of_new(inode))
+    volume = backend.reintegrator.volume_of_new(inode)
+    request = GetLayout(inode, first, count, write, volume, grows_to)
     reply = await backend.meta.call(request, session=session)
     if reply.capabilities:
         backend.chunks.learn(reply, write=write)

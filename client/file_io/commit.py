@@ -135,6 +135,7 @@ class Committer:
             chunks,
             file.writes.inline_base or 0,
             overwritten,
+            0 if file.writes.once is None else file.writes.once.size,
         )
 
     def _stored(self, file: File, attempt: _Attempt, request: Commit, reply: Node) -> None:
@@ -203,6 +204,21 @@ class Committer:
         if reply.inline:
             file.store_content(content)
 
+    async def drop_applied(self, file: File) -> None:
+        """Before a flush is repeated, drop the data that ``WriteOnce`` must not send again."""
+        once = file.writes.once
+        if once is None or not (once.applied or once.unanswered):
+            return
+        await self.reload(file)
+        for index in list(once.unanswered) if file.inline else ():
+            once.confirm(index)
+        for start, end in once.applied:
+            file.drop_applied(start, end)
+            once.needs_commit = True
+        if file.server_size < once.size:
+            once.size = file.server_size
+            await self.discard(file, once.size)
+
     async def discard(self, file: File, start: int = 0, timeout_ms: int = CALL_TIMEOUT_MS) -> bool:
         """Discard uncommitted changes from ``start`` on. Returns whether some may have reached the
         chunkservers and overwritten data that other clients have cached."""
@@ -211,6 +227,8 @@ class Committer:
         handles = [held.handle for held in reserved.values() if held.session == session]
         for index, held in reserved.items():
             self._backend.meta.committed(file.inode, index, held.handle)
+        if file.writes.changes.pinned(start, END_OF_FILE_MAX):
+            self._pusher.grants.abandoned(file)
         replaced = file.pinned_ranges().intersects(start, file.server_size)
         self._pusher.redo_all(file)
         file.drop_changes(start)
@@ -224,6 +242,17 @@ class Committer:
             self._backend, Commit(file.inode, 0, None, [], [], 0, data_changed=True)
         )
         if reply is not None:
+            self._backend.absorb(reply.attributes)
+
+    async def report_overwrite(self, file: File) -> None:
+        """Like ``invalidate_others``, for a write that succeeds only if this does."""
+        request = Commit(file.inode, 0, None, [], [], 0, data_changed=True)
+        try:
+            reply = await self._backend.meta.call(request, session=file.locks.session)
+        except TideError as error:
+            if error.code is not Code.LAYOUT_CHANGED:  # otherwise the data was truncated
+                raise
+        else:
             self._backend.absorb(reply.attributes)
 
     def _done(self, file: File, attempt: _Attempt, reply: Node) -> None:

@@ -17,7 +17,7 @@ from functools import cached_property
 
 import msgspec
 
-from ...fs.attributes import Attributes
+from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.flight_recorder import recorder
@@ -69,6 +69,7 @@ class File:
         it."""
         self.kernel_version = 0
         self.seen_change = attributes.change
+        self._seen = attributes
         self.inline = _is_inline(attributes)
         """Whether the data is stored in the inode, as of ``version``. None: unknown."""
         self.sync_all = attributes.size > 0
@@ -209,6 +210,7 @@ class File:
         if attributes.change < self.seen_change:
             return
         self.seen_change = attributes.change
+        before, self._seen = self._seen, attributes
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             if recorder.is_on:
@@ -216,6 +218,8 @@ class File:
             self.version = attributes.data_version
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
+            if self._writes is not None:
+                self._retain_unsynced(is_valid=was_only_invalidated(before, attributes))
             self.forget_layout()
             self.drop_clean()
         size = attributes.size
@@ -227,6 +231,31 @@ class File:
         if size < self.size:
             self.data.forget(size)
         self.size = size
+
+    def _retain_unsynced(self, *, is_valid: bool) -> None:
+        """A power loss invalidates the cache, but fsync(2) must still write the lost data again.
+        ``is_valid``: no other client has committed a change."""
+        unsynced = self.writes.unsynced
+        if not (is_valid and self.writers):
+            unsynced.retained = []
+            return
+        wanted = IntervalSet(unsynced.ranges)
+        for start, end in (
+            *((at, at + len(data)) for at, data in unsynced.retained),
+            *self.pinned_ranges(),
+        ):
+            wanted.remove(start, end)
+        for start, end in (piece for one in wanted for piece in self.data.valid.within(*one)):
+            unsynced.retained.append((start, memoryview(bytes(self.data.get(start, end)))))
+
+    def restore_unsynced(self, index: int) -> None:
+        """Mark the retained data of a chunk dirty again, after all replicas have lost it."""
+        unsynced = self.writes.unsynced
+        lost = IntervalSet(unsynced.ranges_of(index))
+        for at, data in unsynced.retained:
+            for start, end in lost.within(at, at + len(data)):
+                self.data.write(start, data[start - at : end - at], pinned=True)
+                self.kernel_version = 0
 
     def see_own(self, attributes: Attributes, base: int) -> None:
         """Apply the attributes in the reply to this client's own change of data version ``base``.
@@ -395,6 +424,13 @@ class File:
             self.data.forget(start, end)
             self.settle(start, end)
         self.size = max(self.server_size, writes.changes.end)
+
+    def drop_applied(self, start: int, end: int) -> None:
+        """Drop changes that have taken effect without a Commit."""
+        self.writes.changes.drop(start, end)
+        self.data.forget(start, end)
+        self.settle(start, end)
+        self.size = max(self.server_size, self.writes.changes.end)
 
     def _is_only_promoted(self, end: int) -> bool:
         """Whether all changes before offset ``end`` are inline data on its way to chunk 0."""

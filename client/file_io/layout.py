@@ -30,11 +30,13 @@ class Slot:
     """The location of one chunk. The first write to a fresh chunk holds ``creating``, so that other
     writes wait until the chunk exists. ``granted``: the chunk may be written at this version."""
 
-    __slots__ = ("creating", "granted", "location")
+    __slots__ = ("creating", "granted", "location", "visible_end")
 
     def __init__(self, location: ChunkLocation, granted: bool) -> None:
         self.location = location
         self.granted = granted
+        self.visible_end = 0
+        """The size of the file when an existing chunk was granted to a ``WriteOnce``."""
         self.creating = QuickLock() if location.fresh else None
 
     def is_same(self, other: "Slot") -> bool:
@@ -99,6 +101,11 @@ class FileLayout:
         """Drop all slots that are not granted for writing."""
         for index in [index for index, slot in self._slots.items() if not slot or not slot.granted]:
             del self._slots[index]
+
+    def forget_granted(self) -> None:
+        """Use the granted slots only for reading from now on."""
+        for slot in filter(None, self._slots.values()):
+            slot.granted = False
 
     def grown(self, before: int) -> None:
         """Record that the file has grown from size ``before``. Its last chunk may still hold

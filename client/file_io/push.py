@@ -19,6 +19,7 @@ from ..servers.interface import MetaServers
 from .backend import Backend, chunk_runs, fetch_layout
 from .dirty_ranges import write_offsets
 from .file import File
+from .held_grants import HeldGrants
 from .layout import PLACEMENT_ERRORS, Slot
 from .pending import Reservation
 
@@ -48,16 +49,26 @@ class Pusher:
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self._limit = QuickLock(PUSHES_IN_FLIGHT_MAX)
+        self.grants = HeldGrants(backend)
 
     async def push(self, file: File, ranges: Sequence[Range]) -> None:
         """Push ranges of one chunk, already marked as ``pushing``, to all its replicas."""
         index = ranges[0][0] // CHUNK_BYTES
+        if file.writes.once is None:
+            await self._push(file, index, ranges)
+        else:
+            async with file.writes.once.turns[index]:
+                await self._push(file, index, ranges)
+
+    async def _push(self, file: File, index: int, ranges: Sequence[Range]) -> None:
         retry = self._backend.retry()
         await self.prepare(file)
         while True:
             slot = None
             file.check_not_lost()
             try:
+                if _exposes_tail(file):
+                    await self.granted(file, file.server_size // CHUNK_BYTES)
                 slot = await self._slot(file, index)
                 self._check_held(file)
                 sync = _is_all_to_sync(file, ranges)
@@ -175,10 +186,17 @@ class Pusher:
         """Request a write grant for a chunk, and return its location."""
         async with file.layout.lock:
             slot = file.layout.writable(index)
-            if slot is not None:
+            grows_to = file.writes.changes.end if _exposes_tail(file) else 0
+            if slot is not None and not grows_to:
                 return slot.location
+            await self.grants.before_request(file)
+            once = file.writes.once
             session = self._backend.meta.session
-            reply = await fetch_layout(self._backend, file.inode, index, 1, write=True)
+            reply = await fetch_layout(
+                self._backend, file.inode, index, 1, write=True, grows_to=grows_to
+            )
+            if grows_to:
+                file.writes.tail_was_cut()
             self._backend.absorb(reply.attributes)
             _check_still_inline(file, reply)
             file.layout.put(index, 1, reply.chunks, granted=True)
@@ -187,6 +205,8 @@ class Pusher:
             )
             if location is None:
                 return None
+            if once is file.writes.once and (slot := file.layout.writable(index)):
+                slot.visible_end = 0 if location.fresh else reply.attributes.size
             self._reserve(file, location, session)
             written = file.writes.written.get(index)
             if written is not None and written.handle != location.handle:
@@ -214,12 +234,16 @@ class Pusher:
         Meanwhile the index may have been given another chunk, or the chunk another grant. A server
         that is outside that grant and lacks the chunk would create a fresh one at the old version.
         """
-        index = slot.location.index
+        index, once = slot.location.index, file.writes.once
+        identity = 0 if once is None else await once.begin(slot, ranges)
         if slot.creating is not None:
             async with slot.creating:
                 if slot.location.fresh:
                     return await self._create(file, slot, ranges, sync=sync)
-        await self._send_now(file, slot.location, ranges, sync=sync)
+        await self._send_now(file, slot.location, ranges, sync=sync, identity=identity)
+        if once is not None and identity:
+            once.confirm(index)
+            return True
         current = file.layout.writable(index)
         return current is None or current.is_same(slot)
 
@@ -235,14 +259,26 @@ class Pusher:
         return True
 
     async def _send_now(
-        self, file: File, location: ChunkLocation, ranges: Sequence[Range], *, sync: bool
+        self,
+        file: File,
+        location: ChunkLocation,
+        ranges: Sequence[Range],
+        *,
+        sync: bool,
+        identity: int = 0,
     ) -> None:
         offset, also = write_offsets(ranges)
         async with self._limit:
             file.check_not_lost()
             loan = file.data.lend(ranges)
             await self._backend.chunks.write(
-                location, offset, loan.buffers, file.locks.fence, sync=sync, also=also
+                location,
+                offset,
+                loan.buffers,
+                file.locks.fence,
+                sync=sync,
+                also=also,
+                identity=identity,
             )
             loan.give_back()
 
@@ -252,6 +288,7 @@ class Pusher:
         retry = self._backend.retry()
         while True:
             try:
+                await self.grants.before_request(file)
                 for first, count in await chunk_runs(self._backend, file):
                     reply = await fetch_layout(
                         *(self._backend, file.inode, first, count),
@@ -306,6 +343,19 @@ def _is_all_to_sync(file: File, ranges: Sequence[Range]) -> bool:
         and not (changes.dirty or file.writes.unsynced or file.sync_all)
         and changes.pushing.bytes == sum(end - start for start, end in ranges)
     )
+
+
+def _exposes_tail(file: File) -> bool:
+    """Whether the next Commit could expose what other clients have written past the end of the
+    file: in a hole, or before a ``WriteOnce`` expects it. The servers cut the last chunk themselves
+    only if the Commit does not name it."""
+    writes, end = file.writes, file.server_size
+    first = end - end % CHUNK_BYTES
+    stop = min(writes.changes.end, first + CHUNK_BYTES)
+    if not first < end < stop or writes.is_tail_cut or first // CHUNK_BYTES in writes.reserved:
+        return False
+    changed = file.pinned_ranges(first, stop)
+    return bool(changed) and (writes.once is not None or not changed.covers(end, stop))
 
 
 def _check_still_inline(file: File, layout: Layout) -> None:

@@ -65,6 +65,8 @@ class Syncer:
                     raise error
             if failures:
                 await own.pause(failures[0])
+        if not file.writes.unsynced:
+            file.writes.unsynced.retained = []
 
     async def _sync(self, file: File, chunk: UnsyncedChunk, failures: list[TideError]) -> None:
         """Sync one chunk, or note the failure and prepare another attempt."""
@@ -97,7 +99,11 @@ class Syncer:
             return
         # A rewrite is a change like any other, and needs the write lease.
         await self._acquire_write_lease(file)
-        if file.writes.unsynced.ranges_of(index) and file.write_again(index):
+        if error.code is Code.OUT_OF_ORDER:
+            file.restore_unsynced(index)
+        # After an invalidation, the cache may hold what the servers had before the lost writes.
+        is_own = error.code is Code.OUT_OF_ORDER or not file.writes.unsynced.retained
+        if is_own and file.writes.unsynced.ranges_of(index) and file.write_again(index):
             file.writes.unsynced.chunks.pop(index, None)
             return
         if error.code is Code.OUT_OF_ORDER:
@@ -137,5 +143,5 @@ def _report_lost(file: File, index: int, error: TideError) -> None:
             f"bytes {start} to {end} of inode {file.inode} were not synced when all servers that"
             f" had them lost power ({error.detail})"
         )
-        log.error("%s", detail)
+        log.warning("%s", detail)
         raise TideError(Code.DEVICE_ERROR, detail)

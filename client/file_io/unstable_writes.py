@@ -23,11 +23,13 @@ class Unsynced:
     """The chunks of a file that need a sync. ``ranges`` has the data that this client wrote, which
     must be rewritten if all replicas lose power before the sync."""
 
-    __slots__ = ("chunks", "ranges")
+    __slots__ = ("chunks", "ranges", "retained")
 
     def __init__(self) -> None:
         self.chunks: dict[int, UnsyncedChunk] = {}
         self.ranges = IntervalSet()
+        self.retained: list[tuple[int, memoryview]] = []
+        """The (offset, data) of unsynced writes that an invalidation has removed from the cache."""
 
     def __bool__(self) -> bool:
         return bool(self.chunks)
@@ -39,6 +41,18 @@ class Unsynced:
             known = UnsyncedChunk(location, location.version)
         self.chunks[location.index] = known.at(location)
         self.ranges.add(start, end)
+
+    def release(self, start: int, end: int) -> None:
+        """Drop a range from the retained data, because it is synced or replaced."""
+        self.retained = [
+            piece
+            for at, data in self.retained
+            for piece in (
+                (at, data[: max(0, start - at)]),
+                (max(at, end), data[max(0, end - at) :]),
+            )
+            if piece[1]
+        ]
 
     def inherit(self, chunks: list[UnsyncedChunk], ranges: list[Range]) -> None:
         """Adopt the unsynced writes of a predecessor."""

@@ -13,6 +13,7 @@ from ..cache.intervals import END_OF_FILE_MAX, IntervalSet, Range
 from .dirty_ranges import Account, Changes
 from .pending import Loss, Reservation, Written
 from .unstable_writes import Unsynced
+from .write_once import WriteOnce
 
 
 class WriteState:
@@ -41,6 +42,10 @@ class WriteState:
     """The number of callers waiting for the data to reach stable storage."""
     quiesced = 0
     """The number of operations that exclude new pushes."""
+    once: WriteOnce | None = None
+    """The write(2) in progress, if it must not be applied twice."""
+    is_tail_cut = False
+    """Whether a grant has discarded other clients' data past the end since the last Commit."""
     _pushes: trio.lowlevel.ParkingLot | None = None
 
     def __init__(self, account: Account) -> None:
@@ -59,6 +64,8 @@ class WriteState:
     def wrote(self, start: int, end: int, now_ns: int) -> None:
         """Record an application's write."""
         self.changes.write(start, end)
+        if self.unsynced.retained:
+            self.unsynced.release(start, end)
         if self.promoted.bytes:
             self.promoted.remove(start, end)
         self.mtime_ns = now_ns
@@ -71,6 +78,7 @@ class WriteState:
     def committed(self) -> None:
         """Record that the Commit in flight was applied."""
         self.changes.commit_done()
+        self.is_tail_cut = False
         if not self.changes:
             self.mtime_ns = None
 
@@ -85,6 +93,7 @@ class WriteState:
     def drop(self, start: int) -> None:
         """Drop unwritable changes from ``start`` on."""
         self.changes.drop(start)
+        self.is_tail_cut = False
         if not self.changes:
             self.end_promotion()
             self.written.clear()
@@ -103,6 +112,12 @@ class WriteState:
         self.inline_base = None
 
     # --- chunks
+
+    def set_once(self, once: WriteOnce | None) -> None:
+        self.once = once
+
+    def tail_was_cut(self) -> None:
+        self.is_tail_cut = True
 
     def note_written(self, location: ChunkLocation) -> None:
         """Record that the chunk has uncommitted data."""

@@ -24,7 +24,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import DIRTY_MAX_BYTES, WRITE_BEHIND_AGE_MS, WRITE_BEHIND_BYTES
-from ...fs.messages.meta import Node, SetAttributes
+from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
 from ..cache.intervals import END_OF_FILE_MAX, Range
 from ..servers.retry import Retry
 from .backend import Backend
@@ -35,6 +35,7 @@ from .file_table import FileTable
 from .pending import Loss
 from .push import Pusher
 from .sync import Syncer
+from .write_once import WriteOnce
 from .write_state import Quiesced
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
@@ -209,6 +210,21 @@ class Writer:
                 file.writes.end_sync()
             file.writes.clear_failure()
 
+    async def flush_write(self, file: File) -> None:
+        """Commit the write(2) that was just made without a write lease: see `write_once.py`."""
+        if self._backend.meta.cluster_version < RETURN_GRANTS_VERSION:
+            await self.flush(file)
+            return
+        once = WriteOnce(self._backend.chunks, file.writes.unsynced)
+        file.forget_layout()
+        file.writes.set_once(once)
+        try:
+            await self.flush(file)
+        finally:
+            file.writes.set_once(None)
+        if once.needs_commit:
+            await self.committer.report_overwrite(file)
+
     async def overwrite(self, file: File) -> bool:
         """Put overwritten data on stable storage on every replica, without committing it. Returns
         False if a ``flush`` is needed.
@@ -274,6 +290,7 @@ class Writer:
             await self._acquire_write_lease(
                 file
             )  # other sessions may have been granted leases meanwhile
+            await self.committer.drop_applied(file)
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
         """Make one attempt to flush. It is incomplete if data became dirty again

@@ -68,6 +68,7 @@ from ...fs.messages.meta import (
     RemoveDirectory,
     Rename,
     ReportFailure,
+    ReturnGrants,
     SetAttributes,
     Unlink,
 )
@@ -91,7 +92,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
-_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure)
+_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants)
 _SPACE = GetSpace()
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
 _ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))

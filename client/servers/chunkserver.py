@@ -41,6 +41,7 @@ from ...fs.messages.chunk import (
     CloneChunk,
     GetChunkRanges,
     GetFingerprints,
+    GetReceipts,
     LocateChunk,
     ReadChunk,
     SyncChunk,
@@ -173,7 +174,8 @@ class ChunkClient:
                     return data
                 except TideError as error:
                     failed.add(replica.server)
-                    self._note(replica, error)
+                    if error.code is not Code.OUT_OF_ORDER:  # a write is in progress
+                        self._note(replica, error)
                     raise
 
             return attempt
@@ -267,6 +269,7 @@ class ChunkClient:
         *,
         sync: bool = False,
         also: Sequence[tuple[int, int]] = (),
+        identity: int = 0,
     ) -> None:
         """Write to the page caches of all replicas or, with ``sync``, to their stable storage."""
         if not location.replicas:
@@ -274,8 +277,8 @@ class ChunkClient:
                 Code.UNAVAILABLE, f"chunk {location.handle:x} has no replica at present"
             )
         pace = self._pace(self._uplinks, location.replicas)
-        if pace is None:
-            await self._write_once(location, offset, buffers, fence, sync, also)
+        if pace is None or identity:
+            await self._write_once(location, offset, buffers, fence, sync, also, identity)
             return
         length = sum(map(len, buffers))
         is_split = False
@@ -306,9 +309,12 @@ class ChunkClient:
         fence: int,
         sync: bool,
         also: Sequence[tuple[int, int]],
+        identity: int = 0,
     ) -> None:
         self._serials.forget(location.handle)
         request, mutation = self._begin_write(location, offset, fence, sync, also, 0)
+        if identity:
+            request = replace(request, identity=identity)
         await self._write(location, request, buffers, mutation, None)
 
     def start_write(
@@ -459,6 +465,22 @@ class ChunkClient:
         finally:
             self._local.changing(location.handle)
 
+    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool]:
+        """Whether each replica has the receipt of a write."""
+        capability = self._capability(location.handle, write=True)
+        request = GetReceipts(location.handle, self._metaservers.session, capability)
+        found = []
+        for replica in location.replicas:
+            try:
+                reply, _ = await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
+                found.append(any(one.identity == identity for one in reply.receipts))
+            except TideError as error:
+                if error.code is not Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
+                    self._refuse_if_final(location, error)
+                    await self._report(location, "write", {replica.server: error})
+                found.append(False)
+        return found
+
     def _refuse_if_final(self, location: ChunkLocation, error: TideError) -> None:
         """Raise an error that no other server would avoid."""
         if error.code is Code.NO_SPACE:
@@ -606,7 +628,10 @@ class ChunkClient:
         )
         reasons = "; ".join(dict.fromkeys(str(error) for error in failures.values()))
         is_disk_full = any(error.is_disk_full for error in failures.values())
-        data = ErrorData(failed_servers=tuple(failures), is_disk_full=is_disk_full)
+        is_damaged = any(error.is_damaged for error in failures.values())
+        data = ErrorData(
+            failed_servers=tuple(failures), is_disk_full=is_disk_full, is_damaged=is_damaged
+        )
         detail = f"{what} of chunk {location.handle:x} ({reasons})"
         raise TideError(Code.REPLICA_FAILED, detail, data=data)
 

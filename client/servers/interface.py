@@ -221,9 +221,10 @@ class ChunkServers(Protocol):
         *,
         sync: bool = False,
         also: Sequence[tuple[int, int]] = (),
+        identity: int = 0,
     ) -> None:
         """Write to all replicas. If ``location`` is ``fresh``, the write creates the chunk. See
-        WriteChunk for ``fence``, ``sync`` and ``also``.
+        WriteChunk for ``fence``, ``sync``, ``also`` and ``identity``.
 
         Raises FENCED, or REPLICA_FAILED after reporting the failure to the metaserver. The buffers
         must not change before this returns, and must never change after a failure.
@@ -277,6 +278,10 @@ class ChunkServers(Protocol):
         self, location: ChunkLocation, offset: int, length: int, seed: int
     ) -> Buffer:
         """The packed segments of a range, from any replica: see GetFingerprints."""
+        ...
+
+    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool]:
+        """Whether each replica has the receipt of a write. Fails as ``write`` does."""
         ...
 
     async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:

@@ -27,6 +27,9 @@ FULL_TIMEOUT_MS = 2_000
 write that still meets a full replica after this many attempts and this much time fails with
 NO_SPACE."""
 
+DAMAGED_ATTEMPTS = 4
+"""A grant names a replica with known damage only if no other replica is available."""
+
 LEASE_RETRY_MS = 5
 LEASE_RETRY_MAX_MS = 100
 LEASE_RETRY_FACTOR = 1.25
@@ -60,11 +63,16 @@ class Retry:
         self._began_ns = clock.monotonic_ns()
         self._delays = _Delays(BACKOFF_FIRST_MS, BACKOFF_MAX_MS, 2)
         self._full_attempts = 0
+        self._damaged_attempts = 0
         self._full_since_ns = 0
 
     def classify(self, error: TideError) -> TideError:
         """Return the error of a write attempt, or NO_SPACE if full replicas have failed it
-        repeatedly."""
+        repeatedly, or BAD_CHECKSUM if damaged replicas have."""
+        if error.data.is_damaged:
+            self._damaged_attempts += 1
+            if self._damaged_attempts >= DAMAGED_ATTEMPTS:
+                return TideError(Code.BAD_CHECKSUM, error.detail)
         if not error.data.is_disk_full:
             return error
         now_ns = self._clock.monotonic_ns()

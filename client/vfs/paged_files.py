@@ -260,7 +260,7 @@ class PagedFiles:
     async def _write_out(self, file: File, start: int, end: int) -> None:
         """Commit a write of this range. On failure, drop the data and raise the error."""
         try:
-            await self._writer.flush(file)
+            await (self._writer.flush if self._mode.leases else self._writer.flush_write)(file)
         except TideError:
             await self._writer.discard(file)
             raise
@@ -380,6 +380,7 @@ class PagedFiles:
     def start(self, nursery: trio.Nursery) -> None:
         """Start the task that flushes files that have been dirty for long."""
         nursery.start_soon(self._writer.flush_forever)
+        nursery.start_soon(self._writer.pusher.grants.run)
 
     async def close(self) -> list[TideError]:
         failures: list[TideError] = []

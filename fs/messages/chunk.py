@@ -12,6 +12,8 @@ itself (`client/servers/direct_write.py`).
 with NO_CAPABILITY.
 """
 
+from typing import NamedTuple
+
 from .base import Done, Message, Request, Since2, method
 from .health import InternalErrors
 from .locations import ServerAddress
@@ -73,6 +75,33 @@ class WriteChunk(Request[Written]):
     fence: int = 0
     sync: bool = False
     also: tuple[tuple[int, int], ...] = ()
+    capability: bytes = b""
+    identity: int = 0
+    """Unless 0, each replica retains a receipt, and refuses reads of the data (OUT_OF_ORDER) until
+    the rest of the chain has it."""
+
+
+class Receipt(NamedTuple):
+    """A replica has applied the write with this ``identity``."""
+
+    version: int
+    serial: int
+    session: int
+    identity: int
+
+
+class ChunkReceipts(Message):
+    """The last receipt of each session, except those whose data a power loss may have taken."""
+
+    receipts: list[Receipt]
+
+
+@method(0x0207)
+class GetReceipts(Request[ChunkReceipts]):
+    """Request the receipts of a replica, even of a deleted one. ``session`` 0: of all sessions."""
+
+    handle: int
+    session: int = 0
     capability: bytes = b""
 
 
@@ -276,6 +305,8 @@ class ChunkDigest(Message):
     """A checksum of a chunk: equal for equal data, and almost never equal for different data."""
 
     digest: int
+    newest_write: tuple[int, int] = (0, 0)
+    """The version and the serial number of the newest receipt."""
 
 
 @method(0x0223)

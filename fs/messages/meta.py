@@ -342,6 +342,9 @@ class GetLayout(Request[Layout]):
     write: bool
     volume: int = ROOT
     """The volume of a file that is not reported yet, which decides the number of replicas."""
+    grows_to: int = 0
+    """With ``write``: if the file is shorter than this size, the grant discards the data that other
+    sessions have written past the end of the file. The Commit could expose that data."""
 
 
 @method(0x010C)
@@ -360,6 +363,23 @@ class ReportFailure(Request[Done]):
     version: int
     servers: list[int]
     capability: bytes = b""
+
+
+RETURN_GRANTS_VERSION = 4
+"""The cluster version from which the leader records writers, and settles their chunks."""
+
+
+@method(0x0118)
+class ReturnGrants(Request[Done]):
+    """Report that the session has committed all its writes to these files, and will not use its
+    write grants again. Its expiry then leaves the files alone.
+
+    ``failed``: instead, the session has abandoned writes, so the chunks must be settled. The
+    session remains their writer.
+    """
+
+    inodes: list[int]
+    failed: bool
 
 
 @method(0x010D)
@@ -645,6 +665,8 @@ class Commit(Change[Node]):
     chunks: list[NewChunk]
     inline_base: int
     data_changed: bool  # bytes of existing chunks were overwritten
+    size_min: Since2[int] = 0
+    """With ``chunks``: LAYOUT_CHANGED if the file is shorter."""
 
 
 @method(0x014B)

@@ -213,6 +213,12 @@ class ChunkManager:
         self.grants.forget(request.handle)
         self.changed()
 
+    def doubted(self, handles: Iterable[int]) -> None:
+        """Have chunks that have become in doubt settled in the background."""
+        for handle in handles:
+            self.servers.changed.add(handle)
+        self.changed()
+
     def changed(self) -> None:
         """Wake the task that waits for ``next_change``: replicas may have to be created or
         deleted."""

@@ -68,6 +68,8 @@ class Layouts:
         if request.write:
             if is_in_snapshot(request.inode):
                 raise TideError(Code.READ_ONLY, "nothing in a snapshot can be changed")
+            if request.grows_to:
+                self._end_shared_grant(request, session)
             draft = self._draft_to_write(request, session)
             right = Right.WRITE_ONLY if write_only else Right.READ_WRITE
         else:
@@ -89,13 +91,13 @@ class Layouts:
         await self._chunks.wait_settled()
         if not request.write:
             return await self._read_slowly(request)
-        for _ in range(ATTEMPTS):
+        for _ in range(ATTEMPTS + 1):
             draft = self._draft_to_write(request, session)
             assert draft is not None, "settled"
             if not draft.unready:
                 return self._answer(request, draft, right)
             for handle in draft.unready:
-                await self._chunks.grants.obtain(handle)
+                await self._chunks.grants.obtain(handle, session)
         raise TideError(Code.UNAVAILABLE, f"inode {request.inode} keeps changing: try again")
 
     async def _read_slowly(self, request: GetLayout) -> Answer:
@@ -106,7 +108,7 @@ class Layouts:
             if self._chunks.grants.is_lost(handle):
                 is_certain &= await self._chunks.grants.search(handle)
             else:
-                await self._apply_truncation(handle)
+                await self._make_readable(handle)
         draft = self._draft_to_read(request)
         assert draft is not None, "settled"
         if (
@@ -124,10 +126,14 @@ class Layouts:
     def _is_lost(self, location: ChunkLocation) -> bool:
         return not location.replicas and self._chunks.grants.is_lost(location.handle)
 
-    async def _apply_truncation(self, handle: int) -> None:
-        """Apply a pending truncation. If that fails, the chunk gets no replicas in the layout."""
+    async def _make_readable(self, handle: int) -> None:
+        """Apply a pending truncation, or settle the chunk. If that fails, the chunk gets no
+        replicas in the layout."""
         with contextlib.suppress(TideError):
-            await self._chunks.grants.obtain(handle)
+            if self._state.pending_truncation_of(handle) != NO_CUT:
+                await self._chunks.grants.obtain(handle)
+        with contextlib.suppress(TideError):
+            await self._chunks.grants.settle(handle)
 
     def _answer(self, request: GetLayout, draft: _Draft, right: Right) -> Answer:
         return Answer(self._layout(request, draft, right))
@@ -169,6 +175,14 @@ class Layouts:
 
     # --- write layouts -----------------------------------------------------------------------
 
+    def _end_shared_grant(self, request: GetLayout, session: int) -> None:
+        """Have a new grant cut the last chunk, if other sessions may have written past its end."""
+        file = self._state.tables.inodes.get(request.inode)
+        if file is not None and file.size < request.grows_to:
+            handle = self._state.tables.chunks.handle_at(file.number, file.size // CHUNK_BYTES)
+            if any(writer != session for writer in self._state.writers.of(handle)):
+                self._chunks.grants.forget(handle)
+
     def _draft_to_write(self, request: GetLayout, session: int) -> _Draft | None:
         """Return None if a grant must wait for the chunkservers' reports."""
         self._check_alive(session)  # a reservation of an ended session would never be released
@@ -185,7 +199,8 @@ class Layouts:
             chunk = chunks.get(index)
             if chunk is not None:
                 handle = chunk.handle
-                grant = self._chunks.grants.known(handle)
+                is_unrecorded = self._state.writers.lacks(handle, session)
+                grant = None if is_unrecorded else self._chunks.grants.known(handle)
             else:
                 reservation = self._reservation(request, index, session)
                 handle = reservation.handle

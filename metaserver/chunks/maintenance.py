@@ -25,7 +25,7 @@ from .newer_replicas import NewerReplicas
 from .replica_mover import ReplicaMover
 from .rereplication import need_of
 from .rereplicator import Rereplicator
-from .unclean_chunks import UncleanChunks
+from .unsettled_chunks import UnsettledChunks
 
 IDLE_INTERVAL_MS = 10_000
 """The interval between passes while nothing changes."""
@@ -90,7 +90,7 @@ class Maintenance:
             self._pause_ms * 10**6,
         )
         self._newer = NewerReplicas(state, driver, chunks.servers)
-        self._unclean = UncleanChunks(state, chunks.servers, chunks.grants)
+        self._unsettled = UnsettledChunks(chunks.grants)
         self._replica_counts: dict[int, int] = {}
         """The replica count of each volume (0: the cluster), as of the last full scan."""
         self._full_scan_ns = 0
@@ -114,8 +114,9 @@ class Maintenance:
         """The number of chunks without a file that are retained until a recovery is accepted."""
         return len(self._sweeper.held)
 
-    async def run(self) -> None:
-        """Run maintenance passes until cancelled."""
+    async def run(self, examined: Callable[[], None]) -> None:
+        """Run maintenance passes until cancelled. Each pass calls ``examined`` once the chunks
+        that were rewritten after a restored backup have their newest versions."""
         await self._chunks.wait_settled()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._rereplicator.run)
@@ -125,12 +126,15 @@ class Maintenance:
                 await self._examine_changed()
                 if await self._newer.adopt():
                     continue
-                await self._unclean.restore()
+                examined()
+                await self._unsettled.settle()
                 self._rereplicator.schedule()
                 self.moving.schedule()
                 found_garbage = await self._sweeper.collect()
                 await trio.sleep(BUSY_INTERVAL_MS / 1000)
-                is_busy = self._rereplicator.is_busy or self.moving.is_busy or self._unclean.is_busy
+                is_busy = (
+                    self._rereplicator.is_busy or self.moving.is_busy or self._unsettled.is_busy
+                )
                 if not (is_busy or found_garbage):
                     with trio.move_on_after(self._pause_ms / 1000):
                         await changed.wait()
@@ -179,7 +183,9 @@ class Maintenance:
         need = None
         if not servers.is_fully_replicated(handle, chunk.version, wanted):
             need = need_of(handle, chunk.version, holders, wanted, _never)
-            self._unclean.examine(handle, chunk)
+            self._unsettled.examine(handle, chunk)
+        elif chunk.in_doubt:
+            self._unsettled.examine(handle, chunk)
         if need is None:
             under_replicated.discard(handle)
         else:

@@ -168,24 +168,32 @@ class Replicas:
         equal = await self._equal(handle, version, servers)
         others = [server for server in servers if server not in equal]
         if not equal or not others:
-            return version, servers
-        log.warning("the replicas of %s differ after a crash: reconciling them", name_of(handle))
+            return version, equal
+        log.warning("the replicas of %s differ after a failure: reconciling them", name_of(handle))
         taken = await self.set_version(SetVersion(handle, version, newer, NO_CUT), equal)
         copied = await self.copy(handle, newer, taken.accepted, others)
         return newer, sorted(taken.accepted + copied)
 
     async def _equal(self, handle: int, version: int, servers: list[int]) -> list[int]:
-        """The largest set of responding servers whose replicas are identical."""
+        """A set of responding servers whose replicas are identical. Every replica has all
+        acknowledged writes, so any set is correct. Readers may have seen the newest write, so its
+        set is preferred, and then the largest set."""
         if len(servers) < 2:
             return servers
         request = DigestChunk(handle, version)
         outcomes = await self._connections.call_all(servers, request, REQUEST_TIMEOUT_MS)
         found: dict[int, list[int]] = {}
+        newest: dict[int, tuple[int, int]] = {}
         for server in servers:
             outcome = outcomes[server]
             if isinstance(outcome, ChunkDigest):
                 found.setdefault(outcome.digest, []).append(server)
-        return max(found.values(), key=len, default=[])
+                newest[server] = outcome.newest_write
+        return max(
+            found.values(),
+            key=lambda same: (max(newest[one] for one in same), len(same)),
+            default=[],
+        )
 
     async def delete(self, handle: int, version_max: int, servers: Sequence[int]) -> list[int]:
         """Delete unneeded replicas. Return the servers that succeeded."""

@@ -4,6 +4,9 @@ See GFS section 3.1. A new version is first accepted by every reachable replica,
 *then* given to a client. A grant is valid until a replica fails or disconnects; the next grant
 omits the servers that were reported as failed. A chunk is locked with ``exclusively`` while it is
 copied, which blocks new grants.
+
+The replicas of a logged version are identical when it begins: a write that was in flight at the
+older version is on all of them, or on none.
 """
 
 import logging
@@ -20,9 +23,10 @@ from ...fs.messages.chunk import SetVersion
 from ...fs.messages.hello import CHUNKSERVER
 from ...fs.ports.randomness import Randomness
 from ..replication.driver import Driver
-from ..state.entries import CutTail, GrantChunk
+from ..state.entries import AddWriter, CutTail, GrantChunk
 from ..state.machine import State
 from ..state.records import ChunkRecord
+from ..state.tables.chunk_writers import FAULT
 from ..state.tables.chunks import NO_CUT
 from .connections import ChunkserverConnections
 from .handles import VersionCounter
@@ -117,7 +121,9 @@ class Grants:
             return None
         chunk = self._state.chunk(handle)
         if chunk is not None and (
-            chunk.cut != NO_CUT or grant.version < max(chunk.version, chunk.cut_version + 1)
+            chunk.in_doubt
+            or chunk.cut != NO_CUT
+            or grant.version < max(chunk.version, chunk.cut_version + 1)
         ):
             return None
         return grant
@@ -228,9 +234,9 @@ class Grants:
             del self._locked[handle]
             unlocked.set()
 
-    async def obtain(self, handle: int) -> Grant:
+    async def obtain(self, handle: int, session: int = 0) -> Grant:
         """Get or create the grant of a chunk that is in a file or reserved. Concurrent callers
-        share the grant.
+        share the grant. ``session``, unless 0, is recorded as a writer.
 
         Raises UNAVAILABLE while too few replicas are reachable, LAYOUT_CHANGED if the chunk is
         deleted, and NO_SPACE if too few servers have space for it.
@@ -241,10 +247,13 @@ class Grants:
             if self._state.is_in_snapshot(handle):
                 return await self.copy_on_write(handle)
             grant = self._valid(handle)
+            writer = session if self._state.writers.lacks(handle, session) else 0
             if grant is not None:
+                if writer and self._state.chunk(handle) is not None:
+                    await self._driver.perform(AddWriter(writer, [handle]))
                 return grant
             for _ in range(ATTEMPTS):
-                grant = await self._attempt_grant(handle)
+                grant = await self._attempt_grant(handle, writer)
                 if grant is not None:
                     self._remember(handle, grant)
                     return grant
@@ -307,9 +316,10 @@ class Grants:
 
     # --- new grants --------------------------------------------------------------------------
 
-    async def _attempt_grant(self, handle: int) -> Grant | None:
+    async def _attempt_grant(self, handle: int, writer: int) -> Grant | None:
         """Attempt one grant. Return None if a concurrent truncation has invalidated it."""
         await self._truncate_tail(handle)
+        await self._record_loss(handle)
         chunk = self._state.chunk(handle)
         reservation = self._reservations.of(handle)
         if chunk is None and reservation is None:
@@ -331,11 +341,7 @@ class Grants:
                 raise self._too_few(handle, 0)  # a server that does not reply may have the chunk
             await self.replicas.delete(handle, version_min - 1, outdated)
             return self.place_fresh(reservation)
-        if chunk is not None and chunk.in_doubt:
-            newer = self._versions.next()
-            version, accepted = await self.replicas.reconcile(handle, version, newer, accepted)
-            request = replace(request, version=version)
-        request, accepted = await self._advance_past_unanswered(request, accepted)
+        request, accepted = await self._reconcile(request, accepted)
         version = ChunkVersion(request.version)
         self.check_enough(handle, len(accepted))
         rotation = handle % len(accepted)
@@ -343,13 +349,22 @@ class Grants:
         if reservation is not None:
             # Set before the entry is logged: a Commit proposed after it is given this version.
             reservation.version, reservation.servers = grant.version, grant.servers
-        return grant if await self._log(request) else None
+        return grant if await self._log(request, writer) else None
 
-    async def _advance_past_unanswered(
-        self, request: SetVersion, accepted: list[int]
+    async def _reconcile(
+        self, request: SetVersion, accepted: list[int], *, is_unclean: bool = False
     ) -> tuple[SetVersion, list[int]]:
-        """Advance the version until no unresponsive server can have it. Every server at a version
-        must have all writes at that version."""
+        """Make the replicas that have accepted a version identical, if they may differ.
+
+        Then advance the version until no unresponsive server can have it. Every server at a version
+        must have all writes at that version.
+        """
+        handle, chunk = request.handle, self._state.chunk(request.handle)
+        if chunk is not None and (is_unclean or chunk.in_doubt or self._state.writers.of(handle)):
+            version, accepted = await self.replicas.reconcile(
+                handle, ChunkVersion(request.version), self._versions.next(), accepted
+            )
+            request = replace(request, version=version)
         while accepted and self.replicas.may_be_accepted_unanswered(
             request.handle, request.version
         ):
@@ -392,6 +407,7 @@ class Grants:
 
     async def _recreate_lost(self, handle: int, cut: int) -> Grant | None:
         """Recreate a lost chunk. It reads as zeros wherever it is not written again."""
+        await self._record_loss(handle, is_total=True)
         grant = self._place(handle)
         log.warning("%s is lost: no server has it any more. It is created again", name_of(handle))
         request = SetVersion(handle, 0, grant.version, cut)
@@ -403,11 +419,11 @@ class Grants:
         if grant is not None and grant.fresh:
             self._grants[handle] = grant._replace(fresh=False)
 
-    async def _log(self, request: SetVersion) -> bool:
+    async def _log(self, request: SetVersion, writer: int = 0) -> bool:
         """Log the grant. Return False if a concurrent truncation has invalidated it."""
         handle = request.handle
         try:
-            await self._driver.perform(GrantChunk(handle, request.version, request.cut))
+            await self._driver.perform(GrantChunk(handle, request.version, request.cut, writer))
         except TideError as error:
             if error.code is Code.NO_CHUNK and handle in self._reservations:
                 return True  # the chunk is not committed yet
@@ -467,6 +483,10 @@ class Grants:
         has a newer version. The version need not be logged, and replicas that are down stay good.
         """
         self.forget(handle)
+        try:
+            await self._record_loss(handle)
+        except TideError:
+            return ChunkVersion(version_min), []
         version = self._next_version(handle)
         sources = [server.server for server in self._servers.good(handle, version_min)]
         taken = await self.replicas.set_version(
@@ -476,8 +496,51 @@ class Grants:
 
     async def equalize(self, handle: int, version_min: int) -> tuple[ChunkVersion, list[int]]:
         """Like ``fence``, and also make the replicas identical."""
+        is_unclean = self._is_unclean(handle, version_min)
         version, servers = await self.fence(handle, version_min)
-        return await self.replicas.reconcile(handle, version, self._next_version(handle), servers)
+        request = SetVersion(handle, version_min, version, NO_CUT)
+        request, servers = await self._reconcile(request, servers, is_unclean=is_unclean)
+        return ChunkVersion(request.version), servers
+
+    def is_unsettled(self, handle: int, chunk: ChunkRecord) -> bool:
+        """Whether the replicas may differ, and no writer will make them identical."""
+        return chunk.in_doubt or self._is_unclean(handle, chunk.version)
+
+    def _is_unclean(self, handle: int, version_min: int) -> bool:
+        good = self._servers.good(handle, version_min)
+        return any(not one.replicas[handle].clean and handle not in one.damaged for one in good)
+
+    async def _record_loss(self, handle: int, *, is_total: bool = False) -> None:
+        """Log that all usable replicas may have lost data that clients have cached. A new version
+        makes the replicas clean, so a later leader could not tell."""
+        chunk = self._state.chunk(handle)
+        has_lost = chunk is not None and (is_total or self._is_unclean(handle, chunk.version))
+        if has_lost and self._state.writers.lacks(handle, FAULT):
+            await self._driver.perform(AddWriter(FAULT, [handle]))
+
+    async def settle(self, handle: int) -> None:
+        """Fence late writes to an unsettled chunk, make its replicas identical, and log the result.
+
+        Readers wait for this, so one replica suffices unless a better one may become stale. Data
+        past the end of the file is cut by the next grant, or when the file grows.
+        """
+        async with self.exclusively(handle):
+            chunk = self._state.chunk(handle)
+            if chunk is None or not self.is_unsettled(handle, chunk) or self.is_lost(handle):
+                return
+            version, servers = await self.equalize(handle, chunk.version)
+            are_best = self._servers.intact(handle, version) or self._is_damaged(handle)
+            if not (servers and (are_best or len(servers) >= self.minimum(handle))):
+                raise TideError(Code.UNAVAILABLE, f"{name_of(handle)} has no intact replica")
+            for server in servers:
+                self._servers.holds(server, handle, Replica(version, clean=True))
+            await self._log(SetVersion(handle, chunk.version, version, NO_CUT))
+
+    def _is_damaged(self, handle: int) -> bool:
+        """Whether all servers are up, and every current replica is damaged."""
+        chunk = self._state.chunk(handle)
+        good = [] if chunk is None else self._servers.good(handle, chunk.version)
+        return bool(good) and handle in good[0].damaged and self.have_all_reported()
 
     async def _copy_elsewhere(
         self, request: SetVersion, taken: VersionOutcome, candidates: Sequence[int]
@@ -506,6 +569,8 @@ class Grants:
             f"{count} replicas of {name_of(handle)} can be written at the moment, a write needs"
             f" {self.minimum(handle)}"
         )
+        if self._is_damaged(handle):
+            return TideError(Code.BAD_CHECKSUM, f"{detail}: all replicas are damaged")
         if self.replicas.was_refused_as_full(handle):
             self._refused_as_full[handle] = self._refused_as_full.get(handle, 0) + 1
         is_refused = self._refused_as_full.get(handle, 0) >= FULL_ATTEMPTS

@@ -21,10 +21,12 @@ from ..replication.pause_aware_clock import HEARTBEATS_PER_GAP, PauseAwareClock
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
 from ..sessions.connections import SessionConnections
+from ..sessions.failed_writers import FailedWriters
 from ..sessions.recalls import Recalls, RecallStatistics
 from ..sessions.session_manager import SessionManager
 from ..state.effects import (
     AccessChanged,
+    ChunksDoubted,
     ChunksDropped,
     ChunkserversChanged,
     Effect,
@@ -84,6 +86,7 @@ class Leader:
         self.coherence = Coherence(
             state, self.sessions.leases, self.sessions.grace_period, self.recalls
         )
+        self.writers = FailedWriters(state, driver, self.sessions.leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
@@ -142,11 +145,12 @@ class Leader:
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.sessions.run)
+            nursery.start_soon(self.sessions.run, self.writers.before_expiry)
+            nursery.start_soon(self.writers.run)
             nursery.start_soon(self.budgets.run)
             nursery.start_soon(self.chunks.run)
             nursery.start_soon(self.capabilities.run)
-            nursery.start_soon(self.maintenance.run)
+            nursery.start_soon(self.maintenance.run, self.writers.wake)
             nursery.start_soon(self.windows.run)
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_scheduler.run)
@@ -169,6 +173,9 @@ class Leader:
                 self.sessions.orphans.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
+            elif isinstance(effect, ChunksDoubted):
+                self.chunks.doubted(effect.handles)
+                self.writers.wake()
             elif isinstance(effect, GrownPastTruncation):
                 self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
             elif isinstance(effect, SessionStarted):
@@ -193,6 +200,7 @@ class Leader:
         recorder.record(NO_INODE, "session ended", session=session, expired=expired)
         if expired:
             log.info("session %d has expired", session)
+            self.writers.wake()
         self.chunks.end_session(session, expired=expired)
         self.sessions.end(session)
         self.mutations.end_session(session)

@@ -132,6 +132,7 @@ class Service:
             meta.DiscardUpload: self._discard_upload,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
+            meta.ReturnGrants: self._return_grants,
             meta.GetSpace: lambda request, caller: answer_space(leader, request),
             ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
             meta.GetStatus: self._get_status,
@@ -387,6 +388,12 @@ class Service:
         limited = self._authorization.limits(caller.peer) is not None
         return self._layouts.report_failure(request, session, limited=limited)
 
+    async def _return_grants(self, request: meta.ReturnGrants, caller: Caller) -> Answer:
+        session = self._connections.session_on(caller.peer)
+        self._check_alive(session)
+        await self._leader.writers.returned(session, request.inodes, failed=request.failed)
+        return Answer(Done())
+
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         limited = self._authorization.limits(caller.peer) is not None
         return Answer(status(self._leader, self._view, limited=limited))
@@ -491,6 +498,7 @@ class Service:
         return self._alive()
 
     async def _close_session(self, request: meta.CloseSession, caller: Caller) -> Answer:
+        await self._leader.writers.before_close(request.session)
         await self._driver.perform(EndSession(request.session, expired=False))
         return Answer(Done())
 

@@ -15,11 +15,16 @@ from msgspec import inspect
 from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
-from ...fs.limits import NAME_MAX_BYTES, OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
+from ...fs.limits import (
+    GRANTS_RETURNED_MAX,
+    NAME_MAX_BYTES,
+    OVERWRITTEN_MAX,
+    REINTEGRATED_AT_ONCE_MAX,
+)
 from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
-from ...fs.messages.meta import Change, Publish
+from ...fs.messages.meta import Change, Publish, ReturnGrants
 from ...fs.messages.modlog import BatchedChange, Reintegrate
 from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
@@ -77,6 +82,8 @@ def validate(request: Request[Any]) -> None:
         _check_batch(request)
     elif isinstance(request, CreateSnapshot) and len(request.nonce) > NONCE_MAX_BYTES:
         raise TideError(Code.INVALID, f"a nonce has at most {NONCE_MAX_BYTES} bytes")
+    elif isinstance(request, ReturnGrants) and len(request.inodes) > GRANTS_RETURNED_MAX:
+        raise TideError(Code.TOO_LARGE, f"name at most {GRANTS_RETURNED_MAX} files at a time")
     elif len(getattr(request, "servers", ())) > SERVERS_MAX:
         raise TideError(Code.TOO_LARGE, f"name at most {SERVERS_MAX} servers at a time")
 

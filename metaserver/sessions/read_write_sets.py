@@ -204,6 +204,10 @@ def _reconnected(state: State, change: entries.Reconnect) -> Inodes:
     return (change.inode, change.directory, top, *_named(state, top, LOST_FOUND))
 
 
+def _doubted(state: State, change: entries.DropWriter) -> Inodes:
+    return tuple(chunk.inode for chunk in map(state.chunk, change.handles) if chunk is not None)
+
+
 WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     meta.Create: _parent,
     meta.MakeDirectory: _parent,
@@ -243,6 +247,7 @@ WRITE_SETS: dict[type[meta.Change[Any]], Callable[[State, Any], Inodes]] = {
     access.RemoveAccess: _nothing,
     entries.CorrectRecords: _corrected,
     entries.Reconnect: _reconnected,
+    entries.DropWriter: _doubted,
     entries.CorrectCounts: _nothing,
     entries.CorrectUsage: _nothing,
     entries.RaiseNumbers: _nothing,

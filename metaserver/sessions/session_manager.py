@@ -6,7 +6,7 @@ hold. Until all have done so, nothing is deleted that one of them may have open.
 
 import logging
 import math
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
@@ -15,7 +15,7 @@ from ...fs.flight_recorder import NO_INODE, recorder
 from ...fs.messages.health import InternalErrors
 from ..replication.driver import Driver, perform_with_retry
 from ..replication.pause_aware_clock import PauseAwareClock
-from ..state.entries import DoubtChunks, EndSession, SetSessionLease
+from ..state.entries import EndSession, SetSessionLease
 from ..state.machine import State
 from .grace_period import GracePeriod
 from .leases import Leases
@@ -24,9 +24,6 @@ from .orphan_reaper import OrphanReaper
 from .session_leases import SessionLeases
 
 RETRY_MS = 1_000
-SUSPECTS_PER_ENTRY = 1_000
-INODES_PER_SLICE = 100
-"""The number of inodes to look up before yielding to other tasks."""
 
 log = logging.getLogger(__name__)
 
@@ -56,10 +53,10 @@ class SessionManager:
         await self._log_longer_lease()
         self.orphans.sweep()
 
-    async def run(self) -> None:
+    async def run(self, before_expiry: Callable[[int], Awaitable[None]]) -> None:
         """End silent sessions and delete unused orphans, until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_expiring)
+            nursery.start_soon(self._keep_expiring, before_expiry)
             nursery.start_soon(self._forget_longer_lease)
             nursery.start_soon(self.orphans.run)
 
@@ -105,39 +102,19 @@ class SessionManager:
         self.session_leases.expire_now(session)
         self._leases_changed.set()
 
-    async def _keep_expiring(self) -> None:
+    async def _keep_expiring(self, before_expiry: Callable[[int], Awaitable[None]]) -> None:
         while True:
             for session in self.session_leases.expire(self._clock.now_ns()):
                 log.info("session %d was silent for longer than its lease", session)
             for session in self.session_leases.expired():
                 try:
-                    await self._mark_chunks_in_doubt(session)
+                    await before_expiry(session)
                     await self._driver.perform(EndSession(session, expired=True))
                 except TideError as error:
                     if error.code is Code.NOT_LEADER:
                         raise
                     log.warning("session %d cannot be ended yet: %s", session, error)
             await self._sleep_until(self.session_leases.next_deadline_ns())
-
-    async def _mark_chunks_in_doubt(self, session: int) -> None:
-        """Mark the chunks that an expired session may have written as in doubt, before its leases
-        end and other sessions use the files.
-
-        Only the session knew what it did to files under its write leases. The state lists the files
-        whose data it may have overwritten without a report. Every write that an fsync has
-        acknowledged must be visible in those files, even if this leader never knew of the leases.
-        """
-        handles: list[int] = []
-        inodes = {*self.leases.exclusive_to(session), *self._state.overwritten_in(session)}
-        for number, inode in enumerate(sorted(inodes)):
-            if number % INODES_PER_SLICE == 0:
-                await trio.lowlevel.checkpoint()  # followers must receive heartbeats meanwhile
-            handles += self._state.handles_of(inode)
-            while len(handles) >= SUSPECTS_PER_ENTRY:
-                await self._driver.perform(DoubtChunks(handles[:SUSPECTS_PER_ENTRY]))
-                del handles[:SUSPECTS_PER_ENTRY]
-        if handles:
-            await self._driver.perform(DoubtChunks(handles))
 
     async def _sleep_until(self, deadline_ns: int | None) -> None:
         """Wait for the next deadline, or only briefly if ending a session must be retried."""

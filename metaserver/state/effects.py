@@ -27,6 +27,12 @@ class GrownPastTruncation(NamedTuple):
     handle: int
 
 
+class ChunksDoubted(NamedTuple):
+    """These chunks must be settled."""
+
+    handles: list[int]
+
+
 class Orphaned(NamedTuple):
     """This inode lost its last name. The leader sends ``Reap`` when no session has it open."""
 
@@ -74,6 +80,7 @@ class FeedsChanged(NamedTuple):
 Effect: TypeAlias = (
     ChunksDropped
     | GrownPastTruncation
+    | ChunksDoubted
     | Orphaned
     | SessionStarted
     | SessionEnded

@@ -111,6 +111,8 @@ class GrantChunk(Request[Done]):
     handle: int
     version: int
     cut: int
+    writer: int = 0
+    """The session that gets the grant, as for AddWriter. 0: none, or cluster version 3."""
 
 
 @method(0x0307)
@@ -152,6 +154,24 @@ class DoubtChunks(Request[Done]):
     """
 
     handles: list[int]
+
+
+@method(0x0314)
+class AddWriter(Request[Done]):
+    """Record that a session may write these chunks. For the writer ``FAULT``, the chunks also
+    become in doubt. Deleted chunks are ignored."""
+
+    session: int
+    handles: list[int]
+
+
+@method(0x0315)
+class DropWriter(Change[Done]):
+    """Delete the records of a writer. If it has ``failed``, also act as DoubtChunks."""
+
+    session: int
+    handles: list[int]
+    failed: bool
 
 
 @method(0x030B)
@@ -415,6 +435,8 @@ INTERNAL_METHODS = frozenset(
         SetMembers,
         CutTail,
         DoubtChunks,
+        AddWriter,
+        DropWriter,
         RaiseVersion,
         SetSessionLease,
         SecureCluster,

@@ -58,6 +58,13 @@ From cluster version 3 on:
 | 0xaf role, number               | KeyRecord                                           |
 | 0xb2 to 0xb5                    | change feeds: see ``tables/feeds.py``               |
 
+From cluster version 4 on:
+
+| key                             | value (codec.pack)                                  |
+|---------------------------------|-----------------------------------------------------|
+| 0xbc handle, session            | the inode: see ``tables/chunk_writers.py``          |
+| 0xbd session, inode, handle     | nothing: the same record, by session                |
+
 A client in mode ``coda`` adds records of its own (`client/coda/disconnected/records.py`).
 The longest key is a name of 255 bytes plus 19 other bytes; LMDB allows 511.
 """
@@ -135,6 +142,9 @@ FEED = b"\xb2"
 FEED_EVENT = b"\xb3"
 FEED_DIRECTORY = b"\xb4"
 FEED_ENTRY = b"\xb5"
+
+WRITER = b"\xbc"
+WRITTEN = b"\xbd"
 
 NUMBER_MAX = (1 << 64) - 1
 """The largest number that a key holds."""

@@ -146,6 +146,7 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Release: _nothing,
     meta.KeepUpload: _of_inode(Need.OWN),
     meta.DiscardUpload: _nothing,  # the leader checks the owner of the upload
+    meta.ReturnGrants: _nothing,  # only the session's own grants
     meta.ReportFailure: _nothing,  # the request presents a capability
     meta.GetStatus: _nothing,
     authority.Renew: _nothing,

@@ -32,6 +32,7 @@ from .records import (
     VolumeRecord,
 )
 from .tables.catalog import Tables
+from .tables.chunk_writers import ChunkWriters
 from .tables.chunks import INDEX_END, NO_CUT
 from .tables.inode import Inode, decoded
 from .tables.quotas import ReservedError
@@ -217,6 +218,11 @@ class Queries:
         or a lower handle fails."""
         _check_range(index, 1)
         return self.tables.chunks.dropped_at(inode, index)
+
+    @property
+    def writers(self) -> ChunkWriters:
+        """The sessions that may have written each chunk. Read only."""
+        return self.tables.writers
 
     def has_end_of_file(self, handle: int) -> bool:
         """Whether a chunk contains the end of its file, so that it may have bytes past that end."""

@@ -64,3 +64,5 @@ CHANGE_FEEDS = 3
 PROTOCOL_2_FIELDS = 4
 """Entries and cached replies keep the message fields that are marked ``Since2``. Below this version
 the leader logs a request without these fields, so that every member applies their defaults."""
+CHUNK_WRITERS = 4
+"""The state records which sessions may have written each chunk (``tables/chunk_writers.py``)."""

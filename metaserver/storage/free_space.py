@@ -14,7 +14,9 @@ from ...fs.messages.snapshots import RemoveSnapshot
 from ...fs.ports.clock import Clock
 from ...fs.ports.disk import Disk, DiskSpace
 from ..state.entries import (
+    AddWriter,
     DoubtChunks,
+    DropWriter,
     EmptyBin,
     EndSession,
     Noop,
@@ -40,6 +42,7 @@ _FREES_SPACE = (
     Reap,
     ReleaseBudgets,
     EmptyBin,
+    AddWriter,  # for buffered data, and for re-replication after a power loss
     PurgeHour,
     TrimFeed,
     RemoveSnapshot,
@@ -51,7 +54,7 @@ _FREES_SPACE = (
     ReserveHandles,
 )
 
-_ENDS_SESSION = (DoubtChunks, EndSession)
+_ENDS_SESSION = (DoubtChunks, DropWriter, EndSession)
 """Never refused here: readers wait for the leases of a dead client. These requests are few, as no
 session starts meanwhile, and mostly fit into the space that the log has allocated."""
 

@@ -98,7 +98,7 @@ class FakeChunks:
         trio.lowlevel.spawn_system_task(land)
         return True
 
-    async def write(self, place, offset, buffers, fence=0, *, sync=False, also=()):
+    async def write(self, place, offset, buffers, fence=0, *, sync=False, also=(), identity=0):
         cluster, weather = self.cluster, self.cluster.weather
         self.before_write()
         data = b"".join(buffers)

@@ -57,6 +57,7 @@ from ....fs.messages.meta import (
     RenameDone,
     RenameFlags,
     ReportFailure,
+    ReturnGrants,
     SetAttributes,
     SetXattr,
     Space,
@@ -119,6 +120,7 @@ class Emulator:
         self._others: dict[type[Request[Any]], Callable[[Any], Message]] = {
             NoteReadings: lambda request: Done(),
             ReportFailure: lambda request: Done(),
+            ReturnGrants: lambda request: Done(),
             Claim: lambda request: Claimed(self._require(request.inode)),
             ClaimFree: lambda request: Nodes(self._known(request.inodes)),
             Confirm: lambda request: Nodes(self._known(request.inodes)),

@@ -110,3 +110,25 @@ def check_chunks(tables: Tables, usage: Usage) -> Iterator[Finding]:
         is_deleted = tables.kv.get(keys.numbered(keys.INODE, inode)) is None
         if is_deleted and next(chunks.map.all_detached(inode), None) is None:
             yield found(f"inode {inode}", "it is deleted, but its chunk map generations remain")
+    yield from _check_writers(tables)
+
+
+def _check_writers(tables: Tables) -> Iterator[Finding]:
+    """Check that each record of a writer has its chunk, and its counterpart by session."""
+    kv = tables.kv
+    for key, inode in kv.scan(keys.WRITER):
+        handle, session = keys.first_number(key), keys.last_number(key)
+        what = f"writer {session} of chunk {handle}"
+        index = keys.tripled(keys.WRITTEN, session, unpack(inode), handle)
+        if kv.get(keys.numbered(keys.CHUNK, handle)) is None:
+            changes = RecordChange(key, inode, None), RecordChange(index, kv.get(index), None)
+            yield found(what, "the chunk has no record", *changes)
+        elif kv.get(index) is None:
+            changes = unchanged(key, inode), RecordChange(index, None, b"")
+            yield found(what, "it is missing among the session's chunks", *changes)
+    for index, value in kv.scan(keys.WRITTEN):
+        session, handle = keys.first_number(index), keys.last_number(index)
+        key = keys.paired(keys.WRITER, handle, session)
+        if kv.get(key) != pack(keys.last_number(index[:-8])):
+            changes = unchanged(key, kv.get(key)), RecordChange(index, value, None)
+            yield found(f"chunk {handle} of session {session}", "it has no such writer", *changes)

@@ -49,7 +49,7 @@ def _attributes(tables: Tables, request: meta.SetAttributes) -> Subjects:
         yield request.inode, EventKind.ATTRIB
 
 
-def _doubted(tables: Tables, request: entries.DoubtChunks) -> Subjects:
+def _doubted(tables: Tables, request: entries.DoubtChunks | entries.DropWriter) -> Subjects:
     """A lost writer may have overwritten these chunks in place."""
     chunks = map(tables.chunks.record, request.handles)
     return [(inode, EventKind.MODIFY) for inode in sorted({one.inode for one in chunks if one})]
@@ -64,6 +64,7 @@ SUBJECTS: dict[type[Request[Any]], Callable[[Tables, Any], Subjects]] = {
     meta.RemoveXattr: _xattr,
     volumes.SetVolume: lambda tables, request: [(request.root, EventKind.ATTRIB)],
     entries.DoubtChunks: _doubted,
+    entries.DropWriter: lambda tables, request: _doubted(tables, request) if request.failed else (),
 }
 """The inodes whose content or attributes a request may change, each with the resulting event."""
 

@@ -1,4 +1,4 @@
-"""Handles and versions of chunks: ReserveHandles, CutTail, GrantChunk and DoubtChunks."""
+"""The handles, versions and writers of chunks."""
 
 from msgspec.structs import replace
 
@@ -6,10 +6,19 @@ from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message
 from ....fs.replicated_limits import CHUNK_BYTES
-from ..effects import Context
-from ..entries import CutTail, DoubtChunks, GrantChunk, HandlesReserved, ReserveHandles
+from ..effects import ChunksDoubted, Context
+from ..entries import (
+    AddWriter,
+    CutTail,
+    DoubtChunks,
+    DropWriter,
+    GrantChunk,
+    HandlesReserved,
+    ReserveHandles,
+)
 from ..keys import NUMBER_MAX
 from ..tables.catalog import Tables
+from ..tables.chunk_writers import FAULT
 from ..tables.chunks import NO_CUT
 from .registry import Perform, operation
 
@@ -66,6 +75,8 @@ def grant_chunk(tables: Tables, request: GrantChunk, payload: Buffer) -> Perform
             cut, cut_version = chunk.cut, version
         granted = replace(chunk, version=version, cut=cut, cut_version=cut_version, in_doubt=False)
         tables.chunks.put(handle, granted)
+        if request.writer:
+            tables.writers.add(handle, request.writer, chunk.inode)
         return Done()
 
     return perform
@@ -76,12 +87,48 @@ def doubt_chunks(tables: Tables, request: DoubtChunks, payload: Buffer) -> Perfo
     """Apply ``DoubtChunks``."""
 
     def perform(context: Context) -> Message:
-        files = {tables.chunks.mark_in_doubt(handle) for handle in request.handles}
-        for number in sorted(files - {0}):
-            inode = tables.inodes.require(number)
-            inode.data_version += 1
-            inode.change += 1
-            tables.inodes.put(inode)
+        _doubt(tables, request.handles)
         return Done()
 
     return perform
+
+
+@operation(AddWriter)
+def add_writer(tables: Tables, request: AddWriter, payload: Buffer) -> Perform:
+    """Apply ``AddWriter``."""
+
+    def perform(context: Context) -> Message:
+        for handle in request.handles:
+            if (chunk := tables.chunks.record(handle)) is not None:
+                tables.writers.add(handle, request.session, chunk.inode)
+                if request.session == FAULT:
+                    tables.chunks.put(handle, replace(chunk, in_doubt=True))
+        if request.session == FAULT:
+            context.effects.append(ChunksDoubted(request.handles))
+        return Done()
+
+    return perform
+
+
+@operation(DropWriter)
+def drop_writer(tables: Tables, request: DropWriter, payload: Buffer) -> Perform:
+    """Apply ``DropWriter``."""
+
+    def perform(context: Context) -> Message:
+        for handle in request.handles:
+            tables.writers.drop(handle, request.session)
+        if request.failed:
+            _doubt(tables, request.handles)
+            context.effects.append(ChunksDoubted(request.handles))
+        return Done()
+
+    return perform
+
+
+def _doubt(tables: Tables, handles: list[int]) -> None:
+    files = {tables.chunks.mark_in_doubt(handle) for handle in handles}
+    for number in sorted(files - {0}):
+        inode = tables.inodes.require(number)
+        inode.data_version += 1
+        inode.change += 1
+        tables.inodes.put(inode)

@@ -54,6 +54,8 @@ def _commit_chunks(tables: Tables, inode: Inode, request: Commit, size: int) -> 
             tables.inline.set(inode, b"")  # the writer has copied the inline data into a chunk
         for chunk in added:
             tables.chunks.add(inode, chunk.index, chunk.handle, chunk.version)
+        for chunk in request.chunks if context.session else ():
+            tables.writers.add(chunk.handle, context.session, inode.number)
         resize(tables, inode, size, context, {chunk.index for chunk in request.chunks})
         changed = bool(grows or request.chunks or request.data_changed)
         return _finish(tables, inode, request, changed, context)
@@ -98,6 +100,8 @@ def _patched(tables: Tables, inode: Inode, patches: list[Patch], payload: Buffer
 def _check_base(tables: Tables, inode: Inode, request: Commit) -> None:
     """Check that the writer's view of the file, inline or not, and of its inline data is
     current."""
+    if inode.size < request.size_min:
+        raise _layout_changed(inode, "it was truncated during the write")
     if inode.chunks == 0:
         if request.chunks and request.inline_base != inode.data_version:
             raise _layout_changed(

@@ -56,6 +56,8 @@ def end_session(tables: Tables, request: EndSession, payload: Buffer) -> Perform
                 tables.locks, record.session, expired=request.expired, token=context.log_index
             )
             tables.sessions.drop(record)
+            for _, handle in () if request.expired else tables.writers.some(record.session):
+                tables.writers.drop(handle, record.session)
             tables.quotas.budgets.release(record.session)
             tables.write_back_logs.end(record.session, context.cluster_ns, expired=request.expired)
             context.effects.append(SessionEnded(record.session, request.expired))

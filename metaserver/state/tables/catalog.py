@@ -12,6 +12,7 @@ from ..records import Totals
 from ..versions import BACK_REFERENCES, NEWEST
 from .accesses import Accesses
 from .back_references import BackReferences
+from .chunk_writers import ChunkWriters
 from .chunks import Chunks
 from .dentries import Names
 from .feeds import Feeds
@@ -51,7 +52,8 @@ class Tables:
         self.names = Names(history, self.usage)
         self.xattrs = Xattrs(history)
         self.inline = InlineData(history, self.inodes)
-        self.chunks = Chunks(history, self.inodes, self.totals)
+        self.writers = ChunkWriters(kv, self.totals)
+        self.chunks = Chunks(history, self.inodes, self.totals, self.writers)
         tree = TrashTree(kv, self.totals, self.inodes, self.back_references, self.xattrs)
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
         self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)

@@ -28,6 +28,7 @@ from ..history import History
 from ..records import ChunkRecord, FileChunk, Totals
 from ..versions import BACK_REFERENCES, BOUNDED_DELETION
 from .chunk_map import END, ChunkMap
+from .chunk_writers import FAULT, ChunkWriters
 from .inode import Inode
 from .inodes import Inodes
 
@@ -39,7 +40,8 @@ INDEX_END = END
 class Chunks:
     """All chunks, by handle and by index in their file."""
 
-    def __init__(self, kv: History, inodes: Inodes, totals: Totals) -> None:
+    def __init__(self, kv: History, inodes: Inodes, totals: Totals, writers: ChunkWriters) -> None:
+        self._writers = writers
         self._kv = kv
         self._inodes = inodes
         self._totals = totals
@@ -86,6 +88,8 @@ class Chunks:
         self.put(copy, replace(chunk, version=version, cut=cut, cut_version=cut_version))
         self.put(handle, replace(chunk, cut=NO_CUT))
         self.map.put(chunk.inode, chunk.index, copy)
+        for session in self._writers.take_all(handle):
+            self._writers.add(copy, session, chunk.inode)
         if self._totals.version >= BACK_REFERENCES:
             self._drop_lower_tombstone(chunk.inode, chunk.index, copy)
         return self._unused([handle])
@@ -166,6 +170,8 @@ class Chunks:
             assert chunk is not None, f"chunk {handle} of inode {source.number} has no record"
             self._remove(source, index, handle)
             self.put(handle, replace(chunk, inode=target.number))
+            if FAULT in self._writers.take_all(handle):  # the upload has ended
+                self._writers.add(handle, FAULT, target.number)
             self._enter(target, index, handle)
 
     @property
@@ -240,6 +246,7 @@ class Chunks:
         unused = [handle for handle in handles if not self._kv.is_pinned(handle)]
         for handle in unused:
             self._kv.delete(keys.numbered(keys.CHUNK, handle))
+            self._writers.take_all(handle)
         return unused
 
     def account(self, inode: Inode) -> None:

@@ -1,0 +1,115 @@
+"""Ends the records of chunk writers (`metaserver/state/tables/chunk_writers.py`).
+
+If the writer has failed, its chunks become in doubt, so that they are settled before their next
+use, and the cached data of their files becomes invalid.
+"""
+
+import logging
+from collections.abc import Sequence
+
+import trio
+
+from ...fs.errors import Code, TideError
+from ...fs.replicated_limits import WRITERS_DROPPED_MAX
+from ..replication.driver import Driver
+from ..state.entries import AddWriter, DoubtChunks, DropWriter
+from ..state.machine import State
+from ..state.tables.chunk_writers import FAULT
+from .coherence import Coherence
+from .counted_marks import NO_SESSION
+from .leases import Leases
+
+INODES_PER_SLICE = 100
+"""The number of inodes to look up before yielding to other tasks."""
+
+log = logging.getLogger(__name__)
+
+
+class FailedWriters:
+    """Handles the writers that finish or fail during one term."""
+
+    def __init__(self, state: State, driver: Driver, leases: Leases, coherence: Coherence) -> None:
+        self._state = state
+        self._driver = driver
+        self._leases = leases
+        self._coherence = coherence
+        self._has_work = trio.Event()
+
+    async def returned(self, session: int, inodes: Sequence[int], *, failed: bool) -> None:
+        """Handle ``ReturnGrants``."""
+        writers = self._state.writers
+        handles = [one for inode in sorted({*inodes}) for one in writers.chunks_of(session, inode)]
+        for at in range(0, len(handles), WRITERS_DROPPED_MAX):
+            some = handles[at : at + WRITERS_DROPPED_MAX]
+            await self._driver.perform(
+                AddWriter(FAULT, some) if failed else DropWriter(session, some, failed=False)
+            )
+
+    async def before_close(self, session: int) -> None:
+        """Leave no more records than ``EndSession`` deletes."""
+        while len(some := self._state.writers.some(session)) == WRITERS_DROPPED_MAX:
+            handles = [handle for _, handle in some]
+            await self._driver.perform(DropWriter(session, handles, failed=False))
+
+    async def before_expiry(self, session: int) -> None:
+        """Doubt the chunks of a session before its leases end and other sessions use the files.
+
+        The expiry must not wait for recalls, so ``run`` handles the files on which other sessions
+        hold leases. The session had no write lease on those files, so it has not acknowledged a
+        write that their readers must see.
+        """
+        await self._doubt_unrecorded(session)
+        after = (0, 0)
+        while some := self._state.writers.some(session, after):
+            after = some[-1]
+            free = [one for inode, one in some if not self._leases.conflicts(session, (inode,))]
+            await self._doubt(session, free, recalls=False)
+
+    async def _doubt_unrecorded(self, session: int) -> None:
+        """Doubt the files that the session may have written under grants of cluster version 3."""
+        writers, handles = self._state.writers, []
+        inodes = set(self._state.overwritten_in(session))
+        if not writers.are_recorded:
+            inodes.update(self._leases.exclusive_to(session))
+        for number, inode in enumerate(sorted(inodes)):
+            if number % INODES_PER_SLICE == 0:
+                await trio.lowlevel.checkpoint()  # followers must receive heartbeats meanwhile
+            if not writers.chunks_of(session, inode):
+                handles += self._state.handles_of(inode)
+        for at in range(0, len(handles), WRITERS_DROPPED_MAX):
+            await self._driver.perform(DoubtChunks(handles[at : at + WRITERS_DROPPED_MAX]))
+
+    def wake(self) -> None:
+        """Have ``run`` look for the records of ended sessions."""
+        self._has_work.set()
+
+    async def run(self) -> None:
+        """Doubt the chunks of ended sessions, until cancelled."""
+        while True:
+            await self._has_work.wait()
+            self._has_work = trio.Event()
+            try:
+                await self._doubt_ended()
+            except TideError as error:
+                if error.code is Code.NOT_LEADER:
+                    raise
+                log.warning("the chunks of a failed writer cannot be settled yet: %s", error)
+
+    async def _doubt_ended(self) -> None:
+        for session in list(self._state.writers.sessions()):
+            after, has_ended = (0, 0), self._state.tables.sessions.get(session) is None
+            while has_ended and (some := self._state.writers.some(session, after)):
+                after = some[-1]
+                await self._doubt(session, [handle for _, handle in some], recalls=True)
+
+    async def _doubt(self, session: int, handles: list[int], *, recalls: bool) -> None:
+        if not handles:
+            return
+        change = DropWriter(session, handles, failed=True)
+        pending = self._coherence.begin(NO_SESSION, change)
+        try:
+            if recalls:
+                await self._coherence.wait_free(pending)
+            await self._driver.perform(change)
+        finally:
+            self._coherence.end(pending)
