@@ -28,6 +28,12 @@ class GrownPastTruncation(NamedTuple):
     handle: int
 
 
+class ChunksDoubted(NamedTuple):
+    """These chunks must be settled."""
+
+    handles: list[int]
+
+
 class Orphaned(NamedTuple):
     """This inode lost its last name. The leader sends ``Reap`` when no session has it open."""
 
@@ -75,6 +81,7 @@ class FeedsChanged(NamedTuple):
 Effect: TypeAlias = (
     ChunksDropped
     | GrownPastTruncation
+    | ChunksDoubted
     | Orphaned
     | SessionStarted
     | SessionEnded
