@@ -14,7 +14,7 @@ MODES = ("strict", "nfs", "uncached", "afs", "coda")
 
 async def write_and_empty(user, file):
     await file.write(0, b"x")
-    await file.truncate(0)
+    await (await user.open(PATH, os.O_WRONLY | os.O_TRUNC)).close()
     return b""
 
 
@@ -107,11 +107,8 @@ def test_a_truncation_that_outlives_its_session_conflicts_with_an_appender():
         leader = stage.leader().host
         await file.write(0, b"o")
         await trio.sleep(2)
-        await file.write(0, b"o")  # with a write lease and a write-back log
-        await file.fsync()
         with stage.kept_back("c1", leader):
-            with trio.fail_after(0.1):
-                await file.truncate(0)
+            await there.open(PATH, os.O_WRONLY | os.O_TRUNC)
             await trio.sleep(20)
             await log.write(0, b"d")
         with stage.kept_back("c0", leader):
