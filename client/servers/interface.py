@@ -191,6 +191,9 @@ class ChunkServers(Protocol):
     UNAVAILABLE) the caller fetches a new layout and retries. Other errors are final.
     """
 
+    sequence: int
+    """The number of the last write. It also supplies the identities of writes."""
+
     async def read(self, location: ChunkLocation, offset: int, length: int) -> Sequence[Buffer]:
         """Read exactly ``length`` bytes, with zeros past the end of the chunk. Tries every
         replica."""

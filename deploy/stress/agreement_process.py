@@ -10,8 +10,7 @@ from pathlib import Path
 import xxhash
 from msgspec.structs import replace
 
-from . import channel, doubts
-from .checkers.excuses import Usage, summed
+from . import channel
 from .checkers.exposure import STALE_MAX_S
 from .model import MOUNTS, Check, Mount, Setting, Step, Verdict
 from .time_source import now_s
@@ -22,7 +21,6 @@ READABLE = "the tree is readable at the end"
 RETRY_S = 1.0
 PIECE_BYTES = 1 << 20
 MISSING = "no such entry"
-DIGEST = ", digest "
 
 
 def describe(path: Path) -> str:
@@ -35,7 +33,7 @@ def describe(path: Path) -> str:
         if not stat.S_ISREG(found.st_mode):
             return common
         common = f"{common}, {found.st_nlink} links, {found.st_size} bytes"
-        return f"{common}{DIGEST}{_digest(path)}"
+        return f"{common}, digest {_digest(path)}"
     except OSError as error:
         return MISSING if error.errno == errno.ENOENT else f"error: {error.strerror}"
 
@@ -72,24 +70,15 @@ def check(setting: Setting) -> Check:
     tops = [Path(mount.point, setting.directory) for mount in mounts]
     is_cached = "nfs" in (setting.plan.mode, setting.plan.guarantees)
     deadline_s = now_s() + STALE_MAX_S * is_cached
-    doubtful = doubts.listed(setting)
     while True:
         began_s = now_s()
         with ThreadPoolExecutor(len(tops)) as pool:
             trees = [*pool.map(manifest, tops)]
         paths = sorted({path for tree in trees for path in tree})
-        wrong, excuses = [], list[Usage]()
-        for path in paths:
-            descriptions = [tree.get(path, MISSING) for tree in trees]
-            if _is_wrong(descriptions):
-                usage = doubtful.get(channel.encodable(os.path.join(setting.directory, path)))
-                if usage and not _is_wrong([one.partition(DIGEST)[0] for one in descriptions]):
-                    excuses.append(usage)
-                else:
-                    wrong.append(path)
+        wrong = [path for path in paths if _is_wrong([tree.get(path, MISSING) for tree in trees])]
         if not wrong:
             guarantee = AGREE if len(mounts) > 1 else READABLE
-            return Check(MOUNTS, guarantee, Verdict.PASSED, len(paths), excuses=(*summed(excuses),))
+            return Check(MOUNTS, guarantee, Verdict.PASSED, len(paths))
         if began_s >= deadline_s:
             path = os.path.join(setting.directory, wrong[0])
             return replace(_violation(mounts, trees, wrong, began_s), paths=(path,))

@@ -83,8 +83,6 @@ class Fault(Struct, frozen=True):
     ``restarts``: the mounts whose client is killed and mounted again. ``isolates``: the mounts that
     lose contact with the servers for so long that their sessions can expire. ``loses_power``: the
     servers lose what they have not synced. ``fills_disk``: calls can fail with ENOSPC.
-    ``hits_leader``: the leader can lose its office. ``hits_chunkserver``: a request to a
-    chunkserver can fail.
     """
 
     kind: str
@@ -95,8 +93,6 @@ class Fault(Struct, frozen=True):
     isolates: tuple[str, ...] = ()
     loses_power: bool = False
     fills_disk: bool = False
-    hits_leader: bool = False
-    hits_chunkserver: bool = False
 
 
 class Step(Struct):

@@ -407,7 +407,6 @@ class Grants:
 
     async def _recreate_lost(self, handle: int, cut: int) -> Grant | None:
         """Recreate a lost chunk. It reads as zeros wherever it is not written again."""
-        await self._record_loss(handle, is_total=True)
         grant = self._place(handle)
         log.warning("%s is lost: no server has it any more. It is created again", name_of(handle))
         request = SetVersion(handle, 0, grant.version, cut)
@@ -510,12 +509,13 @@ class Grants:
         good = self._servers.good(handle, version_min)
         return any(not one.replicas[handle].clean and handle not in one.damaged for one in good)
 
-    async def _record_loss(self, handle: int, *, is_total: bool = False) -> None:
+    async def _record_loss(self, handle: int) -> None:
         """Log that all usable replicas may have lost data that clients have cached. A new version
         makes the replicas clean, so a later leader could not tell."""
         chunk = self._state.chunk(handle)
-        has_lost = chunk is not None and (is_total or self._is_unclean(handle, chunk.version))
-        if has_lost and self._state.writers.lacks(handle, FAULT):
+        if chunk is None or chunk.in_doubt:  # no client has read it since an invalidation
+            return
+        if self._state.writers.are_recorded and self._is_unclean(handle, chunk.version):
             await self._driver.perform(AddWriter(FAULT, [handle]))
 
     async def settle(self, handle: int) -> None:

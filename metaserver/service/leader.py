@@ -166,7 +166,7 @@ class Leader:
         self.chunks.resume(session, reserved)
         self.sessions.resume(session, open_inodes)
 
-    def follow(self, effects: Sequence[Effect]) -> None:
+    def follow(self, effects: Sequence[Effect]) -> None:  # noqa: C901 (one branch per effect)
         """Perform the effects of an applied entry, before its proposer gets the reply."""
         for effect in effects:
             if isinstance(effect, Orphaned):

@@ -92,7 +92,7 @@ async def _idle(directory: Path, count: int) -> dict[str, float]:
     async with trio.open_nursery() as nursery:
         began = time.process_time()
         nursery.start_soon(chunks.run)
-        nursery.start_soon(maintenance.run)
+        nursery.start_soon(maintenance.run, lambda: None)
         await trio.sleep(SETTLING_S)
         settled = time.process_time()
         await trio.sleep(WATCHED_S)

@@ -397,7 +397,7 @@ class FakeMeta:
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
             meta.ReportFailure: self.report_failure,
-            meta.ReturnGrants: lambda request: Done(),
+            meta.ReturnGrants: lambda *_: Done(),
             ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,
             ClaimFree: self.free,

@@ -19,6 +19,7 @@ class Chunk:
         self.data = bytearray()
         self.synced = b""
         self.lost = 0
+        self.receipts = set()
         self.fence = 0  # the highest token seen at this version
 
 
@@ -45,6 +46,7 @@ class FakeChunks:
     def __init__(self, cluster):
         self.cluster = cluster
         self.writing = {}
+        self.sequence = 0
         self.in_flight = 0
         self.in_flight_max = 0
         self.before_write = lambda: None
@@ -98,6 +100,10 @@ class FakeChunks:
         trio.lowlevel.spawn_system_task(land)
         return True
 
+    async def have_applied(self, place, identity):
+        chunk = self.cluster.chunks.get(place.handle)
+        return [chunk is not None and (self, identity) in chunk.receipts]
+
     async def write(self, place, offset, buffers, fence=0, *, sync=False, also=(), identity=0):
         cluster, weather = self.cluster, self.cluster.weather
         self.before_write()
@@ -137,6 +143,7 @@ class FakeChunks:
                     chunk.data.extend(bytes(end - len(chunk.data)))
                 chunk.data[at:end] = piece
                 cluster.writes.append((place.handle, at, piece))
+            chunk.receipts.add((self, identity))
             if failure is not None:
                 raise failure
             if sync:

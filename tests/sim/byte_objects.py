@@ -8,17 +8,14 @@ one object, whose state is the tuple of its tags. Otherwise each unit is a separ
 (``unit_by_unit``), with the state () if the file ends before the unit, and (tag,) otherwise.
 """
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple, TypeAlias
 
-from tidefs.deploy.stress.checkers.linearizability import NEVER, PERHAPS, Operation
+from tidefs.deploy.stress.checkers.linearizability import NEVER, Operation
 
 OK = "ok"
 SPLIT = 1e-4
 """The offset between the calls of the parts of an operation: timestamps are distinct integers."""
-
-AGAIN = 0.1
-"""The offset between the call of an operation and the call of its repetition."""
 
 Tags: TypeAlias = tuple[int, ...]
 
@@ -159,20 +156,6 @@ def unit_by_unit(
                 yield each
 
 
-def sent_twice(history: Iterable[Operation], resent: Container[Put]) -> Iterator[Operation]:
-    """The same history, in which each write(2) of ``resent`` may apply once more until it returns
-    (the excuse ``resent-write``)."""
-    for operation in history:
-        yield operation
-        if isinstance(operation.what, Put) and operation.what in resent:
-            called, returned = operation.called + AGAIN, operation.returned
-            if returned is None:
-                yield operation._replace(called=called)
-            else:
-                again = operation._replace(called=called, returned=returned - AGAIN)
-                yield again._replace(answer=PERHAPS)
-
-
 def _parts(operation: Operation) -> Iterator[Operation]:
     """The parts of an operation that may take effect independently."""
     what = operation.what
@@ -194,7 +177,7 @@ def _apart(operation: Operation, units: int) -> Iterator[Operation]:
 
 def _answer_at(what: What, answer: Any, unit: int) -> Any:
     """The projection of a result on one unit."""
-    if answer in (NEVER, PERHAPS):
+    if answer is NEVER:
         return answer
     if isinstance(what, Get) and isinstance(answer, tuple):
         at = unit - what.first

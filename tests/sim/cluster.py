@@ -264,10 +264,6 @@ class Server(Process):
     def _chunk_paths(self) -> list[str]:
         return [path for path in self.disk.paths() if path.startswith("chunks/")]
 
-    def _chunk_data(self) -> dict[int, bytes]:
-        content = self.disk.content
-        return {handle_of(path): content(path)[self.data_start :] for path in self._chunk_paths()}
-
     def chunk_files(self) -> list[tuple[str, bytes]]:
         """The path and data of each stored chunk, provided that the disk has no unsynced writes.
         Chunks whose checksums are only in the server's memory are omitted."""
@@ -321,7 +317,6 @@ class Server(Process):
         assert self._watched is not None
         self._watched.dead = True
         super().stop(machine=machine)
-        before = self._chunk_data()
         if machine:
             seed = f"{self.cluster.seed} {self.host} crash {self.cluster.new_life()}"
             self.disk.crash(SimulatedRandomness(seed))
@@ -330,8 +325,6 @@ class Server(Process):
         if machine and self.data_start is not None:
             conditions = self.cluster.conditions
             conditions.power_losses.begin(self.host)
-            for handle, _ in before.items() - self._chunk_data().items():
-                conditions.unsynced_chunks[handle] = trio.current_time()
             for notice in self.cluster.on_power_loss:
                 notice()
 

@@ -69,8 +69,6 @@ class Conditions:
     """Of chunkservers, until they serve again."""
     isolations: Periods = field(default_factory=Periods)
     """Of clients, for longer than a session lease, until they have renewed a session."""
-    unsynced_chunks: dict[int, float] = field(default_factory=dict)
-    """When a power loss last took data from a replica, by the handle of the chunk."""
     flipped_bits: dict[tuple[str, int], float] = field(default_factory=dict)
     """When a replica was damaged, by its host and the handle of the chunk."""
     restart_conflicts: list[tuple[Conflict, Scope]] = field(default_factory=list)

@@ -9,14 +9,11 @@ from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.vfs.interface import FileSystem
-from tidefs.deploy.stress.checkers.excused import CACHED_LOSS
-from tidefs.deploy.stress.checkers.excuses import Scope
 from tidefs.fs.errors import Code, TideError
 
 from .cluster import Cluster
 from .conditions import ViolationError
 from .excused import OWN_CONFLICT
-from .inside import chunks_of
 from .model import Path
 from .snapshot import Seen, Snapshot
 from .user import User, as_text
@@ -126,7 +123,7 @@ async def check_agreement(cluster: Cluster) -> None:
             host, first = firsts.setdefault(base, (client.host, snapshot))
             for path in sorted({*first.seen, *snapshot.seen}):
                 both = first.seen.get(path), snapshot.seen.get(path)
-                _compare(cluster, (*base, *path), (host, client.host), both)
+                _compare((*base, *path), (host, client.host), both)
 
 
 async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
@@ -141,20 +138,10 @@ async def _look_connected(cluster: Cluster, host: str, user: User) -> Snapshot:
     return await Snapshot.take(user, cluster.conditions.excuse)
 
 
-def _compare(
-    cluster: Cluster, path: Path, hosts: tuple[str, str], both: tuple[Seen | None, Seen | None]
-) -> None:
-    """Only the data may differ, and only of a file whose chunks have lost unsynced data."""
+def _compare(path: Path, hosts: tuple[str, str], both: tuple[Seen | None, Seen | None]) -> None:
     ours, theirs = map(_shown, both)
     if ours == theirs:
         return
-    if ours and theirs and ours[:-1] == theirs[:-1]:
-        conditions = cluster.conditions
-        for handle in chunks_of(cluster, path):
-            if (lost_s := conditions.unsynced_chunks.get(handle)) is not None:
-                scope = Scope(as_text(path), hosts[1], lost_s, trio.current_time())
-                conditions.excuses.use(CACHED_LOSS, scope)
-                return
     wrong = f"{as_text(path)} is {ours}, and {theirs}"[:2000]
     raise ViolationError(f"{hosts[0]} and {hosts[1]} see different things: {wrong}")
 

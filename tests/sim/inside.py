@@ -9,7 +9,6 @@ from typing import Any
 
 from tidefs.fs.codec import checksum, convert, pack
 from tidefs.fs.errors import TideError
-from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.base import METHODS
 from tidefs.fs.messages.locks import SetLock, Unlock, Withdraw
 from tidefs.metaserver.raft.contract import Role
@@ -25,7 +24,6 @@ from .conditions import ViolationError
 from .determinism import HOST
 from .group_watch import GroupWatch
 from .lock_ledger import Owner, Range
-from .model import Path
 
 ABOUT_LOCKS = frozenset(request.METHOD for request in (SetLock, Unlock, Withdraw, EndSession, Reap))
 
@@ -135,14 +133,6 @@ def check_state(cluster: Cluster) -> None:
 
 def _leaders_state(cluster: Cluster) -> State:
     return cluster.watch.drivers[cluster.watch.leader].state
-
-
-def chunks_of(cluster: Cluster, path: Path) -> list[int]:
-    """The handles of the chunks of a file."""
-    tables, inode = _leaders_state(cluster).tables, ROOT
-    for name in path:
-        inode = tables.names.resolve(inode, name)
-    return [handle for _, handle in tables.chunks.of_file(inode)]
 
 
 def orphans(cluster: Cluster) -> list[int]:

@@ -93,8 +93,6 @@ class SimulatedNetwork:
         self.listeners: dict[str, SimulatedListener] = {}
         self.on_sent: dict[str, Callable[[list[str]], None]] = {}
         """Callbacks by host, called with the descriptions of the frames that the host sends."""
-        self.on_packet: Callable[[str, bytes], None] = lambda _host, _packet: None
-        """Called with each packet that any host sends."""
         self.on_arrived: dict[str, Callable[[str], None]] = {}
         """Callbacks by host, called with the trace text of each packet that arrives at the host."""
         self.slow_links: dict[str, SlowLink] = {}
@@ -408,7 +406,6 @@ class SimulatedStream:
     def _post(self, packet: bytes) -> None:
         network, weather = self._network, self._network.weather
         frames = network.split(packet)
-        network.on_packet(self.host, packet)
         if self.host in network.on_sent:
             network.on_sent[self.host](frames)
         what = f"{self.name} {len(packet)} {checksum(packet):016x} {','.join(frames)}"

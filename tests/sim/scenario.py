@@ -40,7 +40,6 @@ from .objects import tree
 from .offline_setup import OfflineSetup, slow_down
 from .options import Options
 from .passersby import Passerby
-from .resent_writes import ResentWrites
 from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
@@ -53,7 +52,7 @@ from .user import User
 from .versions import Versions
 from .visitors import Ledger
 from .walkers import make_walkers
-from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart, with_repetitions
+from .witnesses import make_mappers, make_visitors, make_witnesses, taken_apart
 from .workload import Worker
 
 SAFETY_MAX_S = 60.0
@@ -118,9 +117,6 @@ class Scenario:
         for server in cluster.servers():
             server.start()
         clients = self._make_clients(cluster)
-        resent = ResentWrites([client.host for client in clients])
-        if self._options.byte_witnesses:
-            cluster.network.on_packet = resent.sent
         if self._options.slow_link:
             slow_down(cluster, clients[0].host)
         self._make_applications(cluster.conditions, clients)
@@ -140,7 +136,7 @@ class Scenario:
             nemesis = await self._work_under_faults(cluster)
             await self._majority_goes_on(cluster, nemesis)
             await self._finish(cluster)
-        self._check_history(resent)
+        self._check_history()
         await self._check(cluster)
 
     # --- workloads -----------------------------------------------------------------------------
@@ -378,9 +374,8 @@ class Scenario:
 
     # --- checks --------------------------------------------------------------------------------
 
-    def _check_history(self, resent: ResentWrites) -> None:
+    def _check_history(self) -> None:
         operations, lives = self._history.operations(), self._history.lives
-        operations = with_repetitions(operations, self._options, resent, self.excuses)
         visits, known = self._ledger.operations(), Known()
 
         def judge(some: Sequence[Operation]) -> Verdict:

@@ -1,25 +1,20 @@
 """A fault excuses errors only on its host or volume, in its period, and each use is counted."""
 
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
-from tidefs.deploy.stress.checkers.excuses import Excuse, ExcuseLedger
-from tidefs.deploy.stress.checkers.linearizability import Operation
+from tidefs.deploy.stress.checkers.excuses import Excuse
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.docs.test_pages import anchors_of
 
 from . import excused
-from .byte_objects import OK, Get, Put
 from .calls import Reports, calling
 from .conditions import Conditions, ViolationError
 from .determinism import HOST
 from .disconnection import check_agreement
-from .resent_writes import ResentWrites
-from .stage import PLAIN, play
+from .stage import play
 from .test_databases import lose_power
-from .witnesses import files_of, with_repetitions
 
 TREE = Path(__file__).parents[2]
 
@@ -84,33 +79,6 @@ def test_a_power_loss_excuses_no_disagreement_about_a_synced_file(monkeypatch):
             await check_agreement(stage.cluster)
 
     play(scene)
-
-
-@pytest.mark.parametrize("is_resent", [False, True])
-def test_only_a_write_that_was_sent_again_may_apply_twice(is_resent):
-    options, writes = replace(PLAIN, mode="uncached", faults=()), ResentWrites(["c0"])
-    (blocks,) = (file for file in files_of(options) if file.name == "blocks")
-
-    async def scene(stage):
-        stage.cluster.network.on_packet = writes.sent
-        file = await (await stage.mount("c0", "uncached")).create(blocks.path, 0o644)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(file.write, 0, blocks.packed(7, 1))
-            await stage.seen("c0>s1", "WriteChunk#")
-            if is_resent:
-                stage.break_connections("c0", "s1")
-
-    play(scene)
-    history = [
-        Operation("a", Put("blocks", 0, 1, 7), 10, 50, OK),
-        Operation("b", Get("blocks", 0, 1), 11, 12, (7,)),
-        Operation("b", Put("blocks", 0, 1, 8), 13, 14, OK),
-        Operation("b", Get("blocks", 0, 1), 15, 16, (7,)),
-    ]
-    ledger = ExcuseLedger()
-    assert with_repetitions(history[:3], options, writes, ledger) == history[:3]
-    assert len(with_repetitions(history, options, writes, ledger)) == len(history) + is_resent
-    assert [usage.count for usage in ledger.usages()] == [1] * is_resent
 
 
 @pytest.mark.parametrize(

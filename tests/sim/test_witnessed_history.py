@@ -9,7 +9,7 @@ from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, ch
 from tidefs.deploy.stress.checkers.register import EXISTS, OK
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.attribute_objects import SetAttributes, Show, Shown
-from tidefs.tests.sim.byte_objects import Append, Cut, Get, Put, Size, do, sent_twice, unit_by_unit
+from tidefs.tests.sim.byte_objects import Append, Cut, Get, Put, Size, do, unit_by_unit
 from tidefs.tests.sim.byte_witness import SharedFile
 from tidefs.tests.sim.objects import NO_ENTRY, Create, Link, List, Rename, Stat, Unlink, tree
 
@@ -64,17 +64,13 @@ def test_a_sequential_history_of_data(in_parts):
                 assert wrong(*other, in_parts=in_parts), answer
 
 
-def test_a_write_that_is_sent_twice_may_be_seen_again_until_it_returned():
+def test_a_write_may_not_be_seen_again_after_a_truncation():
     put = Operation("a", Put("f", 0, 1, 1), 10, 50, OK)
     cut = Operation("b", Cut("f", 0), 20, 22, OK)
     looks = [(15, (1,)), (25, ()), (40, (1,))]
     seen = [Operation("c", Get("f", 0, 1), at, at + 1, tags) for at, tags in looks]
 
     assert wrong(put, cut, *seen, in_parts=True)
-    assert right(*sent_twice([put, cut, *seen], [put.what]), in_parts=True)
-    assert wrong(*sent_twice([put, cut, *seen], [Put("f", 0, 1, 2)]), in_parts=True)
-    late = Operation("b", Cut("f", 0), 60, 62, OK), Operation("c", Get("f", 0, 1), 70, 71, (1,))
-    assert wrong(*sent_twice([put, *late], [put.what]), in_parts=True)
 
 
 def test_appends_go_to_the_end():

@@ -18,15 +18,6 @@ def split(packet: bytes) -> list[str]:
     return words
 
 
-def payloads(packet: bytes, request: str) -> list[bytes]:
-    """The payloads of the requests with this name."""
-    return [
-        frame[PREFIX.size + PREFIX.unpack_from(frame)[1] :]
-        for frame, words in zip(frames(packet), split(packet), strict=True)
-        if words.startswith(f"{request}#")
-    ]
-
-
 def frames(packet: bytes) -> list[bytes]:
     """The frames of a packet. AssertionError if it does not consist of whole frames."""
     found = []

@@ -4,21 +4,17 @@ history."""
 from collections.abc import Iterable, Iterator
 
 from tidefs.client.modes import mode_named
-from tidefs.deploy.stress.checkers.excused import RESENT
-from tidefs.deploy.stress.checkers.excuses import ExcuseLedger
-from tidefs.deploy.stress.checkers.linearizability import Operation, Verdict, check
+from tidefs.deploy.stress.checkers.linearizability import Operation
 
 from .attribute_witness import AttributeWitness
-from .byte_objects import ON_FILES, sent_twice, unit_by_unit
+from .byte_objects import unit_by_unit
 from .byte_witness import ByteWitness, SharedFile, shared_files
 from .cluster import Cluster
 from .history import History
 from .home_witness import HomeWitness
 from .mappers import Mapper, Place
 from .name_witness import NameWitness
-from .objects import tree
 from .options import Options
-from .resent_writes import ResentWrites
 from .session_witness import SessionWitness
 from .sharing import POWER_LOSSES
 from .visitors import Ledger, Visitor
@@ -70,31 +66,6 @@ def files_of(options: Options) -> list[SharedFile]:
         whole=mode_named(options.mode).leases,
         on_chunks=POWER_LOSSES.isdisjoint(options.faults),
     )
-
-
-def with_repetitions(
-    history: list[Operation], options: Options, writes: ResentWrites, ledger: ExcuseLedger
-) -> list[Operation]:
-    """The history, in which a resent write may apply twice if no order explains its file
-    otherwise."""
-    for file in files_of(options):
-        resent = writes.among(history, file) if file.in_parts else {}
-        own = [
-            one for one in history if isinstance(one.what, ON_FILES) and one.what.file == file.name
-        ]
-        if not resent or not _is_violated(own, options):
-            continue
-        for put in list(resent):
-            if not _is_violated(sent_twice(own, resent.keys() - {put}), options):
-                del resent[put]
-        for scope in resent.values():
-            ledger.use(RESENT, scope)
-        history = list(sent_twice(history, resent))
-    return history
-
-
-def _is_violated(history: Iterable[Operation], options: Options) -> bool:
-    return check(taken_apart(history, options), tree()) is Verdict.VIOLATION
 
 
 def taken_apart(operations: Iterable[Operation], options: Options) -> list[Operation]:

@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from math import inf
 
 from ....fs.limits import INLINE_MAX_BYTES
-from ..model import Fault, Mount, Step
-from .exposure import AFTERMATH_S, Change, overlaps
+from ..model import Fault, Step
+from .exposure import AFTERMATH_S, overlaps
 
 UNSYNCED_S = 10
 """How long chunkservers can hold published data without syncing it, with a margin."""
@@ -36,11 +36,6 @@ class Delivery:
     def overlaps(self, began_s: float, ended_s: float) -> bool:
         """Whether the change may have reached the servers within the period."""
         return self.leaves_s <= ended_s and began_s <= self.arrived_s
-
-    def as_change(self, mounts: Iterable[Mount]) -> Change:
-        """The periods in which faults endanger the change. ``mounts`` includes its mount."""
-        mount = next(one for one in mounts if one.name == self.step.mount)
-        return Change(mount, self.step.began_s, self.arrived_s, self.arrived_s + UNSYNCED_S)
 
     def assess(self, faults: Iterable[Fault], *, publishes: bool) -> None:
         """Set ``is_doubtful``. ``publishes``: the mount sends whole files after close(2), so it can

@@ -90,41 +90,11 @@ PURGED = Excuse(
 _REPLICAS = "tests/known_bugs/test_replicas.py::"
 _NAMES = "tests/known_bugs/test_names.py::"
 
-FAILED_WRITER = Excuse(
-    "replicas-of-failed-writer",
-    "the replicas differ after a client has failed within a write",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_replicas_agree_after_their_writer_has_failed",
-)
-FAILED_WRITE = Excuse(
-    "replicas-on-full-disks",
-    "the replicas differ after a write has met full disks",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_replicas_agree_after_a_write_to_full_disks",
-)
-CACHED_LOSS = Excuse(
-    "cache-of-lost-data",
-    "a mount returns cached data that the servers have lost with their power",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_mounts_agree_after_a_power_loss",
-)
-FILLED_HOLE = Excuse(
-    "data-in-hole",
-    "the data of a failed write appears in a later hole",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_a_hole_has_no_data_of_a_failed_client",
-)
 NO_SPACE = Excuse(
     "unreserved-space",
     "data that a strict mount has accepted is lost when the disks fill up",
     "reference/posix.md#known-exceptions",
     _REPLICAS + "test_closed_data_survives_when_the_disks_fill_up",
-)
-RESENT = Excuse(
-    "resent-write",
-    "a write that the client has sent again applies twice",
-    "reference/posix.md#known-exceptions",
-    "tests/known_bugs/test_late_changes.py::test_a_resent_write_applies_once",
 )
 REPLACED_NAME = Excuse(
     "stale-replaced-name",

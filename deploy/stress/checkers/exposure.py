@@ -104,18 +104,3 @@ class Exposure:
     def excuse_loss(self, file: str, change: Change, step: Step) -> None:
         """Record that an uncertain change, which ``step`` has made, is missing or late."""
         self.ledger.use(self.cause_of_loss(change, step), step.scope(file))
-
-    def divergences(self, change: Change) -> dict[Fault, Excuse]:
-        """The faults after which replicas or caches can differ in the data of a change."""
-        return {
-            fault: excused.CACHED_LOSS if fault.loses_power else excused.FAILED_WRITE
-            for fault in self.storage_faults(change)
-        } | {
-            fault: excused.FAILED_WRITER
-            for fault in self.client_faults(change)
-            if change.mount.mode != "strict" or self._leader_fails_before_expiry(fault)
-        }
-
-    def _leader_fails_before_expiry(self, fault: Fault) -> bool:
-        period = fault.began_s, fault.began_s + SESSION_EXPIRY_S
-        return any(other.hits_leader and overlaps(other, *period) for other in self.faults)

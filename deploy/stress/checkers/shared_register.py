@@ -21,7 +21,14 @@ from . import excused
 from .close_to_open import CloseToOpenHistory
 from .counterexample import counterexample
 from .excuses import Excuse, Scope
-from .exposure import AFTERMATH_S, SESSION_EXPIRY_S, WHOLE_FILE_MODES, Change, Exposure, overlaps
+from .exposure import (
+    AFTERMATH_S,
+    RECOVERY_S,
+    SESSION_EXPIRY_S,
+    WHOLE_FILE_MODES,
+    Change,
+    Exposure,
+)
 from .linearizability import Verdict, check
 from .register import UNIQUE_VALUES
 
@@ -124,9 +131,7 @@ class RegisterChecker:
             if exposure.is_certain(write.change, in_chunks=register.in_chunks)
             or not self._grants(exposure.cause_of_loss(write.change, write.step), write.step)
         }
-        self.diverging: list[Change] = []
-        """The changes in which replicas or caches can still differ at the end of the history."""
-        ignored = {id(read) for read in self._reads_of_divergent_data()}
+        ignored = {id(read) for read in self._reads_of_lost_data()}
         self._reads = [read for read in register.reads if id(read) not in ignored]
 
     # --- excuses ---------------------------------------------------------------------------------
@@ -149,20 +154,21 @@ class RegisterChecker:
         self._granted.setdefault((excuse, step.mount), []).append(step)
         return (excuse, step.mount) not in self._withdrawn
 
-    def _reads_of_divergent_data(self) -> Iterator[ReadCall]:
-        """After some faults, replicas can differ or lack committed data. Until the data has been
-        rewritten, a read can then return any value since the last synced one."""
+    def _reads_of_lost_data(self) -> Iterator[ReadCall]:
+        """A power loss can undo committed data. Until the data has been rewritten, a read can then
+        return any value since the last synced one. After the recovery, all reads must agree."""
         if not self._register.in_chunks:
             return
         writes = self._register.writes
         causes = {
-            cause: write.change
+            fault: None
             for write in writes
             # A publication replaces the chunks, and syncs the new ones first.
             if write.change.mount.mode not in WHOLE_FILE_MODES
-            for cause in self._exposure.divergences(write.change).items()
+            for fault in self._exposure.storage_faults(write.change)
+            if fault.loses_power
         }
-        for (fault, bug), change in causes.items():
+        for fault in causes:
             over_s = inf if fault.ended_s is None else fault.ended_s
             certain = [write for write in writes if write.value in self._certain]
             later = (self._period(write)[1] for write in certain if write.step.began_s > over_s)
@@ -174,8 +180,6 @@ class RegisterChecker:
                 if write.step.began_s < rewritten_s
                 and (write.value not in self._certain or self._period(write)[1] >= durable_s)
             }
-            if rewritten_s == inf:
-                self.diverging.append(change)
             reads = [
                 one
                 for one in self._register.reads
@@ -185,24 +189,17 @@ class RegisterChecker:
             outcomes = {
                 one.values
                 for one in reads
-                if one.step.began_s > over_s and exposed.issuperset(one.values)
+                if self._validated_s(one) > over_s + RECOVERY_S and exposed.issuperset(one.values)
             }
-            excuse = excused.LOST_CHANGE if fault.loses_power and len(outcomes) <= 1 else bug
-            yield from (read for read in reads if self._grants(excuse, read.step))
+            if len(outcomes) <= 1:
+                yield from (read for read in reads if self._grants(excused.LOST_CHANGE, read.step))
+
+    def _validated_s(self, read: ReadCall) -> float:
+        return (read.file.opened if read.file and self._mode == "nfs" else read.step).began_s
 
     def _is_excused(self, read: ReadCall, fault: Fault, until_s: float, values: set[int]) -> bool:
-        since_s = read.file.opened.began_s if read.file and self._mode == "nfs" else None
-        in_period = _end(read.step) > fault.began_s and (since_s or read.step.began_s) < until_s
+        in_period = _end(read.step) > fault.began_s and self._validated_s(read) < until_s
         return in_period and values.issuperset(read.values)
-
-    def _may_be_resent(self, value: int, read: ReadCall) -> bool:
-        """Whether the read can have seen the first of two transmissions of a write."""
-        write = self._writes.get(value)
-        if write is None or not self._register.in_chunks or write.change.mount.mode != "uncached":
-            return False
-        period = write.step.began_s, _end(write.step)
-        faults = [fault for fault in self._exposure.faults if fault.hits_chunkserver]
-        return read.step.began_s < period[1] and any(overlaps(one, *period) for one in faults)
 
     # --- the checks ------------------------------------------------------------------------------
 
@@ -295,10 +292,8 @@ class RegisterChecker:
             self._check_source(read, value)
             since, called, returned = self._read_period(read, history)
             is_connected = self._exposure.was_connected(read.mount.name, since, returned)
-            if (
-                (self._in_sessions and read.previous)
-                or (not is_connected and self._grants(excused.OFFLINE, read.step))
-                or (self._may_be_resent(value, read) and self._grants(excused.RESENT, read.step))
+            if (self._in_sessions and read.previous) or (
+                not is_connected and self._grants(excused.OFFLINE, read.step)
             ):
                 continue
             returned = max(returned, self._optional_until(self._writes[value], last_s))

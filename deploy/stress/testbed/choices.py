@@ -165,24 +165,18 @@ class ServerChoices:
             return None
         server, name = victim
         effect = partial(effects.servers_killed, self._servers, [server])
-        return Injection(
-            _fault(f"kill -9 of {name}", hits_leader=role == LEADER), _part_of(server), effect
-        )
+        return Injection(_fault(f"kill -9 of {name}"), _part_of(server), effect)
 
     async def _kill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.servers_killed, self._servers, self._servers.all)
-        return Injection(
-            _fault("kill -9 of all servers", hits_leader=True), Part.ALL, effect, OUTAGE_S
-        )
+        return Injection(_fault("kill -9 of all servers"), Part.ALL, effect, OUTAGE_S)
 
     async def _pause(self, role: str, rng: random.Random) -> Injection | None:
         if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
         effect = partial(effects.server_paused, self._servers, server)
-        return Injection(
-            _fault(f"pause of {name}", hits_leader=role == LEADER), _part_of(server), effect
-        )
+        return Injection(_fault(f"pause of {name}"), _part_of(server), effect)
 
     # --- links ---------------------------------------------------------------------------------
 
@@ -198,7 +192,7 @@ class ServerChoices:
     async def _cut_leader_from_peers(self, rng: random.Random) -> Injection | None:
         if (victim := await self._victim(LEADER, rng)) is None:
             return None
-        fault = _fault(f"partition of {victim[1]}, from the other metaservers", hits_leader=True)
+        fault = _fault(f"partition of {victim[1]}, from the other metaservers")
         links = product([victim[0].name], self._names(METASERVER))
         return self._shaped(fault, Part.METASERVERS, links, CUT)
 
@@ -206,9 +200,7 @@ class ServerChoices:
         if (victim := await self._victim(role, rng)) is None:
             return None
         server, name = victim
-        fault = _fault(
-            f"partition of {name}, from all servers and clients", hits_leader=role == LEADER
-        )
+        fault = _fault(f"partition of {name}, from all servers and clients")
         return self._shaped(fault, _part_of(server), product([server.name], self._names()), CUT)
 
     async def _cut_client(self, duration_s: float, rng: random.Random) -> Injection | None:
@@ -229,9 +221,7 @@ class ServerChoices:
             return None
         side = [victim[0].name, client.name]
         links = product(side, (name for name in self._names() if name not in side))
-        fault = _fault(
-            f"partition of {victim[1]}, and {client.name} from the rest", hits_leader=True
-        )
+        fault = _fault(f"partition of {victim[1]}, and {client.name} from the rest")
         cut = self._shaped(fault, Part.METASERVERS | Part.CLIENTS, links, CUT)
         return cut._replace(client=client)
 
@@ -262,9 +252,7 @@ class ServerChoices:
         server, name = victim
         spare_bytes = rng.choice([0, FREE_SPACE_RESERVE_BYTES])
         effect = partial(effects.disks_full, self._servers, [server], spare_bytes)
-        return Injection(
-            _fault(f"full disk of {name}", hits_leader=role == LEADER), _part_of(server), effect
-        )
+        return Injection(_fault(f"full disk of {name}"), _part_of(server), effect)
 
     async def _fill_all(self, rng: random.Random) -> Injection:
         effect = partial(effects.disks_full, self._servers, self._servers.of(CHUNKSERVER), 0)
@@ -279,11 +267,9 @@ class ServerChoices:
             return None
         server, name = victim
         effect = partial(effects.power_lost, self._servers, [server])
-        return Injection(
-            _fault(f"power loss of {name}", hits_leader=role == LEADER), _part_of(server), effect
-        )
+        return Injection(_fault(f"power loss of {name}"), _part_of(server), effect)
 
     async def _cut_all_power(self, rng: random.Random) -> Injection:
         effect = partial(effects.power_lost, self._servers, self._servers.all)
-        fault = _fault("power loss of all servers", loses_power=True, hits_leader=True)
+        fault = _fault("power loss of all servers", loses_power=True)
         return Injection(fault, Part.ALL, effect, OUTAGE_S)

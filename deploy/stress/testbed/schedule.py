@@ -117,8 +117,7 @@ class Schedule:
                 self._may_stall &= not found.stalls
                 self._kinds.use(kind_number)
                 variants.use(number)
-                hits = Part.CHUNKSERVERS in found.parts
-                return found._replace(fault=replace(found.fault, kind=kind, hits_chunkserver=hits))
+                return found._replace(fault=replace(found.fault, kind=kind))
         return None
 
     async def _inject(self, injection: Injection, log: FaultLog, over: trio.Event) -> None:

@@ -1,15 +1,11 @@
 """What the guarantees of a mode allow, for the workloads that compare results with a model."""
 
 import threading
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Callable
 
-from .. import doubts
-from ..channel import encodable
-from ..checkers.excuses import Scope, Usage
-from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES, Change, Exposure
+from ..checkers.exposure import RECOVERY_S, STALE_MAX_S, WHOLE_FILE_MODES
 from ..fault_log import FaultLog
-from ..model import TAKEOVER, Plan, Setting, ViolationError
+from ..model import TAKEOVER, Plan, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .base import Workload
@@ -56,20 +52,6 @@ def once_caches_expire(plan: Plan, verify: Callable[[], None]) -> None:
         except ViolationError:
             threading.Event().wait(RETRY_S)
     return verify()
-
-
-def note_unsynced(
-    setting: Setting, worker: Worker, name: str | Path, changes: Iterable[Change]
-) -> None:
-    """Let the mounts differ in the contents of a file, if a fault has hit one of these changes in
-    a way that is known to have that effect."""
-    exposure = Exposure(worker.log.faults())
-    path = encodable(str((worker.directory / name).relative_to(worker.mount.point)))
-    for change in changes:
-        for fault, excuse in exposure.divergences(change).items():
-            scope = Scope(path, change.mount.name, fault.began_s, now_s())
-            doubts.add(setting, Usage(excuse, 1, scope))
-            return
 
 
 def after_late_error(workload: Workload, worker: Worker, action: Callable[[], None]) -> None:

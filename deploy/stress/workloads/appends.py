@@ -8,7 +8,6 @@ from ..checkers.appended import COMPLETE, INTACT, ORDERED, Append, AppendChecker
 from ..checkers.exposure import WHOLE_FILE_MODES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import note_unsynced
 from .base import Workload
 from .file_calls import write_all
 from .sharing import SharedFiles, commit
@@ -112,9 +111,6 @@ class Appends(Workload):
                 ]
                 found.append(checker.check(_read(worker, name), copies))
             records += min(found)
-            changes = [one.change for one in appends if exposure.storage_faults(one.change)]
-            for each in (name, *self._shared.conflict_copies(self.workers[0], name)):
-                note_unsynced(self.setting, self.workers[0], each, changes)
         return [Check(NAME, one, Verdict.PASSED, records) for one in (INTACT, COMPLETE, ORDERED)]
 
 

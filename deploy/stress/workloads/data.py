@@ -12,7 +12,7 @@ from contextlib import suppress
 from ....fs.limits import CHECKSUM_BLOCK_BYTES, CHUNK_BYTES
 from ..model import Check, Setting, Verdict
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import WITHHELD, has_sessions, may_go_offline, note_unsynced, shows_writes_at_once
+from .allowances import WITHHELD, has_sessions, may_go_offline, shows_writes_at_once
 from .base import Workload
 from .data_access import OPERATIONS, READS, SIZE_MAX_BYTES, Access
 from .data_model import FileModel
@@ -112,9 +112,8 @@ class Data(Workload):
                 _attempt(access, access.close)
         first = self.workers[0]
         for file in self._files:
-            if file.in_doubt:
-                note_unsynced(self.setting, first, file.name, file.at_risk(self.setting.mounts))
-            elif file.base:  # all mounts agree with the model, so they need not read the long hole
+            # All mounts agree with the model, so they need not read the long hole.
+            if file.base and not file.in_doubt:
                 with first.operation(f"truncate {file.name} to 0 bytes", file=file.name):
                     os.truncate(first.directory / file.name, 0)
         return [Check("data", READS, Verdict.PASSED, sum(access.reads for access in accesses))]

@@ -220,7 +220,7 @@ class Access:
                 file_calls.write_all(descriptor, b"x", file.base + end)
                 os.fsync(descriptor)
             if any(self._read("O_RDWR", size, end - size)):
-                self._worker.ledger.use(excused.FILLED_HOLE, file.steps[-1].scope(file.name))
+                self._judge(file.steps[-1], "data in a hole")
 
     def rewrite(self) -> None:
         """Overwrite every byte that the file can have, durably. The model is then exact."""

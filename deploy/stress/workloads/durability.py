@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ....fs.limits import INLINE_MAX_BYTES
-from ..checkers import excused, exposure
+from ..checkers import excused
 from ..connection import Connection
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
@@ -24,7 +24,6 @@ from .allowances import (
     has_sessions,
     may_go_offline,
     may_withhold,
-    note_unsynced,
     once_caches_expire,
 )
 from .base import Workload
@@ -297,13 +296,9 @@ class Durability(Workload):
         else:
             record.judge(found, record.synced)
         if record.synced < len(record.versions) - 1:
-            writer = next(one.mount for one in self.workers if one.mount.name == record.writer)
             step = record.steps[record.synced]
             if (found or b"") not in record.versions[record.synced :]:
                 worker.ledger.use(excused.LOST_CHANGE, step.scope(record.name))
-            change = exposure.Change(writer, step.began_s)
-            for name in (record.name, f"{record.name}.new"):
-                note_unsynced(self.setting, worker, name, [change])
 
     def _read_again(self, worker: Worker, record: Record) -> None:
         record.steps.pop()

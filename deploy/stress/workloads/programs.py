@@ -2,13 +2,9 @@
 
 import os
 import re
-import stat
 
-from ....fs.limits import INLINE_MAX_BYTES
-from ..checkers.exposure import Change
 from ..model import Check, Mount, Setting
 from ..worker import Worker
-from .allowances import note_unsynced
 from .base import Workload
 from .jobs import NOT_EXECUTABLE, NOT_FOUND, Job, JobRunner
 
@@ -40,16 +36,6 @@ class Commands(Workload):
         return not all(map(self._runner.passed, self._guarantees))
 
     def check(self) -> list[Check]:
-        """Nobody knows which shared files the commands have synced, so each one that is not inline
-        counts as unsynced on all mounts."""
-        worker = self.workers[0]
-        changes = [Change(mount, 0) for mount in self.setting.mounts]
-        if any(one.loses_power or one.fills_disk or one.restarts for one in worker.log.faults()):
-            with worker.operation("list the large files in shared", counted=False):
-                for path in (worker.directory / "shared").rglob("*"):
-                    status = path.lstat()
-                    if stat.S_ISREG(status.st_mode) and status.st_size > INLINE_MAX_BYTES:
-                        note_unsynced(self.setting, worker, path, changes)
         return self._runner.check(self._guarantees)
 
     def job(self, worker: Worker, number: int) -> Job:

@@ -26,7 +26,6 @@ from ..checkers.shared_register import (
 from ..model import Check, Setting, Verdict
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import note_unsynced
 from .base import Workload
 from .sharing import SharedFiles, commit
 
@@ -292,7 +291,6 @@ class Registers(Workload):
             if is_final:
                 checker.check_stale_reads()
                 checker.count_excuses(partial(self._apply, register))
-                note_unsynced(self.setting, self.workers[0], register.name, checker.diverging)
         return [
             Check(NAME, guarantee, Verdict.UNKNOWN, number, undecided[guarantee])
             if guarantee in undecided

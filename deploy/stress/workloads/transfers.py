@@ -32,7 +32,7 @@ from ..checkers.exposure import (
 from ..model import Check, Mount, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error, note_unsynced
+from .allowances import after_late_error
 from .base import Workload
 from .sharing import SharedFiles, commit
 
@@ -250,16 +250,8 @@ class Transfers(Workload):
                 for name in self._shared.conflict_copies(self.workers[0], database.name):
                     self._inspect(self.workers[0], name, [])
                 intact, durable = intact + len(self.workers), durable + len(committed)
-        for database in self._databases:
-            self._note_unsynced(database)
         counts = {BALANCED: len(self._audits), INTACT: intact, DURABLE: durable}
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
-
-    def _note_unsynced(self, database: _Database) -> None:
-        """A rollback rewrites the pages of an interrupted transaction, but not its journal."""
-        changes = [transfer.change for transfer in database.transfers]
-        for name in (f"{database.name}-journal", *[database.name] * database.is_retired):
-            note_unsynced(self.setting, self.workers[0], name, changes)
 
     def _inspect(
         self, worker: Worker, name: str, committed: list[_Transfer], *, is_final: bool = True

@@ -4,7 +4,6 @@ import os
 import threading
 from contextlib import contextmanager
 
-from tidefs.deploy.stress import doubts
 from tidefs.deploy.stress.fault_log import FaultLog
 from tidefs.deploy.stress.model import Fault, Mount, Plan, Setting
 from tidefs.deploy.stress.time_source import now_s
@@ -56,10 +55,6 @@ class LocalRound:
     def excuses(self):
         """The names of the excuses that were needed."""
         return {one.excuse.name for worker in self.workers for one in worker.ledger.usages()}
-
-    def doubtful(self):
-        """The names of the files whose contents may differ between the mounts."""
-        return {os.path.basename(path) for path in doubts.listed(self.workload.setting)}
 
     def _attempt(self, worker, action):
         try:

@@ -123,7 +123,7 @@ def test_a_mapping_must_catch_up_with_another_mount(tmp_path, monkeypatch, resul
 
 
 @pytest.mark.parametrize("reappears", [False, True])
-def test_lost_data_that_reappears_in_a_hole_is_counted(tmp_path, monkeypatch, reappears):
+def test_lost_data_that_reappears_in_a_hole_is_a_violation(tmp_path, monkeypatch, reappears):
     with local_round("data", tmp_path) as round_:
         file, path = FileModel("file-1", "m1"), round_.top / "file-1"
         access = Access(round_.workers[0], file, round_.workload.setting, syncs_locally=False)
@@ -132,9 +132,9 @@ def test_lost_data_that_reappears_in_a_hole_is_counted(tmp_path, monkeypatch, re
         os.truncate(path, 0)
         if reappears:
             monkeypatch.setattr(file_calls, "write_all", lambda *_: path.write_bytes(file.contents))
-        access.check_gap()
+        with pytest.raises(ViolationError, match="in a hole") if reappears else nullcontext():
+            access.check_gap()
         access.close()
-        assert ("data-in-hole" in round_.excuses()) == reappears
 
 
 def test_data_that_was_synced_locally_may_be_invisible_but_not_lost():

@@ -1,13 +1,13 @@
-"""Each excuse is documented, and each bug has its test. Doubtful files are still compared."""
+"""Each excuse is documented, and each bug has its test. Mounts must agree without excuse."""
 
 from importlib import import_module
 from pathlib import Path
 
 import pytest
 import tidefs
-from tidefs.deploy.stress import agreement_process, doubts
+from tidefs.deploy.stress import agreement_process
 from tidefs.deploy.stress.checkers import excused
-from tidefs.deploy.stress.checkers.excuses import Excuse, Scope, Usage
+from tidefs.deploy.stress.checkers.excuses import Excuse
 from tidefs.deploy.stress.model import Mount, Setting, Verdict
 from tidefs.tests.deploy.stress.outcomes import PLAN
 from tidefs.tests.docs.test_pages import anchors_of
@@ -34,24 +34,14 @@ def test_a_bug_has_a_strict_xfail_test(name):
 
 
 @pytest.mark.parametrize(
-    ("doubtful", "contents", "verdict", "uses"),
-    [
-        ("file", "same", Verdict.PASSED, 0),
-        ("file", "SAME", Verdict.PASSED, 1),
-        ("file", "longer", Verdict.VIOLATED, 0),
-        ("other", "SAME", Verdict.VIOLATED, 0),
-    ],
+    ("contents", "verdict"), [("same", Verdict.PASSED), ("SAME", Verdict.VIOLATED)]
 )
-def test_mounts_may_differ_only_in_the_data_of_a_doubtful_file(
-    tmp_path, doubtful, contents, verdict, uses
-):
+def test_mounts_may_not_differ_in_their_data(tmp_path, contents, verdict):
     mounts = [Mount(name, str(tmp_path / name), "strict") for name in ("m1", "m2")]
     setting = Setting(PLAN, 1, mounts, None, "round", "", str(tmp_path), "")
     for mount, text in zip(mounts, ("same", contents), strict=True):
         Path(mount.point, "round").mkdir(parents=True)
         Path(mount.point, "round/file").write_text(text)
-    usage = Usage(excused.CACHED_LOSS, 1, Scope(f"round/{doubtful}", "m1", 0, 1))
-    doubts.add(setting, usage)
     check = agreement_process.check(setting)
-    assert (check.verdict, check.excuses) == (verdict, (usage,) * uses)
+    assert (check.verdict, check.excuses) == (verdict, ())
     assert check.paths == ("round/file",) * (verdict is Verdict.VIOLATED)

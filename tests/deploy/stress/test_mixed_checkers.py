@@ -14,8 +14,6 @@ from tidefs.deploy.stress.checkers.quota_usage import (
     needs_excuse,
 )
 from tidefs.deploy.stress.model import Fault, Step, ViolationError
-from tidefs.deploy.stress.workloads.mixed.own_files import OwnFile
-from tidefs.deploy.stress.workloads.mixed.workload import doubtful_paths
 
 END = Step("m1", "read", 100)
 
@@ -184,20 +182,6 @@ def test_an_interrupted_removal_may_have_freed_the_space():
     first.removal = Delivery(Step("m1", "remove", 5), 5)
     first.note_removal(direct(20))
     assert check_limits(QUOTAS, [first, second]) == 2
-
-
-def test_only_the_files_of_doubtful_changes_may_differ():
-    document, damaged = edited(12), direct(10)
-    document.name = "doc-1"
-    document.edits[-1].delivery.is_doubtful = damaged.is_doubtful = True
-    files = [
-        OwnFile(f"shared/file-{number}", 0, b"", FileStates([State(delivery, b"a", False)]))
-        for number, delivery in ((2, damaged), (21, direct(10)))
-    ]
-    doubtful = ["documents/doc-1", "documents/doc-1 (conflict 2).7", "shared/file-2.new"]
-    paths = [*doubtful, "documents/doc-12", "shared/file-21"]
-    assert [*doubtful_paths(paths, [document], files)] == doubtful
-    assert not files[0].history.is_doubtful(9)
 
 
 def test_estale_needs_a_concurrent_edit_of_another_mount():

@@ -177,13 +177,3 @@ def test_stress_ng_accepts_the_options_of_every_stressor(tmp_path):
     with local_round("stress-ng", tmp_path, mounts=1) as round_:
         round_.run(len(StressNg.STRESSORS))
         assert round_.check()[StressNg.SUCCEEDS] >= len(StressNg.STRESSORS) - 1  # xattr can skip
-
-
-@pytest.mark.parametrize("loses_power", [False, True])
-def test_large_shared_files_may_differ_after_a_power_loss(tmp_path, loses_power):
-    line = 'cd "$TIDEFS_STRESS_SHARED" && seq 10 > small && seq 10000 > large'
-    with commands(tmp_path, line) as round_:
-        round_.run(1)
-        round_.fault(loses_power=loses_power)
-        round_.check()
-    assert round_.doubtful() == ({"large"} if loses_power else set())

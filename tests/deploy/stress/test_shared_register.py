@@ -220,22 +220,19 @@ def test_a_power_loss_undoes_unsynced_data_in_chunks(in_chunks, synced, rewritte
     assert (history.violation() is None) is is_valid
 
 
-def test_only_a_failure_of_the_leader_lets_the_replicas_of_a_strict_writer_differ():
+def test_no_failure_lets_the_replicas_of_a_strict_writer_differ():
     history = History("strict", in_chunks=True)
     history.write("a", 2, 1)
     history.fault(3, 4, restarts=("a",))
     for at, value in enumerate((2, 1, 2), 20):
         history.read("b", value, at)
     history.fault(5, 6)
-    history.fault(17, 18, hits_leader=True)
     assert history.violation()
-    history.fault(7, 8, hits_leader=True)
-    assert history.excuses() == ["replicas-of-failed-writer"]
 
 
 @pytest.mark.parametrize(
     ("values", "excuses"),
-    [((2, 2), []), ((1, 1), ["lost-change"]), ((2, 1), ["cache-of-lost-data"])],
+    [((2, 2), []), ((1, 1), ["lost-change"]), ((2, 1), ["lost-change"])],
 )
 def test_an_excuse_is_counted_only_if_a_read_needs_it(values, excuses):
     history = History("strict", in_chunks=True)
@@ -246,7 +243,17 @@ def test_an_excuse_is_counted_only_if_a_read_needs_it(values, excuses):
     assert history.excuses() == excuses
 
 
-def test_only_a_failure_of_a_chunkserver_lets_a_write_apply_twice():
+def test_reads_agree_once_the_cluster_has_recovered_from_a_power_loss():
+    history = History("strict", in_chunks=True)
+    history.write("a", 2, 1)
+    history.fault(3, 4, loses_power=True)
+    history.read("b", 1, 100)
+    assert not history.violation()
+    history.read("a", 2, 101)
+    assert history.violation()
+
+
+def test_no_failure_lets_a_write_apply_twice():
     history = History("uncached", in_chunks=True)
     history.write("a", 2, 1)
     history.register.writes[-1].step.ended_s = 9
@@ -255,8 +262,6 @@ def test_only_a_failure_of_a_chunkserver_lets_a_write_apply_twice():
     history.read("b", 2, 10)
     history.fault(1, 8)
     assert history.violation()
-    history.fault(1, 8, hits_chunkserver=True)
-    assert history.excuses() == ["resent-write"]
 
 
 def test_estale_during_a_rename_counts_as_a_bug():

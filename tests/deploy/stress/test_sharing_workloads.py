@@ -239,22 +239,6 @@ def test_a_probe_proves_only_the_time_since_the_last_change_of_state(tmp_path):
         assert not probe.was_connected(began_s, offline_s)
 
 
-@pytest.mark.parametrize(
-    ("name", "module", "doubtful"),
-    [("registers", registers, {"large-1", "large-2"}), ("appends", appends, {"log-1", "log-2"})],
-)
-@pytest.mark.parametrize("syncs", [0, 1])
-def test_only_files_with_unsynced_data_at_a_power_loss_may_differ(
-    tmp_path, monkeypatch, name, module, doubtful, syncs
-):
-    monkeypatch.setattr(module, "SYNCS", syncs)
-    with local_round(name, tmp_path) as round_:
-        round_.run(60)
-        round_.fault(loses_power=True)
-        round_.check()
-    assert round_.doubtful() == (set() if syncs else doubtful)
-
-
 def test_a_full_disk_endangers_writes_until_the_leader_learns_of_the_space():
     exposure = Exposure([Fault("disk-full", "", 0, 10, fills_disk=True)])
     assert exposure.storage_faults(Change(Mount("a", "", "strict"), 11))

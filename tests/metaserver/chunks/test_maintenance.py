@@ -74,7 +74,7 @@ def unpacked(reports):
 @pytest.fixture
 async def leader(cluster, nursery):
     leader = Leader(cluster)
-    nursery.start_soon(leader.maintenance.run)
+    nursery.start_soon(leader.maintenance.run, lambda: None)
     await trio.sleep(MINUTE)
     assert leader.maintenance.summary.chunks == 0
     return leader

@@ -189,7 +189,7 @@ async def test_concurrent_requests_share_a_grant(server):
         await until(lambda: all(one.asked for one in servers))
         gate.set()
     assert len({place.version for place in found}) == 1
-    assert all(len(one.asked) == 1 for one in servers)
+    assert all([*map(type, one.asked)].count(SetVersion) == 1 for one in servers)
 
 
 async def test_a_failed_replica_is_left_out_of_the_next_grant(server):

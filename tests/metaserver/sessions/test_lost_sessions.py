@@ -3,7 +3,9 @@
 from types import SimpleNamespace
 
 import trio
-from tidefs.metaserver.sessions.session_manager import SessionManager
+from tidefs.metaserver.sessions.failed_writers import FailedWriters
+from tidefs.metaserver.state.kv_memory import MemoryKeyValue
+from tidefs.metaserver.state.machine import State
 
 INODES = 5_000
 
@@ -17,9 +19,6 @@ async def test_other_tasks_run_while_the_write_leases_are_scanned(nursery):
             await trio.lowlevel.checkpoint()
 
     nursery.start_soon(count)
-    sessions = SimpleNamespace(
-        leases=SimpleNamespace(exclusive_to=lambda session: range(INODES)),
-        _state=SimpleNamespace(overwritten_in=lambda session: [], handles_of=lambda inode: []),
-    )
-    await SessionManager._mark_chunks_in_doubt(sessions, 1)
+    leases = SimpleNamespace(exclusive_to=lambda session: range(INODES))
+    await FailedWriters(State(MemoryKeyValue()), None, leases, None).before_expiry(1)
     assert len(turns) >= INODES // 200

@@ -105,7 +105,7 @@ WITH_EVENTS = {
 WITHOUT_EVENTS = {
     *("NoteReadings", "CreateUnnamed", "Reap", "EmptyBin", "PurgeHour", "SetTrash"),
     *("CreateSnapshot", "RemoveSnapshot", "SetSchedule", "SetLock", "Unlock", "Withdraw"),
-    *("ReserveHandles", "GrantChunk", "CutTail", "CopyOnWrite", "BeginLog"),
+    *("ReserveHandles", "GrantChunk", "CutTail", "CopyOnWrite", "BeginLog", "AddWriter"),
     *("SetQuota", "ReserveBudgets", "ReleaseBudgets", "KeepFeed", "TrimFeed"),
     *("FormatCluster", "Noop", "StartSession", "EndSession", "SetSessionLease", "RaiseVersion"),
     *("Migrate", "PropagateSizes", "CorrectCounts", "CorrectUsage", "RaiseNumbers"),

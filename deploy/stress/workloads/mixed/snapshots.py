@@ -155,17 +155,11 @@ class Snapshots:
         return decided
 
     def _check_constancy(self, snapshot: Snapshot, reader: Actor) -> int:
-        """A crash can change data that was unsynced at the creation, as in the live file. The
-        replicas of an interrupted write can differ."""
+        """A power loss can change data that was unsynced at the creation, as in the live file."""
         creation, compared = snapshot.creation, 0
         ended_s = creation.ended_s or now_s()
         faults = faults_near(reader.worker.log.faults(), creation.began_s, ended_s + UNSYNCED_S)
-        has_crashed = any(fault.loses_power or fault.restarts for fault in faults)
-        excuse = (
-            excused.FAILED_WRITE if any(one.fills_disk for one in faults) else excused.FAILED_WRITER
-        )
-        if any(fault.loses_power for fault in faults):
-            excuse = excused.LOST_CHANGE
+        lost_power = any(fault.loses_power for fault in faults)
         synced = {
             file.path
             for file in self._files.all
@@ -178,8 +172,9 @@ class Snapshots:
                 earlier = first.setdefault(path, reading)
                 compared += earlier is not reading
                 if earlier.contents[path] != content:
-                    if path in doubtful or (has_crashed and path not in synced):
-                        reader.worker.ledger.use(excuse, reading.step.scope(snapshot.top / path))
+                    if lost_power and (path in doubtful or path not in synced):
+                        scope = reading.step.scope(snapshot.top / path)
+                        reader.worker.ledger.use(excused.LOST_CHANGE, scope)
                         continue
                     reads = [_read_step(snapshot, one, path) for one in (earlier, reading)]
                     detail = f"{path} in {snapshot.name} differs between two reads"

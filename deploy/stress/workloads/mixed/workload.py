@@ -1,20 +1,16 @@
 """Chooses what each mount does next, and takes the laptop offline and back."""
 
 import os
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from pathlib import Path
 
 from .....fs.errors import TideError
 from ...checkers import excused
-from ...checkers.delivery import Delivery
-from ...checkers.offline_edits import HAS_CAUSE, SURVIVES, Document
+from ...checkers.offline_edits import HAS_CAUSE, SURVIVES
 from ...model import Check, Mount, Setting, Verdict, ViolationError
 from ...time_source import now_s
 from ...worker import InterruptedByFaultError, Worker
-from ..allowances import note_unsynced
 from ..base import Workload
 from ..catalogue import MIXED
 from . import conflicts, layout
@@ -22,7 +18,7 @@ from .actor import Actor, label_of
 from .documents import Documents, document_in
 from .layout import DOCUMENTS, FILES, LIMITED, Layout
 from .limited_files import LimitedFiles
-from .own_files import PRIVATE, OwnFile, OwnFiles
+from .own_files import PRIVATE, OwnFiles
 from .snapshots import Snapshots
 from .trash import Trash, is_nearly_full
 
@@ -30,7 +26,6 @@ ONLINE_S = 0.5, 2.0
 OFFLINE_S = 1.5, 3.5
 REINTEGRATING_MAX_S = 8
 """After this time the laptop is disconnected even if it has not sent everything."""
-_NAME = re.compile(r"(?:doc|file)-\d+")
 
 
 class Mixed(Workload):
@@ -178,16 +173,7 @@ class Mixed(Workload):
             checks += self._snapshots.check(reader)
         if self._layout.quotas:
             checks += self._limited.check(reader, kept)
-        for path, deliveries in doubtful_paths(tree, self._documents.all, self._files.all).items():
-            self._note_unsynced(FILES / path, deliveries)
-        for charge in self._limited.charges:
-            if charge.write.is_doubtful:
-                self._note_unsynced(LIMITED / charge.name, [charge.write])
         return checks
-
-    def _note_unsynced(self, path: Path, deliveries: list[Delivery]) -> None:
-        changes = [delivery.as_change(self.mounts(self.setting)) for delivery in deliveries]
-        note_unsynced(self.setting, self.workers[0], path, changes)
 
     def _check_survival(self, reader: Actor, tree: dict[str, bytes], kept: set[bytes]) -> int:
         end, count = reader.worker.recent[-1], 0
@@ -213,18 +199,3 @@ class Mixed(Workload):
             count += possible is not None
         end.result = ""
         return count
-
-
-def doubtful_paths(
-    paths: Iterable[str], documents: Iterable[Document], files: Iterable[OwnFile]
-) -> dict[str, list[Delivery]]:
-    """The paths of the files that a fault may have damaged, including their temporary files and
-    conflict copies, with the doubtful changes."""
-    changes = {one.name: [edit.delivery for edit in one.edits] for one in documents}
-    changes |= {one.place[1]: [state.delivery for state in one.history.states] for one in files}
-    return {
-        path: doubtful
-        for path in paths
-        for name in _NAME.findall(os.path.basename(path))
-        if (doubtful := [one for one in changes.get(name, []) if one.is_doubtful])
-    }
