@@ -19,6 +19,7 @@ from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
+from ..locks.processes import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, copy_into, exactly
 from .delta.bases import MountBases
@@ -308,6 +309,8 @@ class Publisher:
     async def _replace_now(
         self, file: File, container: Container, *, base: int, sync: bool
     ) -> tuple[Node, int | None]:
+        if not container.changed:  # it was abandoned during the wait for the append lock
+            raise fenced(f"a write to inode {file.inode}")
         ended = self._metadata.begin_change([file.inode])
         try:
             return await self._transfers.publish(file, container, base=base, sync=sync)

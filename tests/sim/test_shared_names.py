@@ -285,6 +285,14 @@ def test_only_the_buffered_changes_of_the_holder_are_dropped_and_reported(mode):
 def test_a_logged_change_stays_bound_after_a_release_that_was_not_reported():
     async def scene(stage):
         holder, bystander, database, second = await holding(stage, "strict")
+        await holder.unlock(database)
+        await holder.write(database, b"leased")
+        for name in (b"a", b"b", b"c"):  # these acquire write leases
+            await bystander.mkdir(name)
+            await trio.sleep(2)
+        with fails_with(errno.ENOENT):
+            await bystander.lookup(b"kept")
+        await holder.lock(database)
         began_s = trio.current_time()
         async with superseded(stage, second):
             await holder.rename(b"old", b"db-journal")
