@@ -19,7 +19,9 @@ from .names import Names
 class Revalidation:
     """Implements ``Revalidating``."""
 
-    def __init__(self, clock: Clock, nursery: trio.Nursery, metadata: Metadata, names: Names) -> None:
+    def __init__(
+        self, clock: Clock, nursery: trio.Nursery, metadata: Metadata, names: Names
+    ) -> None:
         self.kernel: TimedCaches | None = None
         self._clock = clock
         self._nursery = nursery

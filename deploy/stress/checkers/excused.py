@@ -51,7 +51,7 @@ NOT_CACHED = Excuse(
 )
 FAILED_READ = Excuse(
     "failed-sqlite-read",
-    "SQLite reports damage in the transaction that loses its lock, because a read has failed",
+    "SQLite reports damage because a read has failed with EIO, and the database is intact",
     "reference/locks.md#failures",
 )
 FAILED_PROGRAM = Excuse(
@@ -88,7 +88,6 @@ PURGED = Excuse(
 # --- bugs of TideFS ------------------------------------------------------------------------------
 
 _REPLICAS = "tests/known_bugs/test_replicas.py::"
-_NAMES = "tests/known_bugs/test_names.py::"
 
 FAILED_WRITER = Excuse(
     "replicas-of-failed-writer",
@@ -125,22 +124,4 @@ RESENT = Excuse(
     "a write that the client has sent again applies twice",
     "reference/posix.md#known-exceptions",
     "tests/known_bugs/test_late_changes.py::test_a_resent_write_applies_once",
-)
-REPLACED_NAME = Excuse(
-    "stale-replaced-name",
-    "a call fails with ESTALE while another mount replaces the name by a rename",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_name_that_always_exists_can_be_opened",
-)
-UNFENCED_JOURNAL = Excuse(
-    "unfenced-journal",
-    "a client that has lost its lock damages a database through the next holder's journal",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_former_holder_of_a_lock_cannot_remove_the_next_journal",
-)
-MISSED_JOURNAL = Excuse(
-    "missed-journal",
-    "in nfs, a database is damaged because a lock holder misses the journal of a failed writer",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_the_next_holder_of_a_lock_finds_the_journal",
 )

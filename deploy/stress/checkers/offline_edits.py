@@ -110,7 +110,7 @@ class Document:
         return None
 
     def check_stale(self, call: Step, since_s: float) -> None:
-        """Raise ViolationError unless an edit of another mount explains that a call has failed
+        """Raise ViolationError unless a removal by another mount explains that a call has failed
         with ESTALE. ``since_s``: when the names that the caller has cached were current."""
         scope = call.scope(self.directory / self.name)
         actions = {
@@ -119,11 +119,10 @@ class Document:
             if edit.delivery.step.mount != call.mount
             and edit.delivery.overlaps(since_s, scope.ended_s)
         }
-        if not actions:
-            detail = f"{call.mount} got ESTALE for {self.name}, which no other mount was changing"
+        if not actions & {Action.REMOVE, Action.RENAME}:
+            detail = f"{call.mount} got ESTALE for {self.name}, which no other mount was removing"
             raise ViolationError(NO_ERRORS, detail, [*self.last_steps(), call], [scope.file])
-        is_gone = actions & {Action.REMOVE, Action.RENAME}
-        self.ledger.use(excused.REMOVED_FILE if is_gone else excused.REPLACED_NAME, scope)
+        self.ledger.use(excused.REMOVED_FILE, scope)
 
     def has_concurrent_edits(self) -> bool:
         """Whether the ordinary mount changed the document after the laptop had cached it, and

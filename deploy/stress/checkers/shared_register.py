@@ -71,7 +71,7 @@ class ReadCall:
 class Register:
     """The history of a register, in which no value is written twice. ``is_data``: it is the content
     of a file, not a name or an attribute. ``in_chunks``: the file is too large to be inline.
-    ``stale_reads``: the reads that failed with ESTALE."""
+    ``stale_reads``: the reads that failed with ESTALE on another file system, such as NFS."""
 
     name: str
     is_data: bool = False
@@ -220,8 +220,7 @@ class RegisterChecker:
                 raise ViolationError(
                     guarantee_of(self._register, self._mode), detail, steps, [name]
                 )
-            excuse = excused.REPLACED_NAME if read.mount.mode else excused.REMOVED_FILE
-            self._exposure.ledger.use(excuse, read.step.scope(name))
+            self._exposure.ledger.use(excused.REMOVED_FILE, read.step.scope(name))
 
     def _may_arrive_during(self, write: WriteCall, read: ReadCall) -> bool:
         mounts, period = {write.step.mount, read.step.mount}, (read.step.began_s, _end(read.step))

@@ -227,7 +227,9 @@ class Registers(Workload):
         path = worker.directory / name
         try:
             with worker.operation(
-                f"read {name}", [] if name == XATTR else [errno.ESTALE], file=name
+                f"read {name}",
+                [] if name == XATTR or worker.mount.mode else [errno.ESTALE],
+                file=name,
             ) as step:
                 if name == SYMLINK:
                     data = os.fsencode(path.readlink()).zfill(WORD_BYTES - 1) + b"\n"

@@ -1,18 +1,15 @@
 """All mounts transfer amounts between the accounts of one SQLite database.
 
-The database has a rollback journal. WAL mode needs shared memory, and so works on no network file
-system (docs/reference/offline.md).
-
-Two known bugs can damage the database after a fault has interrupted a transaction: a lost lock does
-not fence the journal, and ``nfs`` can miss the journal. Such damage is counted, and the workers
-move to a spare database. The excuse ends once the database has been found intact.
+The database has a rollback journal. WAL mode needs shared memory, and so works on only one machine
+(docs/guides/databases.md).
 """
 
 import errno
+import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from math import inf
@@ -20,16 +17,8 @@ from pathlib import Path
 
 from ..checkers import excused
 from ..checkers.call_errors import Call
-from ..checkers.excuses import Excuse
-from ..checkers.exposure import (
-    RECOVERY_S,
-    SESSION_EXPIRY_S,
-    STALE_MAX_S,
-    WHOLE_FILE_MODES,
-    Change,
-    Exposure,
-)
-from ..model import Check, Mount, Setting, Step, Verdict, ViolationError
+from ..checkers.exposure import SESSION_EXPIRY_S, Change
+from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
 from .allowances import after_late_error, note_unsynced
@@ -40,7 +29,8 @@ NAME = "sqlite"
 BALANCED = "every transaction sees the same total"
 INTACT = "the database passes integrity_check"
 DURABLE = "every committed transaction is in the database"
-DATABASES = 4
+DATABASE = "bank.db"
+JOURNAL_MODES = "delete", "truncate", "persist"
 ACCOUNTS, OPENING_BALANCE = 8, 1000
 AMOUNT_MAX = 100
 WRITES = 0.6
@@ -72,17 +62,6 @@ class _Transfer:
     change: Change
 
 
-@dataclass
-class _Database:
-    """``is_retired``: a known bug has damaged the database. ``intact_s``: when the last
-    successful inspection began."""
-
-    name: str
-    transfers: list[_Transfer] = field(default_factory=list)
-    is_retired: bool = False
-    intact_s: float = -inf
-
-
 class Transfers(Workload):
     """Each transaction has its own connection."""
 
@@ -91,11 +70,11 @@ class Transfers(Workload):
     def __init__(self, setting: Setting, workers: list[Worker]) -> None:
         super().__init__(setting, workers)
         self._shared = SharedFiles(workers)
-        spares = DATABASES if setting.plan.faults else 1
-        self._databases = [_Database(f"bank-{number + 1}.db") for number in range(spares)]
+        self._transfers: list[_Transfer] = []
         self._numbers = count(1)
         self._audits: list[Step] = []
-        self._journal = _journal_mode(setting)
+        self._journal = JOURNAL_MODES[(setting.plan.seed + setting.number) % len(JOURNAL_MODES)]
+        self._is_suspect = False
 
     def prepare(self) -> None:
         """Build the database on the local disk, and copy it."""
@@ -104,10 +83,7 @@ class Transfers(Workload):
             connection.executescript("pragma synchronous = off;" + SCHEMA)
         data = template.read_bytes()
         template.unlink()
-        for database in self._databases:
-            self._shared.create(database.name, data)
-            if self._journal != "delete":
-                self._shared.create(f"{database.name}-journal", b"\0" * 512)
+        self._shared.create(DATABASE, data)
 
     def step(self, worker: Worker) -> None:
         """Run one transaction, unless the database stays locked."""
@@ -119,27 +95,23 @@ class Transfers(Workload):
         self._shared.abandon(worker)
 
     def _transact(self, worker: Worker, *, writes: bool) -> None:
-        database = next((one for one in self._databases if not one.is_retired), None)
-        if database is None:
-            return
-        with self._excusing_damage(database), suppress(BlockingIOError):
-            began_s = now_s()
-            if any(until_s < began_s for _, _, until_s in self._dangers(database)):
-                self._inspect(worker, database.name, self._committed(database), is_final=False)
-                database.intact_s = began_s
+        with suppress(BlockingIOError):
+            if self._is_suspect:
+                self._inspect(worker, DATABASE, self._committed(), is_final=False)
+                self._is_suspect = False
             if writes:
-                self._transfer(worker, database)
+                self._transfer(worker)
             else:
-                self._audit(worker, database.name)
+                self._audit(worker, DATABASE)
 
-    def _transfer(self, worker: Worker, database: _Database) -> None:
+    def _transfer(self, worker: Worker) -> None:
         number, amount = next(self._numbers), worker.rng.randint(1, AMOUNT_MAX)
         source, target = worker.rng.sample(range(ACCOUNTS), 2)
         what = f"transfer {number}: {amount} from account {source} to {target}"
-        with self._connected(worker, database.name, what) as (connection, step):
+        with self._connected(worker, DATABASE, what) as (connection, step):
             connection.execute("begin immediate")
             change = self._shared.begin_change(worker)
-            database.transfers.append(_Transfer(number, step, change))
+            self._transfers.append(_Transfer(number, step, change))
             connection.executemany(
                 "update accounts set balance = balance + ? where id = ?",
                 [(-amount, source), (amount, target)],
@@ -160,8 +132,7 @@ class Transfers(Workload):
         self._audits.append(step)
 
     def _last_transfers(self, name: str) -> list[Step]:
-        same = [database for database in self._databases if database.name == name]
-        return [transfer.step for database in same for transfer in database.transfers[-3:]]
+        return [transfer.step for transfer in self._transfers[-3:] if name == DATABASE]
 
     @contextmanager
     def _connected(
@@ -178,7 +149,7 @@ class Transfers(Workload):
                 _as_os_errors(worker, name, step),
             ):
                 opened = sqlite3.connect(uri, timeout_s, isolation_level=None, uri=True)
-                with closing(opened) as connection:
+                with closing(opened) as connection, self._noting_failed_read(worker, name, step):
                     connection.execute(f"pragma journal_mode = {self._journal}")
                     # Only EXTRA syncs the deletion of the journal, which is the commit.
                     connection.execute("pragma synchronous = extra")
@@ -189,77 +160,41 @@ class Transfers(Workload):
             raise ViolationError(INTACT, f"{name}: {error}", steps, [name]) from None
 
     @contextmanager
-    def _excusing_damage(self, database: _Database) -> Iterator[None]:
+    def _noting_failed_read(self, worker: Worker, name: str, step: Step) -> Iterator[None]:
+        """SQLite reports EIO from a read as damage (SQLITE_IOERR_CORRUPTFS). If its descriptor
+        does give EIO, that error needs a fault like any other, and the database is inspected."""
         try:
             yield
-        except ViolationError as error:
-            danger = next(self._dangers(database), None)
-            if error.guarantee not in (BALANCED, INTACT, DURABLE) or danger is None:
+        except sqlite3.DatabaseError as error:
+            if _code(error) != sqlite3.SQLITE_CORRUPT or not _read_fails(worker.directory / name):
                 raise
-            self.workers[0].ledger.use(danger[0], danger[1].scope(database.name))
-            database.is_retired = True
+            worker.ledger.use(excused.FAILED_READ, step.scope(name))
+            self._is_suspect = True
+            raise OSError(errno.EIO, str(error)) from None
 
-    def _dangers(self, database: _Database) -> Iterator[tuple[Excuse, Step, float]]:
-        """The transactions through which a known bug can have damaged the database since it was
-        last intact, each with the time until which it can do so."""
-        exposure, transfers = self._shared.exposure(), [*database.transfers]
-        for transfer in transfers:
-            change, step, mount = transfer.change, transfer.step, transfer.change.mount
-            ended_s = step.ended_s or inf
-            # A coda mount completes the transaction offline, and sends the journal at any time.
-            if change.committed_s < inf and mount.mode != "coda":
-                continue
-            until_s = inf if mount.mode == "coda" else ended_s + RECOVERY_S
-            successors = (one.change.began_s for one in transfers if one.change.mount != mount)
-            if (
-                database.intact_s <= until_s
-                and _may_lose_lock(exposure, mount, change.began_s, ended_s)
-                and any(change.began_s < began_s < until_s for began_s in successors)
-            ):
-                yield excused.UNFENCED_JOURNAL, step, until_s
-            # SQLite looks at the name and size of a journal, but always reads a persistent one.
-            if mount.mode == "nfs" and self._journal != "persist" and step.error != errno.EAGAIN:
-                period, until_s = (
-                    Change(mount, change.began_s, ended_s, ended_s),
-                    ended_s + STALE_MAX_S,
-                )
-                if database.intact_s <= until_s and not exposure.is_certain(period, in_chunks=True):
-                    yield excused.MISSED_JOURNAL, step, until_s
-
-    def _committed(self, database: _Database) -> list[_Transfer]:
+    def _committed(self) -> list[_Transfer]:
         exposure = self._shared.exposure()
         return [
             transfer
-            for transfer in database.transfers
+            for transfer in self._transfers
             if transfer.change.committed_s < inf and not exposure.may_be_offline(transfer.change)
         ]
 
     def check(self) -> list[Check]:
-        """Transfer once more on every mount. Check each used database, and its conflict copies."""
+        """Transfer once more on every mount. Check the database, and its conflict copies."""
         for worker in self.workers:
             after_late_error(self, worker, partial(self._transact, worker, writes=True))
         self._shared.probe_connections()
-        intact = durable = 0
-        for database in self._databases:
-            if database.is_retired or (not database.transfers and intact):
-                continue
-            committed = self._committed(database)
-            with self._excusing_damage(database):
-                for worker in self.workers:
-                    self._inspect(worker, database.name, committed)
-                for name in self._shared.conflict_copies(self.workers[0], database.name):
-                    self._inspect(self.workers[0], name, [])
-                intact, durable = intact + len(self.workers), durable + len(committed)
-        for database in self._databases:
-            self._note_unsynced(database)
-        counts = {BALANCED: len(self._audits), INTACT: intact, DURABLE: durable}
+        committed = self._committed()
+        for worker in self.workers:
+            self._inspect(worker, DATABASE, committed)
+        for name in self._shared.conflict_copies(self.workers[0], DATABASE):
+            self._inspect(self.workers[0], name, [])
+        # A rollback rewrites the pages of an interrupted transaction, but not its journal.
+        changes = [transfer.change for transfer in self._transfers]
+        note_unsynced(self.setting, self.workers[0], f"{DATABASE}-journal", changes)
+        counts = {BALANCED: len(self._audits), INTACT: len(self.workers), DURABLE: len(committed)}
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
-
-    def _note_unsynced(self, database: _Database) -> None:
-        """A rollback rewrites the pages of an interrupted transaction, but not its journal."""
-        changes = [transfer.change for transfer in database.transfers]
-        for name in (f"{database.name}-journal", *[database.name] * database.is_retired):
-            note_unsynced(self.setting, self.workers[0], name, changes)
 
     def _inspect(
         self, worker: Worker, name: str, committed: list[_Transfer], *, is_final: bool = True
@@ -290,16 +225,23 @@ class Transfers(Workload):
                 raise ViolationError(DURABLE, detail, [transfer.step, step], [name])
 
 
-def _may_lose_lock(exposure: Exposure, mount: Mount, began_s: float, ended_s: float) -> bool:
-    """Whether a transaction began in a session that an isolation of its mount can have ended."""
-    isolations = exposure.isolations(mount, began_s, ended_s)
-    return any(began_s < fault.began_s + SESSION_EXPIRY_S for fault in isolations)
+def _code(error: sqlite3.DatabaseError) -> int:
+    return getattr(error, "sqlite_errorcode", 0) & 0xFF
 
 
-def _journal_mode(setting: Setting) -> str:
-    modes = {setting.plan.mode, setting.plan.guarantees}
-    choices = ["delete"] if modes & set(WHOLE_FILE_MODES) else ["delete", "truncate", "persist"]
-    return choices[(setting.plan.seed + setting.number) % len(choices)]
+def _read_fails(path: Path) -> bool:
+    """Whether a descriptor that this process has of a file gives EIO. The close of a descriptor of
+    its own would release the locks of SQLite."""
+    name = path.resolve()
+    for link in Path("/proc/self/fd").iterdir():
+        try:
+            if link.readlink() == name:
+                os.posix_fadvise(int(link.name), 0, 0, os.POSIX_FADV_DONTNEED)
+                os.pread(int(link.name), 1, 0)
+        except OSError as error:
+            if error.errno == errno.EIO:
+                return True
+    return False
 
 
 @contextmanager
@@ -309,16 +251,11 @@ def _as_os_errors(worker: Worker, name: str, step: Step) -> Iterator[None]:
     try:
         yield
     except sqlite3.DatabaseError as error:
-        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
+        code = _code(error)
         if code == sqlite3.SQLITE_BUSY:
             raise BlockingIOError(errno.EAGAIN, str(error)) from None
-        # SQLite can report EIO from a read as damage (SQLITE_IOERR_CORRUPTFS).
         faults = worker.log.faults()
-        if code == sqlite3.SQLITE_CORRUPT and _may_lose_lock(
-            Exposure(faults), worker.mount, step.began_s, inf
-        ):
-            worker.ledger.use(excused.FAILED_READ, step.scope(name))
-        elif code not in IO_ERRORS:
+        if code not in IO_ERRORS:
             raise
         step.what += f" ({error})"
         if code == sqlite3.SQLITE_FULL:

@@ -200,10 +200,12 @@ def test_only_the_files_of_doubtful_changes_may_differ():
     assert not files[0].history.is_doubtful(9)
 
 
-def test_estale_needs_a_concurrent_edit_of_another_mount():
-    document = edited(12, theirs=Action.REPLACE)
+def test_estale_needs_a_concurrent_removal_by_another_mount():
+    with pytest.raises(ViolationError, match="ESTALE"):
+        edited(12, theirs=Action.REPLACE).check_stale(Step("m1", "read", 21, 22), 21)
+    document = edited(12, theirs=Action.REMOVE)
     for at_s in (12, 30):
         with pytest.raises(ViolationError, match="ESTALE"):
             document.check_stale(Step("m1", "read", at_s, at_s + 1), at_s)
     document.check_stale(Step("m1", "read", 21, 22), 21)
-    assert [one.excuse.name for one in document.ledger.usages()] == ["stale-replaced-name"]
+    assert [one.excuse.name for one in document.ledger.usages()] == ["removed-file"]

@@ -259,12 +259,12 @@ def test_only_a_failure_of_a_chunkserver_lets_a_write_apply_twice():
     assert history.excuses() == ["resent-write"]
 
 
-def test_estale_during_a_rename_counts_as_a_bug():
+def test_estale_during_a_rename_is_accepted_from_another_file_system():
     history = History("strict", is_data=False)
     history.write("a", 2, 1)
     history.read("b", 2, 1.05)
     history.register.stale_reads.append(history.register.reads.pop())
-    assert history.excuses() == ["stale-replaced-name"]
+    assert history.excuses() == ["removed-file"]
 
 
 def random_history(rng, length):

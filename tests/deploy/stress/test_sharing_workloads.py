@@ -140,7 +140,7 @@ def test_a_token_that_does_not_increase_is_detected(mount, token):
 def test_a_damaged_database_is_detected(tmp_path, script, guarantee):
     with local_round("sqlite", tmp_path) as round_:
         round_.run(4)
-        with closing(sqlite3.connect(round_.top / "bank-1.db")) as database:
+        with closing(sqlite3.connect(round_.top / "bank.db")) as database:
             database.executescript(script)
         assert violated(round_.check) == guarantee
 
@@ -162,41 +162,42 @@ def interrupt_a_transfer(round_, **effects):
     round_.workers[0].wait_until_mounted()
 
 
-@pytest.mark.parametrize(
-    ("mode", "effect", "mounts", "was_intact", "excuse"),
-    [
-        ("strict", "isolates", 2, False, "unfenced-journal"),
-        ("strict", "isolates", 2, True, None),
-        ("strict", "isolates", 1, False, None),
-        ("strict", "restarts", 2, False, None),
-        ("nfs", "restarts", 2, False, "missed-journal"),
-    ],
-)
-def test_only_a_known_bug_excuses_a_damaged_database(
-    tmp_path, monkeypatch, mode, effect, mounts, was_intact, excuse
-):
+@pytest.mark.parametrize(("mode", "effect"), [("strict", "isolates"), ("nfs", "restarts")])
+def test_no_fault_excuses_a_damaged_database(tmp_path, monkeypatch, mode, effect):
     monkeypatch.setattr(transfers, "WRITES", 1)
-    monkeypatch.setattr(transfers, "RECOVERY_S", 1000)
-    with local_round("sqlite", tmp_path, mode, mounts, seed=2, mode=mode) as round_:
+    with local_round("sqlite", tmp_path, mode, 2, seed=2, mode=mode) as round_:
         interrupt_a_transfer(round_, **{effect: ("m1",)})
         round_.run(1)
-        if was_intact:
-            monkeypatch.setattr(transfers, "now_s", lambda: now_s() + 2000)
-            round_.run(1)
-        with closing(sqlite3.connect(round_.top / "bank-1.db")) as database:
+        with closing(sqlite3.connect(round_.top / "bank.db")) as database:
             database.executescript("update accounts set balance = 0")
-        if excuse:
-            round_.check()
-            assert excuse in round_.excuses()
-        else:
-            assert violated(round_.check) == transfers.BALANCED
+        assert violated(round_.check) == transfers.BALANCED
 
 
-def test_damage_is_no_failed_read_once_the_session_has_expired(tmp_path):
+def test_damage_counts_as_a_failed_read_only_while_reads_fail(tmp_path):
+    def failing(descriptor, length, offset, pread=os.pread):
+        if Path(f"/proc/self/fd/{descriptor}").readlink().name != "bank.db":
+            return pread(descriptor, length, offset)
+        raise OSError(errno.EIO, "lost")
+
     with local_round("sqlite", tmp_path, mounts=1) as round_:
-        os.truncate(round_.top / "bank-1.db", 4096)
+        os.truncate(round_.top / "bank.db", 4096)
         round_.log.begin(Fault("test", "", now_s() - SESSION_EXPIRY_S, isolates=("m1",)))
-        assert violated(lambda: round_.run(1)) == transfers.INTACT
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(os, "pread", failing)
+            with pytest.raises(InterruptedByFaultError):
+                round_.workload.step(round_.workers[0])
+        assert "failed-sqlite-read" in round_.excuses()
+        assert violated(lambda: round_.workload.step(round_.workers[0])) == transfers.INTACT
+
+
+def test_estale_for_a_replaced_name_is_an_error_of_tidefs(tmp_path, monkeypatch):
+    def stale(path):
+        raise OSError(errno.ESTALE, "stale")
+
+    with local_round("registers", tmp_path, mode="strict") as round_:
+        monkeypatch.setattr(Path, "readlink", stale)
+        with pytest.raises(ViolationError, match="Stale file handle"):
+            round_.run(200)
 
 
 def test_estale_without_a_concurrent_rename_is_detected(tmp_path, monkeypatch):
@@ -211,7 +212,7 @@ def test_estale_without_a_concurrent_rename_is_detected(tmp_path, monkeypatch):
 
 def test_an_error_of_sqlite_needs_a_fault(tmp_path):
     with local_round("sqlite", tmp_path) as round_:
-        (round_.top / "bank-1.db").unlink()
+        (round_.top / "bank.db").unlink()
         with pytest.raises(ViolationError, match="unable to open database file"):
             round_.run(1)
         round_.fault(isolates=("m1", "m2"))
@@ -282,7 +283,7 @@ def test_the_final_check_of_sqlite_outwaits_the_lock_of_a_killed_client(tmp_path
     connect = sqlite3.connect
     with local_round("sqlite", tmp_path) as round_:
         round_.run(2)
-        holder = connect(round_.top / "bank-1.db", isolation_level=None)
+        holder = connect(round_.top / "bank.db", isolation_level=None)
         holder.execute("begin exclusive")
 
         def expiring(path, timeout_s, **named):
