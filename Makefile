@@ -58,6 +58,7 @@ test-full: $(READY_TO_TEST_FULL)
 	@PYTHON=$(BIN)/python deploy/system-packages full
 	@PYTHON=$(BIN)/python deploy/system-packages exports build/exports
 	@PYTHON=$(BIN)/python deploy/system-packages prometheus build/prometheus
+	@PYTHON=$(BIN)/python deploy/system-packages postgresql build/postgresql
 	$(PYTEST)
 
 check: $(READY_TO_TEST) build/import/tidefs

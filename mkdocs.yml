@@ -27,6 +27,7 @@ nav:
       - guides/mount.md
       - guides/mount-at-boot.md
       - guides/python.md
+      - guides/databases.md
       - guides/trash.md
       - guides/snapshots.md
       - guides/directory-size.md

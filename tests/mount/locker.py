@@ -8,6 +8,7 @@ NAME`` of the errno. SIGUSR1 interrupts a blocked call.
 
 import errno
 import fcntl
+import mmap
 import os
 import signal
 import struct
@@ -15,6 +16,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 FLOCK64 = struct.Struct("hhqqi4x")
 OFD_GETLK, OFD_SETLK, OFD_SETLKW = 36, 37, 38
@@ -22,6 +24,7 @@ KINDS = {"r": fcntl.F_RDLCK, "w": fcntl.F_WRLCK, "u": fcntl.F_UNLCK}
 NAMES = {number: name for name, number in KINDS.items()}
 
 files: dict[str, int] = {}
+maps: dict[str, mmap.mmap] = {}
 
 
 def open_(path: str, name: str = "file", flags: int = os.O_RDWR | os.O_CREAT) -> None:
@@ -91,6 +94,15 @@ def sync(name: str = "file") -> None:
 
 def token(name: str = "file") -> int:
     return int(os.getxattr(files[name], "user.tidefs.fence"))
+
+
+def map_(name: str) -> None:
+    maps[name] = mmap.mmap(files[name], 0)
+
+
+def in_thread(work: Callable[[], object]) -> object:
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(work).result()
 
 
 def in_child(work: Callable[[], object]) -> str:
