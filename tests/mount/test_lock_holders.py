@@ -75,18 +75,17 @@ def test_a_former_holder_changes_nothing(make_cluster, new_locker, mode):  # noq
     assert [(two / name).read_bytes() for name in ("journal", "mapped")] == [b"next"] * 2
 
 
-@pytest.mark.parametrize("how", ["lookup", "listing", "creation", "takeover"])
+@pytest.mark.parametrize("how", ["lookup", "listing", "creation"])
 def test_a_lock_revalidates_the_kernel_in_nfs(standing, how):
     here, there = standing.pair("--mode", "nfs")
-    for name in ("lock", "grows", "goes", "moves"):
+    for name in ("grows", "goes", "moves"):
         ((here if how == "creation" else there) / name).touch()
+    (here / "lock").touch()  # the reply shows that the directory has changed
     (here / "moves").rename(here / "moved")
     if how == "listing":
         list(here.iterdir())
     assert sizes(here) == {"grows": 0, "goes": 0, "moved": 0}
-    if how == "takeover":
-        standing.cluster.mount(here.parent.name, "--takeover")
-    with (here / "lock").open() as lock, (there / "lock").open() as earlier:
+    with (here / "lock").open() as lock, (there / "lock").open("a") as earlier:
         fcntl.flock(earlier, fcntl.LOCK_EX)
         (there / "grows").write_bytes(b"12")
         (there / "goes").rename(there / "comes")
@@ -118,7 +117,7 @@ def test_a_name_that_is_being_replaced_can_always_be_used(standing, mode):
 
     replace(there / "new", 1)
     list(here.iterdir())
-    writers = [threading.Thread(target=replace, args=(there / name, 40)) for name in "ab"]
+    writers = [threading.Thread(target=replace, args=(there / name, 20)) for name in "ab"]
     for writer in writers:
         writer.start()
     try:

@@ -42,10 +42,20 @@ class Connection:
         return reply
 
 
-async def processes(user, pids=(FIRST_PID, FIRST_PID + 1)):
+class Notifications(KernelNotifier):
+    """Collects the notifications to the kernel."""
+
+    def __init__(self, *, can_expire=True):
+        super().__init__(-1)
+        self.can_expire, self.sent = can_expire, []
+
+    async def send_from_thread(self, wanted, send=None):
+        self.sent += wanted
+
+
+def processes(user, pids=(FIRST_PID, FIRST_PID + 1), caches=None):
     """Processes on the mount of ``user``."""
-    connection, caches = Connection(user.vfs), KernelNotifier(-1)
-    await caches.close()
+    connection, caches = Connection(user.vfs), caches or Notifications()
     serve(ServedMode(user.vfs, caches), connection.dispatcher)
     return [Thread(connection, pid) for pid in pids]
 

@@ -6,12 +6,14 @@ from contextlib import asynccontextmanager, suppress
 
 import pytest
 import trio
+from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol.opcodes import Opcode
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import LOOKUP_PIN_MS, SESSION_LEASE_MS
 from tidefs.fs.messages.meta import Open
-from tidefs.tests.sim.fuse_threads import FIRST_PID, processes
+from tidefs.tests.sim.fuse_threads import FIRST_PID, Notifications, processes
 from tidefs.tests.sim.stage import play
 
 MODES = ["strict", "afs", "nfs", "uncached"]
@@ -55,7 +57,7 @@ def test_a_name_that_always_exists_can_be_opened(mode, fails_over):
 
     async def scene(stage):
         writer = await stage.mount("c0", "uncached")
-        reader, _ = await processes(await stage.mount("c1", mode))
+        reader, _ = processes(await stage.mount("c1", mode))
 
         async def replaced_by(data):
             inode = await reader.lookup(b"db")
@@ -90,7 +92,7 @@ async def assert_released(user, inode):
 def test_a_replaced_symbolic_link_is_retained_for_a_limited_time(mode):
     async def scene(stage):
         writer = await stage.mount("c0", "uncached")
-        reader, _ = await processes(await stage.mount("c1", mode))
+        reader, _ = processes(await stage.mount("c1", mode))
 
         async def replaced_by(target):
             inode = await reader.lookup(b"link")
@@ -113,7 +115,7 @@ def test_a_replaced_symbolic_link_is_retained_for_a_limited_time(mode):
 def test_a_pinned_file_that_is_opened_under_its_lease_is_released():
     async def scene(stage):
         writer = await stage.mount("c0", "uncached")
-        reader, _ = await processes(await stage.mount("c1"))
+        reader, _ = processes(await stage.mount("c1"))
         await create(writer, DATABASE)
         with fails_with(errno.ESTALE):
             await reader.open_inode(999_999, os.O_RDONLY)
@@ -148,6 +150,43 @@ def test_the_next_holder_of_a_lock_finds_the_journal():
 
     play(scene)
     assert found == [True]
+
+
+@pytest.mark.parametrize("can_expire", [True, False])
+def test_a_grant_expires_what_the_kernel_was_sent_since_the_last_grant(can_expire):
+    async def scene(stage):
+        other, caches = await stage.mount("c0", "uncached"), Notifications(can_expire=can_expire)
+        await create(other, DATABASE)
+        await create(other, JOURNAL)
+        holder, _ = processes(await stage.mount("c1", "nfs"), caches=caches)
+        database, journal = await holder.open(b"db"), await holder.lookup(b"db-journal")
+        await other.unlink(JOURNAL)
+        for _ in range(2):
+            await holder.lock(database)
+            await holder.unlock(database)
+        names = [notify.expire_name(ROOT, name) for name in DATABASE + JOURNAL]
+        if not can_expire:
+            names = [notify.invalidate_name(ROOT, b"db-journal")]
+        attributes = map(notify.invalidate_attributes, (database[0], journal))
+        assert sorted(caches.sent) == sorted([*names, *attributes])
+
+    play(scene)
+
+
+def test_a_grant_expires_a_reply_that_was_in_flight():
+    async def scene(stage):
+        other, caches = await stage.mount("c0"), Notifications()
+        await create(await stage.mount("c2", "uncached"), DATABASE)
+        holder, bystander = processes(await stage.mount("c1", "nfs"), caches=caches)
+        database = await holder.open(b"db")
+        await other.look(())
+        with stage.kept_back("c0", "m1"):  # the change waits for a recall
+            stage.nursery.start_soon(bystander.mkdir, b"late")
+            await trio.sleep(1)
+            await holder.lock(database)
+        assert notify.expire_name(ROOT, b"late") in caches.sent
+
+    play(scene)
 
 
 def test_names_are_revalidated_after_a_suspension():
@@ -185,7 +224,7 @@ async def holding(stage, mode, data=b"data", pid=FIRST_PID):
     for path in (DATABASE, JOURNAL, (b"old",), (b"other",)):
         await create(first, path, data)
     await trio.sleep(1)
-    holder, bystander = await processes(first, (pid, FIRST_PID + 1))
+    holder, bystander = processes(first, (pid, FIRST_PID + 1))
     database = await holder.open(b"db")
     await holder.lock(database)
     return holder, bystander, database, second
@@ -310,7 +349,7 @@ def test_a_mount_without_locks_tracks_nothing():
         user = await stage.mount("c0")
         await create(user, DATABASE)
         await create(user, JOURNAL)
-        holder, _ = await processes(user)
+        holder, _ = processes(user)
         database, table = await holder.open(b"db"), user.vfs.locking_processes
         await holder.lock(database)
         await holder.write(await holder.open(b"db-journal"), b"mine")
