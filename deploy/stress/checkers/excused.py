@@ -51,7 +51,7 @@ NOT_CACHED = Excuse(
 )
 FAILED_READ = Excuse(
     "failed-sqlite-read",
-    "SQLite reports damage in the transaction that loses its lock, because a read has failed",
+    "SQLite reports damage because a read has failed with EIO, and the database is intact",
     "reference/locks.md#failures",
 )
 FAILED_PROGRAM = Excuse(
@@ -88,29 +88,10 @@ PURGED = Excuse(
 # --- bugs of TideFS ------------------------------------------------------------------------------
 
 _REPLICAS = "tests/known_bugs/test_replicas.py::"
-_NAMES = "tests/known_bugs/test_names.py::"
 
 NO_SPACE = Excuse(
     "unreserved-space",
     "data that a strict mount has accepted is lost when the disks fill up",
     "reference/posix.md#known-exceptions",
     _REPLICAS + "test_closed_data_survives_when_the_disks_fill_up",
-)
-REPLACED_NAME = Excuse(
-    "stale-replaced-name",
-    "a call fails with ESTALE while another mount replaces the name by a rename",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_name_that_always_exists_can_be_opened",
-)
-UNFENCED_JOURNAL = Excuse(
-    "unfenced-journal",
-    "a client that has lost its lock damages a database through the next holder's journal",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_former_holder_of_a_lock_cannot_remove_the_next_journal",
-)
-MISSED_JOURNAL = Excuse(
-    "missed-journal",
-    "in nfs, a database is damaged because a lock holder misses the journal of a failed writer",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_the_next_holder_of_a_lock_finds_the_journal",
 )
