@@ -136,9 +136,15 @@ class Client:
         return bool(self._connections.busy)
 
     @property
+    def lacks_space(self) -> bool:
+        """Whether written data waits for free space on the chunkservers."""
+        return bool(self.vfs.core.reintegrator.parked)
+
+    @property
     def write_back_state(self) -> WriteBackState:
         """The current write-back state."""
-        waits_for = self.trouble or ", ".join(self._connections.busy)
+        space = "free space on the chunkservers: delete files or add a disk" * self.lacks_space
+        waits_for = self.trouble or space or ", ".join(self._connections.busy)
         return WriteBackState(self.vfs.unwritten_bytes, waits_for)
 
     async def close(self) -> None:

@@ -201,6 +201,11 @@ servers."""
 WRITE_BACK_FREE_MIN_BYTES = 1 * GIB
 """The free space that the chunkservers must have for a client to buffer writes under a write lease.
 With less, writers wait for the servers."""
+PARKED_RETRY_MS = 2_000
+"""The pause between attempts to store buffered data for which the chunkservers had no space."""
+PARKED_LEASE_MS = 60_000
+"""How long other clients wait for buffered data for which the chunkservers have no space.
+Afterwards they can use and delete the file without that data."""
 WRITE_BACK_SPACE_TTL_MS = 1_000
 """How long a client relies on the reported free space when it decides whether to buffer writes."""
 WRITE_BACK_MS = 1_000

@@ -124,7 +124,7 @@ class CloseReports:
     def _has_unsent_data(self, inode: int) -> bool:
         """Whether a file has data that neither the servers nor the write-back log have."""
         file = self._files.peek(inode)
-        if file is not None and file.needs_flush and not file.has_deferred:
+        if file is not None and file.needs_flush and (file.parked or not file.has_deferred):
             return True
         return self._is_unpublished(inode) or self._link.is_logged(inode)
 

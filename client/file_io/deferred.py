@@ -29,11 +29,9 @@ SCATTERED_COST_BYTES = 16 << 10
 """The cost of a random write in the write-back log. It loads the chunkservers about as much as a
 sequential write of this size, and a recall may have to wait for it."""
 
-FINAL_ERRORS = frozenset(
-    {Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.NO_SPACE, Code.OVER_QUOTA}
-)
+FINAL_ERRORS = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED, Code.OVER_QUOTA})
 """Errors after which deferred data is discarded, since other clients may be waiting for it: the
-file was deleted or changed by another client, a lock was lost, or space ran out."""
+file was deleted or changed by another client, a lock was lost, or a budget has expired."""
 
 
 class DeferredWrites:
@@ -44,6 +42,8 @@ class DeferredWrites:
         self._backend = backend
         self._reintegrator = backend.reintegrator
         self._writer = writer
+        self.park: Callable[[File, TideError], object]
+        """Retains data for which the chunkservers have no space. It must be set before use."""
 
     def write(
         self,
@@ -133,12 +133,14 @@ class DeferredWrites:
     ) -> Staged | None:
         """Push all deferred data of a file and return the Commit for it.
 
-        Returns None if the data was discarded and the loss reported, for example because another
+        Returns None if the data was parked, or discarded with a report, as when another
         client changed the file. ``alone`` rules that out: the write lease was held throughout. With
         ``again``, all data is pushed once more. Raises INVALID if the servers do not know the log.
         """
         if file.lost is not None:
             await file.lost.over.wait()
+        if file.parked is not None:
+            return None
         try:
             if not alone:
                 await self._reacquire_write_lease(file, before)
@@ -148,6 +150,9 @@ class DeferredWrites:
                 # The inode number belongs to the log, and is valid as long as the log is.
                 detail = f"no server knows that inode {file.inode} is about to be created"
                 raise TideError(Code.INVALID, detail) from error
+            if error.code is Code.NO_SPACE:
+                self.park(file, error)
+                return None
             if error.code not in FINAL_ERRORS:
                 raise
             is_missed = file.openings or error.code is not Code.STALE_HANDLE

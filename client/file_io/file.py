@@ -28,13 +28,15 @@ from .cached_data import CachedData
 from .dirty_ranges import Account
 from .layout import FileLayout
 from .lock_state import UNLOCKED
-from .pending import Loss
+from .pending import Loss, Parked
 from .write_state import WriteState
 from .writeback_errors import WritebackErrors
 
 
 class File:
     """One file. ``size`` is what applications on this mount see; ``server_size`` is committed."""
+
+    parked: Parked | None = None
 
     def __init__(
         self,
@@ -175,8 +177,10 @@ class File:
             raise self._writes.lost.error
 
     def report_loss(self, error: TideError) -> None:
-        """Report to every open file that changes were dropped."""
-        self._errors.add([self.inode], error)
+        """Report to every open file that changes were dropped. Parked data is never dropped for
+        lack of space."""
+        if self.parked is None or error.code is not self.parked.error.code:
+            self._errors.add([self.inode], error)
 
     def is_stored(self, start: int, end: int) -> bool:
         """Whether a range lies in chunks that the file has: see ``FileLayout``."""
@@ -189,7 +193,11 @@ class File:
 
     def merged(self, attributes: Attributes) -> Attributes:
         """The server's attributes as applications on this mount must see them. Those of a file with
-        deferred writes already include them."""
+        deferred writes already include them, unless they are parked."""
+        if self.parked is not None:
+            size = self.parked.size
+            stored_bytes = attributes.stored_bytes + max(0, size - attributes.size)
+            return msgspec.structs.replace(attributes, size=size, stored_bytes=stored_bytes)
         writes = self._writes
         if writes is None or self.inode in self._deferred or not self.modified:
             return attributes

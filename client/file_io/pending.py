@@ -1,6 +1,6 @@
 """Pending work on a file: fetches, uncommitted chunks, and lost changes."""
 
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
 import trio
 
@@ -32,6 +32,21 @@ class Reservation(NamedTuple):
 
     handle: int
     session: int  # the reservation is void once this session has expired
+
+
+class Parked(Protocol):
+    """Deferred data that waits for free space: see `client/vfs/parked_data.py`."""
+
+    error: TideError
+    size: int
+    """The size of the file with the data."""
+    over: trio.Event
+
+    async def store(self, size: int | None = None) -> None:
+        """Store the data, or raise TideError. ``size``: the file is about to be truncated to it."""
+
+    async def before_return(self) -> None:
+        """Wait until the recalled write lease may be returned."""
 
 
 class Loss:

@@ -198,6 +198,8 @@ class Writer:
         if sync:
             file.writes.begin_sync()
         try:
+            if file.parked is not None:
+                await file.parked.store()
             await self._flush(file, sync=sync)
         except TideError:
             if file.lost is None:
@@ -353,6 +355,7 @@ class Writer:
 
     async def set_attributes(self, file: File, request: SetAttributes) -> Node:
         """Change a file's size or times, in order with the writes to it."""
+        await self.store_deferred(file, request.size)
         async with self._without_deferred(file):
             if request.size is not None:
                 await self._before_resize(file, request.size)
@@ -378,6 +381,13 @@ class Writer:
         self._space.unpark_all()
         return reply
 
+    async def store_deferred(self, file: File, size: int | None = None) -> None:
+        """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
+        if file.has_deferred:
+            await self._backend.reintegrator.flush()
+        if file.parked is not None:
+            await file.parked.store(size)
+
     async def _before_resize(self, file: File, size: int) -> None:
         """Commit earlier writes before a resize, since the servers truncate only committed data.
 
@@ -394,7 +404,9 @@ class Writer:
 
     async def discard(self, file: File, start: int = 0) -> None:
         """Discard uncommitted changes from ``start`` on, because they will never be read, or
-        because they could not be written and the error was reported."""
+        because they could not be written and the error was reported. Parked data remains."""
+        if file.parked is not None:
+            start = max(start, file.parked.size)
         if await self._drop(file, start):
             await self.committer.invalidate_others(file)
 
@@ -417,7 +429,8 @@ class Writer:
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
         async with file.writes.lock, Quiesced(file.writes):
-            replaced = file.openings == 1 and await self.committer.discard(file)
+            is_unused = file.openings == 1 and file.parked is None
+            replaced = is_unused and await self.committer.discard(file)
         self._space.unpark_all()
         if replaced:
             await self.committer.invalidate_others(file)
@@ -454,6 +467,8 @@ class Writer:
         while True:
             if file.has_deferred:
                 await self._backend.reintegrator.flush()
+            if file.parked is not None:
+                raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:
                 if not file.has_deferred:
                     async with Quiesced(file.writes):

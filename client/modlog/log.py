@@ -221,6 +221,8 @@ class WriteBackLog:
         """Whether the log creates the inode, so that it does not exist on the servers yet."""
         self.kept: dict[int, int] = {}
         """The files with buffered data that needs chunks, each with its number of records."""
+        self.parked: dict[int, None] = {}
+        """The files whose data waits for space outside the log. Each counts once in ``kept``."""
         self._transferred: set[int] = set()
         """The files whose user or group has changed after a buffered write."""
         self._written: dict[int, Record] = {}
@@ -325,6 +327,16 @@ class WriteBackLog:
             record.is_void |= record.file in files
         return list(files)
 
+    def park(self, inode: int) -> list[Record]:
+        """Let the buffered data of a file outlive its records, and return these."""
+        self.parked[inode] = None
+        self.kept[inode] += 1
+        return [one for one in self._records if one.request is None and one.file.inode == inode]
+
+    def unpark(self, inode: int) -> None:
+        """Record that parked data, whose records have left the log, is stored or dropped."""
+        del self.parked[inode], self.kept[inode]
+
     def is_overwritten(self, inode: int) -> bool:
         """Whether the only logged change of a file overwrites data without changing its size."""
         record = self._written.get(inode)
@@ -363,6 +375,7 @@ class WriteBackLog:
         self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
         _move(self._touched, numbers)
         _move(self._ancestors, numbers)
+        _move(self.parked, numbers)
         _move(self.kept, numbers)
         _move(self._written, numbers)
 

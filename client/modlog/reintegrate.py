@@ -153,8 +153,8 @@ class Reintegrator:
         self._lost = lost
         self._renumbered = renumbered
         self._log = changes
-        self.touches = changes.touches
-        self.relies_on = changes.relies_on
+        self.touches, self.relies_on = changes.touches, changes.relies_on
+        self.park, self.parked = changes.park, changes.parked
         self.is_new, self.void_bound = changes.is_new, changes.void_bound
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
@@ -185,7 +185,7 @@ class Reintegrator:
         self._free_bytes = 0
         self._free_until_ns = 0
         self._is_free_space_wrong = False
-        """Whether the quota of the root volume may have been mistaken for the free space."""
+        """Whether the disks were full, or the root volume's quota was taken for the free space."""
         if enabled:
             meta.send_first(self)
 
@@ -342,7 +342,7 @@ class Reintegrator:
     def may_push(self, inode: int) -> bool:
         """Whether a file's buffered data may go to the chunkservers before its batch: the file
         exists on the servers, and no other client can have changed it."""
-        return self._is_exclusive and not self._log.is_new(inode)
+        return self._is_exclusive and not (self._log.is_new(inode) or inode in self.parked)
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
@@ -367,6 +367,7 @@ class Reintegrator:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and self._is_exclusive
+            and not self.parked
             and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
             and self._meta.is_linked
@@ -462,6 +463,12 @@ class Reintegrator:
             self.is_scoped = True
             self._is_free_space_wrong = self._free_bytes < WRITE_BACK_FREE_MIN_BYTES
 
+    def unpark(self, inode: int) -> None:
+        """Record that the parked data of a file is stored or dropped."""
+        self._log.unpark(inode)
+        self._is_free_space_wrong = True
+        self._more.set()
+
     def hurry(self) -> None:
         """Send the log now."""
         self._is_urgent = True
@@ -535,7 +542,7 @@ class Reintegrator:
         self._check_prediction(batch, reply)
         if not self._log.count:
             self._is_exclusive = True
-        incomplete = {batch[at].after[0].inode for at in refused}
+        incomplete = {batch[at].after[0].inode for at in refused} | self.parked.keys()
         self.closes.end_batch(incomplete, is_last=not self._log.count)
 
     async def _reply_to(
@@ -584,12 +591,16 @@ class Reintegrator:
                 changes.append(record.made(record.request, is_exclusive=self._is_exclusive))
             elif at in staged:  # no other client has changed the file
                 changes.append(record.made(staged[at].request, is_exclusive=True))
+            elif (after := record.after[0]).inode in self.parked:
+                touch = SetAttributes(after.inode, mtime_ns=after.mtime_ns)
+                changes.append(record.made(touch, is_exclusive=True))
             else:
                 changes.append(record.refusable())
         if not self._only_whole_files:  # mode coda has its own inode numbers and versions
             _state_ancestors(batch, changes)
         payload = [record.payload for record in batch if record.payload and not record.is_void]
-        request = self._sender.request(changes, overwritten, self.closes.for_request())
+        closes = [one for one in self.closes.for_request() if one.inode not in self.parked]
+        request = self._sender.request(changes, overwritten, closes)
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
         reply = await self._meta.call(request, payload, session=session)
@@ -710,7 +721,7 @@ class Reintegrator:
             if (predicted[inode].change, predicted[inode].data_version) != (change, data_version)
         ]
         if differ:
-            if not reply.refused and self._is_exclusive:
+            if not reply.refused and self._is_exclusive and set(differ) - self.parked.keys():
                 log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
         if self.accepted is not None:

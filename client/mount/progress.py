@@ -43,6 +43,7 @@ class Progress:
                 self.status_file.update(
                     write_back_state.unwritten_bytes, write_back_state.waits_for
                 )
+                self.status_file.set_lacks_space(any(one.lacks_space for one in self._clients.all))
                 if self._clients.own.meta.counters.inotify.trouble:
                     self.status_file.set_missed_events()
                 if errors := internal_errors():

@@ -57,6 +57,8 @@ class Status(msgspec.Struct, frozen=True):
     refused: int = 0
     has_missed_events: bool = False
     """Whether inotify has missed changes of other machines."""
+    lacks_space: bool = False
+    """Whether written data waits for free space on the chunkservers."""
     options: tuple[str, ...] = ()
     """The mount options as given, including ``volume=``; empty if they do not fit."""
     takeover: str = ""
@@ -94,6 +96,10 @@ class StatusFile:
     def update(self, unwritten_bytes: int, waits_for: str) -> None:
         """Write the current write-back state."""
         self._change(unwritten_bytes=unwritten_bytes, waits_for=waits_for[:1_000])
+
+    def set_lacks_space(self, lacks_space: bool) -> None:
+        """Record whether written data waits for free space."""
+        self._change(lacks_space=lacks_space)
 
     def set_missed_events(self) -> None:
         """Record that inotify has missed changes."""

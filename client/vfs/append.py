@@ -204,7 +204,7 @@ class Appender:
         """Acquire the append lock and cache space for the data. The lock may be lost at any
         await."""
         file, length = append.file, len(append.data)
-        if file.writes.failure is not None:
+        if file.writes.failure is not None or file.parked is not None:
             await self._writer.flush(file)  # raises the error if it persists
         while True:
             await self._ensure_lock(file)

@@ -4,6 +4,7 @@ Each component is given the components that it calls, so they are constructed in
 File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -40,6 +41,7 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .parked_data import ParkedData
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch
 from .prefetch.tree_walks import TreeWalks
@@ -160,6 +162,9 @@ class Core:
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table)
+        self.deferred_writes.park = partial(
+            ParkedData, self.backend, self.metadata, self.leases, self.writer
+        )
         self.reintegrator.stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator

@@ -77,6 +77,8 @@ class Leases:
         ``file.writes.appending``."""
         if file.has_deferred:
             await self._reintegrator.flush()
+        if file.parked is not None:
+            await file.parked.store()
         await self.acquire_write_lease(file)
 
     async def reacquire_write_lease(self, file: File) -> None:

@@ -337,9 +337,9 @@ class Metadata:
         inode = attributes.inode
         # This is a hot path, and usually no file has changes. (With write-through, changes become
         # visible when they are committed.)
-        if self._files.account.bytes and not self._mode.write_through:
+        if self._files.account.bytes:
             file = self._files.peek(inode)
-            if file is not None:
+            if file is not None and (file.parked or not self._mode.write_through):
                 attributes = file.merged(attributes)
         read_ns = self.atime_updates.atime_ns(inode)
         if read_ns is not None:

@@ -393,6 +393,8 @@ class PagedFiles:
 
         await attempt(self._reintegrator.flush())
         for file in self._files.modified():
+            if file.parked is not None and self._backend.timeout_ms is None:
+                await file.parked.over.wait()
             await attempt(self._writer.flush(file))
         await attempt(self._reintegrator.flush())
         return failures

@@ -107,6 +107,8 @@ class Recalls:
             file = self._files.peek(inode)
             if file is not None and file.modified:
                 await self._open_files.announce([inode])
+                if file.parked is not None:
+                    await file.parked.before_return()
                 with _logged_errors(inode):
                     await self._writer.write_back(file)
             self._table.returned(inode, generation, connection)

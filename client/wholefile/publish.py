@@ -129,6 +129,7 @@ class Publisher:
             is_checked = not base and tail is None and self.bases.is_checked(container)
             try:
                 with self._needs_servers(file):
+                    await self._writer.store_deferred(file, None if container.size else 0)
                     if is_checked:
                         base = await self.bases.current(container)
                     if tail is None:

@@ -240,8 +240,8 @@ def add_mounts(report: Report, addresses: list[str]) -> None:
 
 
 def add_mount_findings(report: Report) -> None:
-    """Add what the status files of the report's mounts say: changes that inotify has missed, and
-    internal errors of which the leader does not know."""
+    """Add what the status files of the report's mounts say: changes that inotify has missed, data
+    that waits for space, and internal errors of which the leader does not know."""
     for point in (one.mount_point for one in report.mounts):
         mount = mountinfo.mount_at(point)
         status = None if mount is None else status_file.status_of(mount)
@@ -249,6 +249,11 @@ def add_mount_findings(report: Report) -> None:
             report.notes.append(
                 f"inotify on {point} has missed changes from other machines: `tidefs stats {point}`"
                 " says why"
+            )
+        if status is not None and status.lacks_space:
+            report.notes.append(
+                f"{point} holds written data in memory because the chunkservers are full: delete"
+                " files or add a disk, and do not kill the mount"
             )
         if status is not None and status.internal_errors:
             alert = status.internal_errors.alert_of_client(socket.gethostname(), status.pid)

@@ -1,0 +1,164 @@
+"""Retains deferred data for which the chunkservers have no space, and stores it once they have.
+
+Such data is *parked*: it leaves the write-back log, so that deletions are not queued behind it. The
+log carries only its mtime, and accepts no changes until nothing is parked. The file still counts as
+having deferred writes. Any call that needs them on the servers makes an attempt to store them.
+
+A recall waits for the data, but only for a limited time, because the other client may want to
+delete the file, or to list its directory. The data is then treated as after the expiry of a
+session: it is stored under a new write lease, unless another client has changed the file.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import suppress
+
+import trio
+from msgspec.structs import replace
+
+from ...fs.attributes import was_only_invalidated
+from ...fs.errors import Code, TideError
+from ...fs.limits import PARKED_LEASE_MS, PARKED_RETRY_MS
+from ...fs.messages.meta import GetAttributes
+from ..file_io.backend import Backend
+from ..file_io.file import File
+from ..file_io.write_state import Quiesced
+from ..file_io.writeback import HANDLED_BY_FLUSH, Writer
+from ..locks.processes import fenced
+from .leases import Leases
+from .metadata import Metadata
+
+log = logging.getLogger(__name__)
+
+_RETURNED = -1
+"""A ``WriteState.held_in`` that is no session."""
+_FINAL = frozenset({Code.STALE_HANDLE, Code.STALE_VERSION, Code.FENCED})
+
+
+class ParkedData:
+    """Parks the deferred data of one file. Implements ``Parked``."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        metadata: Metadata,
+        leases: Leases,
+        writer: Writer,
+        file: File,
+        error: TideError,
+    ) -> None:
+        self._backend = backend
+        self._metadata = metadata
+        self._table = metadata.attributes.leases
+        self._leases = leases
+        self._writer = writer
+        self._file = file
+        records = backend.reintegrator.park(file.inode)
+        assert records[0].before is not None, "only existing files have such records"
+        self.error, self.size = error, records[-1].after[0].size
+        self.over = trio.Event()
+        self._base = records[0].before
+        """The last attributes under the write lease."""
+        self._bound_to = backend.meta.session if any(one.is_bound for one in records) else None
+        self._return_at = trio.current_time() + PARKED_LEASE_MS / 1000
+        file.parked = self
+        log.warning("the last writes to inode %d wait for free space: %s", file.inode, error)
+        backend.nursery.start_soon(self._store_eventually)
+
+    async def _store_eventually(self) -> None:
+        while not self.over.is_set():
+            await trio.sleep(PARKED_RETRY_MS / 1000)
+            with suppress(TideError):
+                await self.store()
+
+    async def before_return(self) -> None:
+        with trio.move_on_at(self._return_at):
+            await self.over.wait()
+        async with self._file.writes.lock:  # an attempt needs the lease to its end
+            if not self.over.is_set():
+                self._file.writes.hold_in(_RETURNED)
+
+    async def store(self, size: int | None = None) -> None:
+        file, retry = self._file, self._backend.retry()
+        await self._backend.reintegrator.flush()
+        if not file.modified or (size is not None and not file.pinned_ranges(0, size)):
+            await self._drop(None)
+        while not self.over.is_set():
+            try:
+                await self._attempt()
+            except TideError as error:
+                if error.code in _FINAL:
+                    is_missed = file.openings or error.code is not Code.STALE_HANDLE
+                    await self._drop(error if is_missed else None)
+                elif error.code in HANDLED_BY_FLUSH:
+                    await retry.pause(error)
+                else:
+                    raise
+
+    async def _attempt(self) -> None:
+        file, meta = self._file, self._backend.meta
+        if not meta.is_linked:
+            raise TideError(self.error.code, self.error.detail)
+        if not self._table.may_finish(file.inode):
+            file.writes.hold_in(_RETURNED)
+            await self._leases.acquire_write_lease(file)
+        async with file.writes.lock, Quiesced(file.writes):
+            if self.over.is_set() or not self._table.may_finish(file.inode):
+                return
+            try:
+                await self._send(meta.session)
+            except BaseException:
+                self._writer.pusher.redo_all(file)  # the servers may discard what has arrived
+                raise
+
+    async def _send(self, session: int) -> None:
+        file, writer = self._file, self._writer
+        await self._revalidate(session)
+        redone = file.writes.changes.redone
+        writer.pusher.void_reservations(file)
+        await writer.push_all(file)
+        await self._revalidate(session)
+        if file.writes.changes.redone != redone:
+            return
+        staged, stored = writer.committer.stage(file, self._base.data_version), None
+        request = replace(staged.request, mtime_ns=self._base.mtime_ns)
+        try:
+            stored = (await self._backend.meta.call(request, session=session)).attributes
+        finally:
+            staged.done(stored)
+        self._end()
+
+    async def _revalidate(self, session: int) -> None:
+        """Raise an error of ``_FINAL`` if the data must never be stored."""
+        file, base = self._file, self._base
+        if self._bound_to not in (None, session):
+            raise fenced(f"a write to inode {file.inode}")
+        now = (await self._backend.meta.call(GetAttributes(file.inode), session=session)).attributes
+        if not (now.links or file.openings):
+            raise TideError(Code.STALE_HANDLE, f"inode {file.inode} was deleted")
+        if file.writes.held_in != session:
+            if now.data_version != base.data_version and not was_only_invalidated(base, now):
+                detail = f"inode {file.inode} was changed by another client meanwhile"
+                raise TideError(Code.STALE_VERSION, detail)
+            self._writer.pusher.redo_all(file)
+            file.writes.hold_in(session)
+        self._base = now
+
+    async def _drop(self, error: TideError | None) -> None:
+        """Discard the data. ``error``: the loss to report."""
+        file = self._file
+        async with file.writes.lock, Quiesced(file.writes):
+            if self.over.is_set():
+                return
+            if error is not None:
+                log.warning("the last writes to inode %d are lost: %s", file.inode, error)
+            await self._writer.committer.discard(file)
+            self._end()
+            self._metadata.mispredicted([file.inode], error)
+
+    def _end(self) -> None:
+        self._file.parked = None
+        self._file.writes.clear_failure()
+        self._backend.reintegrator.unpark(self._file.inode)
+        self.over.set()
