@@ -206,6 +206,7 @@ class Leader:
             self.writers.wake()
         self.chunks.end_session(session, expired=expired)
         self.sessions.end(session)
+        self.connections.end(session)
         self.mutations.end_session(session)
         self.recalls.end(session)
         self.coherence.session_reclaimed()
