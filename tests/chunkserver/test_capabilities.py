@@ -57,6 +57,7 @@ class Guarded:
         return [
             chunk.WriteChunk(CHUNK, 1, 0, True, 0, [], capability=shown),
             chunk.SyncChunk(CHUNK, 1, capability=shown),
+            chunk.GetReceipts(CHUNK, 1, shown),
             chunk.ReadChunk(CHUNK, 1, 0, 5, shown),
             chunk.CloneChunk(CLONE, 1, CHUNK, 1, 5, places, clone, shown),
             chunk.LocateChunk(CHUNK, 1, shown),

@@ -35,6 +35,7 @@ from tidefs.metaserver.state import entries
 BETWEEN_SERVERS = {
     *(chunk.SetVersion, chunk.DeleteChunks, chunk.CopyChunk, chunk.DigestChunk),
     *(chunk.SetKeys, chunk.SetWriteFloor, chunk.ReadAll, chunk.FetchAhead, chunk.GetBlockSums),
+    chunk.GetReceipts,
     *(chunk.Register, chunk.ReportChunks, chunk.Heartbeat, chunk.ReportBad),
     *(disks.GetDisks, disks.ApplyToDisk, disks.ReportDisks),
     *(raft.RequestVote, raft.VoteReply, raft.Append, raft.AppendReply, raft.Heartbeat),
