@@ -236,7 +236,7 @@ class File:
         """A power loss invalidates the cache, but fsync(2) must still write the lost data again.
         ``is_valid``: no other client has committed a change."""
         unsynced = self.writes.unsynced
-        if not (is_valid and self.writers):
+        if not is_valid:
             unsynced.retained = []
             return
         wanted = IntervalSet(unsynced.ranges)

@@ -99,14 +99,16 @@ class Syncer:
             return
         # A rewrite is a change like any other, and needs the write lease.
         await self._acquire_write_lease(file)
-        if error.code is Code.OUT_OF_ORDER:
+        is_lost = error.code is Code.OUT_OF_ORDER
+        if is_lost:
             file.restore_unsynced(index)
-        # After an invalidation, the cache may hold what the servers had before the lost writes.
-        is_own = error.code is Code.OUT_OF_ORDER or not file.writes.unsynced.retained
-        if is_own and file.writes.unsynced.ranges_of(index) and file.write_again(index):
+            file.writes.set_once(None)
+        # Unless the data is lost, a rewrite is optional, and could undo another client's write.
+        rewrites = is_lost or not (file.writes.unsynced.retained or file.writes.once)
+        if rewrites and file.writes.unsynced.ranges_of(index) and file.write_again(index):
             file.writes.unsynced.chunks.pop(index, None)
             return
-        if error.code is Code.OUT_OF_ORDER:
+        if is_lost:
             _report_lost(file, index, error)
             return  # the lost data was truncated, or written by another client
         location = await self._pusher.granted(file, index)

@@ -30,8 +30,9 @@ _CORRECTED = frozenset(
 def correct_records(tables: Tables, request: CorrectRecords, payload: Buffer) -> Perform:
     """Apply ``CorrectRecords``."""
     _check_version(tables)
+    corrected = _CORRECTED.union(keys.WRITER + keys.WRITTEN if tables.writers.are_recorded else ())
     for change in request.changes:
-        if not change.key or change.key[0] not in _CORRECTED:
+        if not change.key or change.key[0] not in corrected:
             raise TideError(Code.INVALID, f"record {change.key!r} cannot be corrected")
         _check_unchanged(tables, change.key, change.before)
 

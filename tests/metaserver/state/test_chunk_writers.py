@@ -63,5 +63,5 @@ def test_the_state_check_repairs_the_records(cluster, lost):
     else:
         tables.kv.delete(next(iter(tables.kv.scan(lost)))[0])
     (finding,) = findings(tables)
-    cluster.do(finding.correction)
+    cluster.do(*finding.repair)
     assert not check(cluster.state)
