@@ -89,7 +89,7 @@ class Leader:
         )
         self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, statistics)
         self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
-        self.writers = FailedWriters(state, driver, self.sessions.leases, self.coherence)
+        self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
