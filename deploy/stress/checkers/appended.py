@@ -60,7 +60,7 @@ class AppendChecker:
                 continue
             if append.number in in_copies and self._may_conflict(append.change):
                 self._exposure.ledger.use(excused.OFFLINE, append.step.scope(file.name))
-            elif self._may_be_lost(append.change):
+            elif self._may_be_lost(append):
                 self._exposure.excuse_loss(file.name, append.change, append.step)
             else:
                 steps = [append.step, *([append.closed] if append.closed else []), file.read]
@@ -71,8 +71,10 @@ class AppendChecker:
     def _may_conflict(self, change: Change) -> bool:
         return change.mount.mode == "coda" and not self._exposure.is_certain(change)
 
-    def _may_be_lost(self, change: Change) -> bool:
-        exposure = self._exposure
+    def _may_be_lost(self, append: Append) -> bool:
+        exposure, change = self._exposure, append.change
+        if exposure.is_retained(change, append.step):
+            return False
         if change.failed or exposure.storage_faults(change):
             return True
         if change.mount.mode != "coda":
@@ -105,7 +107,7 @@ class AppendChecker:
         self, file: Contents, gaps: list[tuple[int, bytes]], missing: list[Append]
     ) -> None:
         """A lost record can leave zeros. Only a failure of storage can leave a part of it."""
-        lost = [append for append in missing if self._may_be_lost(append.change)]
+        lost = [append for append in missing if self._may_be_lost(append)]
         spare = sum(append.size for append in lost)
         may_tear = any(self._exposure.storage_faults(append.change) for append in lost)
         for offset, gap in gaps:

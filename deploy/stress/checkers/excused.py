@@ -84,14 +84,3 @@ PURGED = Excuse(
     "a file that was deleted before a disk filled up is not in the trash",
     "guides/full-disk.md#a-chunkservers-disk",
 )
-
-# --- bugs of TideFS ------------------------------------------------------------------------------
-
-_REPLICAS = "tests/known_bugs/test_replicas.py::"
-
-NO_SPACE = Excuse(
-    "unreserved-space",
-    "data that a strict mount has accepted is lost when the disks fill up",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_closed_data_survives_when_the_disks_fill_up",
-)

@@ -91,16 +91,17 @@ class Exposure:
             or (in_chunks and self.storage_faults(change))
         )
 
-    def cause_of_loss(self, change: Change, step: Step) -> Excuse:
-        """Why an uncertain change, which ``step`` has made, can be missing or late."""
-        if self.may_be_offline(change) and not change.failed:
-            return excused.OFFLINE
+    def is_retained(self, change: Change, step: Step) -> bool:
+        """Whether a ``strict`` mount has accepted the change, and only full disks have hit it."""
         faults = self.client_faults(change) + self.storage_faults(change)
         was_accepted = change.mount.mode == "strict" and not (step.error or change.failed)
-        if was_accepted and faults and all(fault.fills_disk for fault in faults):
-            return excused.NO_SPACE
-        return excused.LOST_CHANGE
+        return was_accepted and bool(faults) and all(fault.fills_disk for fault in faults)
+
+    def cause_of_loss(self, change: Change) -> Excuse:
+        """Why an uncertain change can be missing or late."""
+        is_offline = self.may_be_offline(change) and not change.failed
+        return excused.OFFLINE if is_offline else excused.LOST_CHANGE
 
     def excuse_loss(self, file: str, change: Change, step: Step) -> None:
         """Record that an uncertain change, which ``step`` has made, is missing or late."""
-        self.ledger.use(self.cause_of_loss(change, step), step.scope(file))
+        self.ledger.use(self.cause_of_loss(change), step.scope(file))

@@ -129,7 +129,8 @@ class RegisterChecker:
             write.value
             for write in register.writes
             if exposure.is_certain(write.change, in_chunks=register.in_chunks)
-            or not self._grants(exposure.cause_of_loss(write.change, write.step), write.step)
+            or exposure.is_retained(write.change, write.step)
+            or not self._grants(exposure.cause_of_loss(write.change), write.step)
         }
         ignored = {id(read) for read in self._reads_of_lost_data()}
         self._reads = [read for read in register.reads if id(read) not in ignored]

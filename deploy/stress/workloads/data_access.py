@@ -308,11 +308,11 @@ class Access:
 
     def _excuse_loss(self, read: Step) -> None:
         exposure = Exposure(self._worker.log.faults())
-        causes = {exposure.cause_of_loss(one, read) for one in self.file.at_risk(self._mounts)}
+        retained = {exposure.is_retained(one, read) for one in self.file.at_risk(self._mounts)}
         is_refused = any(step.error == errno.ENOSPC for step in self.file.steps)
-        is_bug = causes == {excused.NO_SPACE} and not is_refused
-        excuse = excused.NO_SPACE if is_bug else excused.LOST_CHANGE
-        self._worker.ledger.use(excuse, read.scope(self.file.name))
+        if retained == {True} and not is_refused:
+            self._judge(read, "a version without changes that were accepted on full disks")
+        self._worker.ledger.use(excused.LOST_CHANGE, read.scope(self.file.name))
 
     def _allowed(self, *, is_settled: bool) -> list[bytes]:
         self.file.note_faults(self._worker.log)
