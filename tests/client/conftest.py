@@ -65,6 +65,9 @@ START_NS = 1_700_000_000_000_000_000
 class TrioClock:
     """The clock port, on trio's time."""
 
+    def asleep_ns(self):
+        return 0
+
     def monotonic_ns(self):
         return int(trio.current_time() * 1e9)
 
@@ -382,7 +385,7 @@ class FakeMeta:
             cluster.reap()
             return reply, b""
         simple = {
-            meta.Lookup: state.lookup,
+            meta.Lookup: lambda parent, name, pin: state.lookup(parent, name),
             meta.GetAttributes: lambda inode: meta.Node(state.attributes(inode)),
             Claim: lambda inode, _: Claimed(state.attributes(inode)),
             meta.ReadLink: lambda inode: meta.Target(state.read_link(inode)),
