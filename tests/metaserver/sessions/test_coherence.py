@@ -5,6 +5,7 @@ import trio
 import trio.testing
 from tidefs.fs.attributes import Kind
 from tidefs.fs.messages import meta
+from tidefs.metaserver.sessions.arbiter import Arbiter
 from tidefs.metaserver.sessions.coherence import Coherence
 from tidefs.metaserver.sessions.grace_period import GracePeriod
 from tidefs.metaserver.sessions.leases import Leases
@@ -38,7 +39,9 @@ def leases():
 
 @pytest.fixture
 def coherence(cluster, files, leases):
-    return Coherence(cluster.state, leases, GracePeriod(), FakeRecalls())
+    grace_period = GracePeriod()
+    arbiter = Arbiter(leases, grace_period, lambda inode: True)
+    return Coherence(cluster.state, leases, grace_period, arbiter, FakeRecalls())
 
 
 def create(name, *, exclusive):
@@ -102,12 +105,14 @@ async def test_inode_found_during_the_wait_is_also_recalled(cluster, coherence, 
     assert leases.count == 0
 
 
-def test_detached_change_belongs_to_no_session(coherence, files, leases):
+def test_detached_change_blocks_new_leases_of_its_session_but_recalls_none(
+    coherence, files, leases
+):
     change = coherence.begin(ANN, meta.SetAttributes(files[b"a"], mode=0o600))
     assert leases.lease(ANN, (files[b"a"],))
     coherence.detach(change)
     assert not leases.lease(ANN, (files[b"a"],))
-    assert not coherence.is_free(change), "not even the session of which it was"
+    assert coherence.is_free(change), "the answer to a recall could wait for this change"
     coherence.end(change)
     assert leases.lease(ANN, (files[b"a"],))
 
