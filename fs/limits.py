@@ -142,25 +142,25 @@ LEASES_RECALLED_AT_ONCE = LEASES_MAX // 64
 KERNEL_LEASE_MARGIN_MS = 1_000
 """The time allowed for a reply to reach the kernel. The kernel starts a cache timeout on receipt,
 so the client shortens the timeout by this margin."""
-KERNEL_ENTRY_TTL_MS = 10 * 365 * 24 * 3_600_000
-"""The kernel's cache timeout for entries of a leased directory. It is effectively infinite: the
-client invalidates the entries explicitly."""
+KERNEL_ENTRY_TTL_MS = SESSION_LEASE_MS
+"""The kernel's cache timeout for entries of a leased directory. The client invalidates the entries
+explicitly; the timeout bounds the wait at a directory barrier if that invalidation is blocked."""
+KERNEL_SHORT_ENTRY_TTL_MS = 1_000
+"""The same timeout for a client that cannot see which thread blocks an invalidation."""
+KERNEL_CONTENDED_MS = 60_000
+"""How long after the recall of a directory such a client lets the kernel cache no entry of it."""
 KERNEL_UNCACHED_LOOKUPS_MIN = 32
 """The number of lookups in a directory, after its entries were invalidated, before the kernel may
 cache them again."""
-KERNEL_PAGE_INVALIDATION_TIMEOUT_MS = 10
-"""How long a client waits for the kernel to invalidate the cached pages of a file that has an
-unanswered request, for example during a recall."""
+KERNEL_PAGE_POLL_MS = 1
+"""The interval at which a client checks whether a locked page blocks an invalidation."""
+KERNEL_WITHHELD_TIMEOUT_MS = 250
+"""How long a recall waits for an invalidation of pages while the kernel may withhold the request
+that blocks the invalidation."""
 KERNEL_REPLY_POLL_US = 500
 """The interval at which a client checks whether a calling thread has processed its FUSE reply."""
-KERNEL_BARRIER_TIMEOUT_MS = 20
-"""How long a request waits at a directory barrier without progress before the client checks whether
-the calling thread itself holds the directory's kernel lock."""
-KERNEL_BARRIER_TIMEOUTS_MAX = 25
-"""The number of timeouts at a directory barrier after which the client assumes that the calling
-thread holds the directory's kernel lock."""
-KERNEL_RESTART_TTL_MS = 60_000
-"""How long a client remembers that it made the kernel restart a thread's system call."""
+KERNEL_BARRIER_POLL_MS = 5
+"""The interval at which a client checks whether a thread at a directory barrier may pass."""
 KERNEL_MOVE_TIMEOUT_MS = 1_000
 """How long the lookup of a directory that another mount has moved waits for renames on this mount,
 which prevent the kernel from moving the directory."""

@@ -1,7 +1,8 @@
 """Inspects the thread that sent a FUSE request, through /proc (proc(5)).
 
 A thread is identified by the id in its request. Id 0 is a thread that has no id on this machine and
-cannot be inspected.
+cannot be inspected. For the coherence of the kernel's caches, inspection only shortens waits that
+end without it too (``Callers``).
 
 Several results depend on whether a thread *holds* a directory, that is, the lock of its inode
 (``i_rwsem``). A thread that resolves a path holds none: Linux does that in ``link_path_walk``
@@ -13,7 +14,7 @@ up its names.
 import os
 import signal
 from collections.abc import Iterable
-from functools import lru_cache
+from functools import cache, lru_cache
 from pathlib import Path
 
 import trio
@@ -141,54 +142,30 @@ def is_exiting(thread: int) -> bool:
     return not stat or bool(int(stat[_FLAGS_BEHIND_NAME]) & _EXITING)
 
 
-# --- whether the thread has processed a reply ----------------------------------------------------
+# --- the scheduling state of a thread ------------------------------------------------------------
 
-PROCESSED_NS = 1_000_000
-"""After this much CPU time a thread has certainly processed the reply, which it does first."""
+SCHEDULED_NS = 1_000_000
 
 
-async def wait_processed(thread: int) -> None:
-    """Wait until a thread whose request was already answered has processed the reply.
-
-    A reply makes the thread runnable, and Linux does not block it again before it has processed the
-    reply.
-    """
+async def wait_scheduled(thread: int) -> None:
+    """Wait while a thread lacks CPU time: until it blocks, or has run for SCHEDULED_NS. That does
+    not prove that the thread has processed a reply."""
     began_ns = _run_ns(thread)
     while began_ns is not None:
         await trio.sleep(KERNEL_REPLY_POLL_US / 10**6)
         now_ns = _run_ns(thread)
-        if now_ns is None or now_ns - began_ns >= PROCESSED_NS:
+        if now_ns is None or now_ns - began_ns >= SCHEDULED_NS:
             return
-
-
-def has_processed(thread: int) -> bool:
-    """Whether a thread whose request was answered before has certainly processed the reply."""
-    return _run_ns(thread) is None
 
 
 def _run_ns(thread: int) -> int | None:
     """The CPU time of a thread; None if it is neither running nor runnable."""
-    if not is_runnable(thread):
+    if _stat(directory_of(thread))[:1] != [b"R"]:
         return None
     try:
         return int(Path(f"{directory_of(thread)}/schedstat").read_text().split()[0])
     except OSError:
         return None
-
-
-# --- the scheduling state of a thread ------------------------------------------------------------
-
-
-def is_runnable(thread: int) -> bool:
-    """Whether a thread is running or waits for a CPU. False if that is unknown."""
-    return _stat(directory_of(thread))[:1] == [b"R"]
-
-
-def waits_for_lock(own_thread: int) -> bool:
-    """Whether a thread of this process may be waiting for the lock of an inode. That sleep is
-    uninterruptible (kernel/locking/rwsem.c, ``down_write``)."""
-    stat = _stat(f"/proc/self/task/{own_thread}")
-    return not stat or stat[0] == b"D"
 
 
 # --- the system call in which the thread is blocked ----------------------------------------------
@@ -204,7 +181,6 @@ _STAT_CALLS = {"x86_64": {5: 0, 262: 4, 332: 3}, "aarch64": {80: 0, 79: 4, 291: 
 """fstat(2), newfstatat(2) and statx(2), with the position of the flags argument (0: none)."""
 _AT_EMPTY_PATH = 0x1000
 _RENAME_CALLS = {"x86_64": (82, 264, 316), "aarch64": (38, 276)}
-_BIND_CALL = {"x86_64": 49, "aarch64": 200}
 _HOLDING_CALLS = {
     "x86_64": (
         *(2, 49, *range(82, 89), 133, *range(257, 260), *range(263, 267), 316, 437),
@@ -255,14 +231,6 @@ def may_hold_directory(thread: int) -> bool:
 def is_renaming(thread: int) -> bool:
     """Whether the thread is blocked in rename(2), renameat(2) or renameat2(2)."""
     return syscall_of(thread) in _RENAME_CALLS.get(os.uname().machine, ())
-
-
-def restarts_after_estale(thread: int) -> bool:
-    """Whether Linux restarts the thread's call after ESTALE. It restarts every call that takes a
-    path (fs/namei.c, ``retry_estale``) except bind(2) (net/unix/af_unix.c). It does not restart
-    fstat(2), which opendir(3) calls."""
-    is_bind = syscall_of(thread) == _BIND_CALL.get(os.uname().machine, -1)
-    return not is_bind and not uses_descriptor(thread)
 
 
 _LINE_MAX_BYTES = 256
@@ -325,32 +293,52 @@ _OTHER_LOOKUPS = (" lookup_one", " lookup_noperm", " lookup_positive")
 and may nevertheless hold the directory."""
 
 
-class DirectoryHolders:
-    """Finds out which threads hold a directory.
+def _stack(directory: str) -> str:
+    """The kernel stack of a thread (proc_pid_stack(5)); empty without CAP_SYS_ADMIN, or if the
+    kernel was built without CONFIG_STACKTRACE."""
+    try:
+        return Path(f"{directory}/stack").read_text()
+    except OSError:
+        return ""
 
-    The kernel stack of a thread (proc_pid_stack(5)) is readable with CAP_SYS_ADMIN, and exists if
-    the kernel was built with CONFIG_STACKTRACE.
-    """
+
+@cache
+def _stacks_show_walks() -> bool:
+    """Whether the path walk is a function of its own in this kernel, under its usual name."""
+    try:
+        with open("/proc/kallsyms") as symbols:
+            return any(_WALKS_PATH in line for line in symbols)
+    except OSError:
+        return False
+
+
+class Callers:
+    """What /proc shows of the threads that the kernel's caches depend on."""
 
     def __init__(self) -> None:
-        self._knows_walk = False
-        """Whether any thread has been seen in a path walk. Until then, the function may have
-        another name in this kernel."""
+        self.shows_holders = can_inspect_all(["user"]) and bool(_stack("/proc/self"))
+        """Whether ``may_hold`` normally has an answer for a thread with an id."""
+
+    def is_idle(self, thread: int) -> bool:
+        """Whether a thread has ended, is stopped or sleeps interruptibly. None of these happens
+        between a reply, which wakes the thread, and the end of its processing: the waits for pages
+        and for memory are uninterruptible."""
+        stat = _stat(directory_of(thread))
+        if stat:
+            return stat[0] in b"STtZX"
+        # With hidepid (proc(5)), a missing thread may exist, and process 1 is missing too.
+        return not os.path.exists(directory_of(thread)) and bool(_stat(directory_of(1)))
 
     def may_hold(self, thread: int) -> bool | None:
-        """Inspect a thread that requests the attributes of a directory. True: it may hold the
+        """Inspect a thread that waits for the attributes of a directory. True: it may hold the
         directory, and will look up no more names. False: it does not hold it. None: unknown."""
-        try:
-            stack = Path(f"{directory_of(thread)}/stack").read_text()
-        except OSError:
+        if not _syscall(thread):  # the stack of a running thread is not reliable
             return None
+        stack = _stack(directory_of(thread))
         if _WALKS_PATH in stack:
-            self._knows_walk = True
             return False
-        if _LISTS in stack:
+        if _LISTS in stack or makes_no_lookup(thread):
             return True
-        if not self._knows_walk or _WAITS_FOR_REPLY not in stack:
+        if _WAITS_FOR_REPLY not in stack or any(one in stack for one in _OTHER_LOOKUPS):
             return None
-        if any(function in stack for function in _OTHER_LOOKUPS):
-            return None
-        return True if may_hold_directory(thread) or makes_no_lookup(thread) else None
+        return True if may_hold_directory(thread) and _stacks_show_walks() else None

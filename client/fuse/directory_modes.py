@@ -39,7 +39,9 @@ def serve(served: ServedMode, dispatcher: Dispatcher) -> None:
     """Let the dispatcher pass requests to a mode."""
     coherence, moved = served.coherence, served.moved_directories
     moved.is_held, moved.threads = dispatcher.may_hold, dispatcher.recent_threads
+    served.caches.page_locks.unanswered = dispatcher.unanswered
     if coherence is not None:
+        coherence.replies.unprocessed = dispatcher.unprocessed
         coherence.is_busy = dispatcher.may_hold
         coherence.implied = dispatcher.implied
         moved.is_held = lambda inode: dispatcher.may_hold(inode) or coherence.is_expiring(inode)

@@ -24,7 +24,7 @@ from ..servers.counters import Counters
 from ..servers.future import Future
 from .callers import is_dying
 from .device import Device
-from .late_replies import ImpliedInvalidations
+from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, with_inode
 from .operations import Operation, Table
 from .protocol import replies
@@ -35,6 +35,7 @@ from .protocol.requests import (
     OPCODE,
     PID,
     UNIQUE,
+    Arguments,
     Header,
     MalformedRequestError,
     decode_header,
@@ -57,6 +58,7 @@ class _Waiting(msgspec.Struct, eq=False):
     ``scope``."""
 
     header: Header
+    arguments: Arguments
     operation: Operation
     buffer: memoryview
     began_s: float
@@ -100,6 +102,7 @@ class Dispatcher:
         self.root = ROOT_NODE
         """The inode at the mount point."""
         self.implied: ImpliedInvalidations = {}
+        self.unprocessed: Unprocessed = {}
         self.refuses = False
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
@@ -113,6 +116,10 @@ class Dispatcher:
             or (waiting.header[NODEID] == directory and waiting.header[OPCODE] != Opcode.GETATTR)
             for waiting in self.waiting.values()
         )
+
+    def unanswered(self) -> list[tuple[Header, Arguments]]:
+        """The unanswered requests, except those that wait for a lock."""
+        return [(one.header, one.arguments) for one in self.waiting.values() if not one.for_lock]
 
     def recent_threads(self) -> set[int]:
         """The threads with unanswered requests, and the one that has sent the last rename."""
@@ -131,6 +138,8 @@ class Dispatcher:
         elif header[NODEID] > INODE_MASK:
             table = self.tables[mode_of(header[NODEID])]
             header = with_inode(header)
+        if header[PID] in self.unprocessed and header[OPCODE] not in ASYNCHRONOUS:
+            del self.unprocessed[header[PID]]
         if self.implied:
             self._invalidate_implied(header[PID])
         operation = table.get(header[OPCODE])
@@ -156,7 +165,7 @@ class Dispatcher:
             return False
         self._waited[name] += 1
         for_lock = operation.waits_for_lock is not None and operation.waits_for_lock(arguments)
-        waiting = _Waiting(header, operation, buffer, trio.current_time(), for_lock)
+        waiting = _Waiting(header, arguments, operation, buffer, trio.current_time(), for_lock)
         if for_lock:
             waiting.request = bytes(buffer[:length])
         if type(answer) is Future:

@@ -1,10 +1,10 @@
 """Makes the kernel adopt the size of a file that another mount has changed.
 
-read(2) through the page cache and lseek(2) with SEEK_END request invalid attributes, and then use
-the size in the kernel's inode, not the size in the reply. The kernel discards the reply if a
-notification or another reply about the inode has come since the request was created
-(fs/fuse/inode.c, ``attr_version`` in ``fuse_change_attributes``), and the call continues with the
-old size. The client cannot tell whether that has happened, so it takes two precautions:
+Mappings, read(2) through the page cache and lseek(2) with SEEK_END use the size in the kernel's
+inode, whereas stat(2) returns the size in the reply to its GETATTR. The kernel discards that reply
+if a notification or another reply about the inode has come since the request was created
+(fs/fuse/inode.c, ``attr_version`` in ``fuse_change_attributes``), and retains the old size. The
+client cannot tell whether that has happened, so it takes two precautions:
 
 - The first reply with a size is not cacheable, so that a recall needs no notification, which could
   overtake the reply.
@@ -25,19 +25,30 @@ class FileSizes:
         self._kernel = kernel
         self._cached = cached
 
-    def is_new(self, attributes: Attributes) -> bool:
-        """Whether the kernel may have another size for a file."""
+    def has_grown(self, inode: int) -> None:
+        """Record that another mount may have extended a file."""
+        record = self._cached.inodes.get(inode)
+        if record is not None:
+            record.growths += 1
+
+    def is_new(self, attributes: Attributes, *, is_for_io: bool) -> bool:
+        """Whether the kernel may have another size for a file. A call that ``is_for_io`` also needs
+        the size after this mount's own changes, whose replies may still be unprocessed."""
         if self._cached.is_immutable or attributes.kind is not Kind.FILE:
             return False
-        sent = self._cached.inodes.get(attributes.inode, NOTHING).sent_size
-        return sent != (attributes.data_version, attributes.size)
+        record = self._cached.inodes.get(attributes.inode, NOTHING)
+        return record.growths > record.sent_growths or (
+            is_for_io and record.sent_size != (attributes.data_version, attributes.size)
+        )
 
     async def send(self, known: Known) -> Known:
         """Return the reply to a GETATTR once the kernel's size is at least the size in the reply.
         The kernel must have no pages of an earlier version."""
         attributes = known.attributes
         record = self._cached.inodes[attributes.inode]
+        growths = record.growths
         if attributes.size:
             await self._kernel.extend(attributes.inode, attributes.size)
+        record.sent_growths = max(record.sent_growths, growths)
         record.sent_size = attributes.data_version, attributes.size
         return known

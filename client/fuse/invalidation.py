@@ -14,23 +14,22 @@ which is done by another thread that may block.
 The requesting thread may hold the directory (`callers.py`): permission to create an entry or to
 change extended attributes is checked with the lock held. The notifications would wait for that
 thread. If it is known to hold the directory it is answered immediately, since it has already looked
-up its names. If that is unknown, and a notification is blocked with no other known cause, the
-request fails with ESTALE. Linux then restarts the system call and looks up each path component
-again, but only once, and not every call. Any other call is answered after a timeout. A timeout
-alone proves nothing, since the requesting thread or the notifying one may merely lack CPU time.
+up its names. Otherwise it is answered when the names have timed out. A client that cannot recognise
+holders therefore gives names a short time to live, and none in a contended directory.
 
 *Pages* are behind the same barrier, since the kernel checks a file's attributes before each
 read(2). It gets the attributes only after its pages of any other data version are invalidated. A
-separate thread does that, because it must wait for page reads in flight.
+separate thread does that, because it must wait for page reads in flight. Mappings check no
+attributes, so a recall also waits until the pages are dropped (`page_locks.py`).
 
 A name that this mount removes stays in the kernel's cache until the kernel has processed the reply,
 and another mount may see the removal earlier. So a removal also closes the barrier, for all threads
 except the remover.
 """
 
-import logging
-import threading
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
+from math import inf
 from typing import Any, TypeVar
 
 import msgspec
@@ -39,89 +38,66 @@ from msgspec.structs import replace
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
-    KERNEL_BARRIER_TIMEOUT_MS,
-    KERNEL_BARRIER_TIMEOUTS_MAX,
+    KERNEL_BARRIER_POLL_MS,
+    KERNEL_CONTENDED_MS,
+    KERNEL_ENTRY_TTL_MS,
     KERNEL_LATE_REPLY_MS,
     KERNEL_LEASE_MARGIN_MS,
-    KERNEL_PAGE_INVALIDATION_TIMEOUT_MS,
-    KERNEL_RESTART_TTL_MS,
+    KERNEL_SHORT_ENTRY_TTL_MS,
     KERNEL_UNCACHED_LOOKUPS_MIN,
 )
+from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import CoherenceRecord
 from ..vfs.interface import MIXED, Known
-from .callers import (
-    DirectoryHolders,
-    is_runnable,
-    makes_no_lookup,
-    may_hold_directory,
-    restarts_after_estale,
-    uptime_s,
-    wait_processed,
-    waits_for_lock,
-)
+from .callers import Callers, uptime_s
 from .file_sizes import FileSizes
 from .kernel_cache import NOTHING, KernelCache, KernelInode, Loss
-from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups
+from .late_replies import CreatedFiles, ImpliedInvalidations, RepeatedLookups, Replies
 from .notifications import KernelNotifier
 from .protocol import notify
 from .protocol.listing import Listing
 
-log = logging.getLogger(__name__)
-
 MS_PER_S = 1_000
+IMMUTABLE_TTL_MS = 10 * 365 * 24 * 3_600_000
 
 T = TypeVar("T")
 
 
 class Removal(msgspec.Struct, eq=False):
-    """A request that removes names. If it has to wait, ``answered`` is set at its reply."""
+    """The request of a thread that removes or renames a name in a directory. If it has to wait,
+    ``answered`` is set at its reply."""
 
+    thread: int
+    name: tuple[int, bytes]
     answered: trio.Event | None = None
 
 
 class _Barrier(msgspec.Struct, eq=False):
     """A closed directory barrier. ``names`` are still to be expired. ``expired`` is set when the
-    names being sent have been expired, and ``sent`` counts them. ``sender`` is the thread that is
-    sending one, or 0. ``removing`` maps each thread that removes names to its request."""
+    names being sent have been expired. ``removal`` is the last one, which holds the directory."""
 
     names: set[bytes] = msgspec.field(default_factory=set)
-    removing: dict[int, Removal] = msgspec.field(default_factory=dict)
+    removal: Removal | None = None
     expired: trio.Event | None = None
-    sent: int = 0
-    sender: int = 0
-
-    def expiry_notifications(self, directory: int) -> Iterator[bytes]:
-        """Take all names, as expiry notifications to be sent from a thread."""
-        names, self.names = self.names, set()
-        return self._notifications(directory, names)
-
-    def _notifications(self, directory: int, names: set[bytes]) -> Iterator[bytes]:
-        self.sender = threading.get_native_id()
-        for name in names:
-            self.sent += 1
-            yield notify.expire_name(directory, name)
-        self.sender = 0
-
-    async def wait(self, expired: trio.Event) -> None:
-        """Wait until all names are expired, or one notification has timed out."""
-        before = -1
-        while self.sent != before and not expired.is_set():
-            before = self.sent
-            with trio.move_on_after(KERNEL_BARRIER_TIMEOUT_MS / MS_PER_S):
-                await expired.wait()
 
 
 class KernelCoherence:
     """Implements ``LeasedCaches`` on /dev/fuse."""
 
-    def __init__(self, kernel: KernelNotifier, *, is_immutable: bool = False) -> None:
+    def __init__(
+        self, kernel: KernelNotifier, callers: Callers, *, is_immutable: bool = False
+    ) -> None:
         self._kernel = kernel
+        self._callers = callers
+        ttl_ms = KERNEL_ENTRY_TTL_MS if callers.shows_holders else KERNEL_SHORT_ENTRY_TTL_MS
+        self._name_ttl_ms = IMMUTABLE_TTL_MS if is_immutable else ttl_ms
         self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
         self.sizes = FileSizes(kernel, self.cached)
+        self.has_grown = self.sizes.has_grown
         self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
-        """Whether the kernel may hold a directory or a page because a request is unanswered."""
+        """Whether the kernel may hold a directory because a request is unanswered."""
         self.nursery: trio.Nursery
         """Set while there are requests."""
         self._barriers: dict[int, _Barrier] = {}
@@ -133,38 +109,40 @@ class KernelCoherence:
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
-        self.created_files = CreatedFiles()
-        self._lookups = RepeatedLookups()
-        self._holders = DirectoryHolders()
-        self._restarted: dict[int, float] = {}
-        """Threads whose calls were restarted, and until when such a call may last."""
+        self.replies = Replies(callers)
+        self.created_files = CreatedFiles(self.replies)
+        self._lookups = RepeatedLookups(self.replies)
 
     # --- what the kernel may cache
 
-    def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:
-        """Whether the kernel may cache names in a directory. Caching costs more than it saves if
+    def name_ttl_ms(self, directory: int, *, listed: bool = False) -> int:
+        """How long the kernel may cache names in a directory. Caching costs more than it saves if
         other mounts keep changing the names, so it resumes only after several lookups. (Expiring a
         whole listing costs a tenth as much as looking up all its names.)"""
-        if not self._kernel.can_expire or directory in self._barriers:
-            return False
+        is_contended = self._inodes.get(directory, NOTHING).contended_until_s > trio.current_time()
+        if not self._kernel.can_expire or directory in self._barriers or is_contended:
+            return 0
         if listed or directory not in self._lookups_left:
-            return True
+            return self._name_ttl_ms
         self._lookups_left[directory] -= 1
         if not self._lookups_left[directory]:
             del self._lookups_left[directory]
-        return False
+        return 0
+
+    def caches_for(self, thread: int) -> bool:
+        """Whether the kernel may cache the names that a thread receives. Threads without an id
+        cannot be told apart, so their own removals would delay them at the barrier."""
+        return thread != 0 or self.cached.is_immutable
 
     def looked_up(self, thread: int, directory: int, name: bytes, known: Known) -> Known:
-        """The reply to a thread that looks up a name. The name is not cacheable if the kernel must
-        first invalidate pages: the thread may block on that, which hides whether it has processed
-        the reply."""
+        """The reply to a thread that looks up a name. The name is not cacheable if the kernel may
+        first drop pages: the thread can block on that for any time, and starts the name's time to
+        live only then."""
         inode = known.attributes.inode
         is_repeated = self._inodes.get(inode, NOTHING).lookups > 0
         if is_repeated and self.has_other_pages(inode, known.attributes.data_version):
             known = replace(known, entry_ttl_ms=0)
-        if is_repeated or self._kernel.notifies_unordered:
-            known = self._cacheable_if_tracked(thread, directory, known)
-        return self.cached.looked_up(directory, name, known)
+        return self._entry(thread, directory, name, known, is_repeated)
 
     def created(
         self, thread: int, directory: int, name: bytes, known: Known, *, is_open: bool = False
@@ -176,24 +154,38 @@ class KernelCoherence:
         if is_open and not self._inodes.get(inode, NOTHING).lookups:
             ttl_ms = min(self.created_files.note(inode, thread), known.attributes_ttl_ms)
         known = replace(known, attributes_ttl_ms=ttl_ms)
-        if self._kernel.notifies_unordered:
-            known = self._cacheable_if_tracked(thread, directory, known)
         if self._inodes[directory].pages is not None:
             self.listing_changed(directory)
+        return self._entry(thread, directory, name, known, False)
+
+    def _entry(
+        self, thread: int, directory: int, name: bytes, known: Known, is_repeated: bool
+    ) -> Known:
+        """Let the kernel cache a name only if the thread's processing of the reply can be
+        tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
+        if known.entry_ttl_ms and not self.cached.is_immutable:
+            is_ordered = not (is_repeated or self._kernel.notifies_unordered)
+            if self.caches_for(thread) and (is_ordered or self._lookups.note(directory, thread)):
+                self._names_sent(directory)
+            else:
+                known = replace(known, entry_ttl_ms=0)
         return self.cached.looked_up(directory, name, known)
 
     def listed(self, thread: int, directory: int, listing: Listing) -> None:
-        """Record the names that a thread receives in a listing."""
+        """Record the inodes and names that a thread receives in a listing."""
         self.cached.listed(directory, listing.inodes, listing.names)
-        if self._kernel.notifies_unordered and listing.names:
-            self._lookups.note(directory, thread)
+        self.names_listed(thread, directory, listing)
 
-    def _cacheable_if_tracked(self, thread: int, directory: int, known: Known) -> Known:
-        """Let the kernel cache a name only if the thread's processing of the reply can be
-        tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
-        if known.entry_ttl_ms and not self._lookups.note(directory, thread):
-            return replace(known, entry_ttl_ms=0)
-        return known
+    def names_listed(self, thread: int, directory: int, listing: Listing) -> None:
+        """Record that a listing is sent now."""
+        if listing.names:
+            self._names_sent(directory)
+            if self._kernel.notifies_unordered:
+                self._lookups.note(directory, thread)
+
+    def _names_sent(self, directory: int) -> None:
+        record, ttl_ms = self._inodes[directory], self._name_ttl_ms + KERNEL_LEASE_MARGIN_MS
+        record.names_until_s = max(record.names_until_s, trio.current_time() + ttl_ms / MS_PER_S)
 
     def may_cache_attributes(self, inode: int, version: int) -> bool:
         """Whether the kernel may cache attributes, at this data version."""
@@ -229,34 +221,56 @@ class KernelCoherence:
         return self.pages_version(inode) not in (None, MIXED)
 
     def invalidate_pages(self, *inodes: int) -> None:
-        """Start to invalidate all pages of these files or directories."""
-        starting = [inode for inode in inodes if inode not in self._dropping]
-        if not starting:
-            return
-        forgotten, readers = trio.Event(), set()
-        for inode in starting:
-            self._dropping[inode] = forgotten
+        """Start to invalidate all pages of these files or directories, unless that has begun."""
+        if starting := [inode for inode in inodes if inode not in self._dropping]:
+            self._start_dropping(starting, None)
+
+    def _start_dropping(self, inodes: list[int], earlier: trio.Event | None) -> None:
+        dropped, readers = trio.Event(), set()
+        for inode in inodes:
+            self._dropping[inode] = dropped
             if (record := self._inodes.get(inode)) is not None:
                 if record.listing is not None:
                     readers |= record.listing.readers
                 record.pages = record.listing = None  # pages sent from now on are tracked anew
-        self.nursery.start_soon(self._invalidate_pages, starting, readers, forgotten)
+                record.has_pages = False
+        self.nursery.start_soon(self._drop, inodes, readers, earlier, dropped)
+
+    async def _drop(
+        self, inodes: list[int], readers: set[int], earlier: trio.Event | None, dropped: trio.Event
+    ) -> None:
+        if earlier is not None:
+            await earlier.wait()
+        for thread in readers:  # unlike a page of a file, a listing is not locked while it is read
+            await self.replies.wait_processed(thread)
+        await self._kernel.send_from_thread(map(notify.invalidate_pages, inodes))
+        for inode in inodes:
+            if self._dropping[inode] is dropped:
+                del self._dropping[inode]
+        dropped.set()
+
+    def _drop_all_sent(self, inode: int) -> trio.Event | None:
+        """Invalidate all pages so far, including those that an invalidation in progress may have
+        passed. Returns an event for completion; None if there are no pages."""
+        record = self._inodes.get(inode, NOTHING)
+        if record.has_pages or record.pages is not None:
+            self._start_dropping([inode], self._dropping.get(inode))
+        return self._dropping.get(inode)
 
     async def wait_pages_invalidated(self, inode: int) -> None:
         """Wait until the pages of a file are invalidated."""
-        forgotten = self._dropping.get(inode)
-        if forgotten is not None:
-            await forgotten.wait()
+        dropped = self._dropping.get(inode)
+        if dropped is not None:
+            await dropped.wait()
 
-    async def _invalidate_pages(
-        self, inodes: list[int], readers: set[int], forgotten: trio.Event
-    ) -> None:
-        for thread in readers:  # unlike a page of a file, a listing is not locked while it is read
-            await wait_processed(thread)
-        await self._kernel.send_from_thread(map(notify.invalidate_pages, inodes))
-        for inode in inodes:
-            del self._dropping[inode]
-        forgotten.set()
+    def written(self, inode: int, length: int) -> MaybeAwaitable[int]:
+        """The reply to a direct write, once the pages that it has outdated are dropped."""
+        return self._written_late(inode, length) if inode in self._dropping else length
+
+    async def _written_late(self, inode: int, length: int) -> int:
+        if (dropped := self._drop_all_sent(inode)) is not None:
+            await self._kernel.page_locks.wait_dropped(inode, dropped.wait)
+        return length
 
     # --- listings that are read without a handle
 
@@ -289,12 +303,13 @@ class KernelCoherence:
     def forget(self, inodes: Iterable[int]) -> Awaitable[None] | None:
         """Invalidate everything that the kernel has cached for these inodes. If an awaitable is
         returned, the invalidation is complete only after it has been awaited."""
-        late, emptied = [], []
+        late, emptied = [], {}
         for inode in inodes:
             record = self._inodes.get(inode) or KernelInode()
-            if record.pages is not None or inode in self._dropping:
-                self.invalidate_pages(inode)
-                emptied.append(inode)
+            if (dropped := self._drop_all_sent(inode)) is not None:
+                emptied[inode] = dropped
+            if not self._callers.shows_holders:
+                _set_contended(record)
             if record.names:
                 self._close(inode).names |= record.names
                 record.names = None
@@ -307,8 +322,11 @@ class KernelCoherence:
                 late.append(inode)
         return self._invalidate_late(late, emptied) if late or emptied else None
 
-    def forget_all(self) -> None:
-        """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later."""
+    def forget_all(self, opened: Iterable[int]) -> None:
+        """Invalidate all the kernel's caches. Replies in flight are invalidated a moment later. The
+        pages of files that are not ``opened`` are checked at the next open."""
+        for inode in opened:
+            self._drop_all_sent(inode)
         self.invalidate_pages(*(inode for inode, one in self._inodes.items() if one.listing))
         late = []
         for inode, record in self._inodes.items():
@@ -318,7 +336,7 @@ class KernelCoherence:
             if record.attributes and not self._invalidate_attributes(inode):
                 late.append(inode)
         if late:
-            self.nursery.start_soon(self._invalidate_late, late, [])
+            self.nursery.start_soon(self._invalidate_late, late, {})
 
     def changing(self, inodes: Iterable[int]) -> None:
         """Invalidate the attributes of inodes that this mount is changing, since other mounts may
@@ -328,9 +346,7 @@ class KernelCoherence:
                 self._invalidate_attributes(inode)
 
     def change(self, thread: int, call: Callable[..., T], *arguments: Any) -> T:
-        """Execute the namespace change of a thread. The change completes the thread's system call,
-        so its next request belongs to another call, which can be restarted too."""
-        self._restarted.pop(thread, None)
+        """Execute the namespace change of a thread."""
         self._changing_thread = thread
         try:
             return call(*arguments)
@@ -357,30 +373,16 @@ class KernelCoherence:
         is_known = self._kernel.send(notify.invalidate_attributes(inode))
         return is_known or not self.cached.may_have(inode)
 
-    async def _invalidate_late(self, inodes: list[int], emptied: list[int]) -> None:
+    async def _invalidate_late(self, inodes: list[int], emptied: dict[int, trio.Event]) -> None:
         """Finish the invalidations that have to wait."""
-        with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
-            await self._wait_until_emptied(emptied)
-        with trio.move_on_after(KERNEL_LEASE_MARGIN_MS / MS_PER_S):
-            for inode in inodes:
-                await self.created_files.wait_processed(inode)
-                while not self._send_invalidation(inode):  # noqa: ASYNC110 - the kernel does not tell
-                    await trio.sleep(KERNEL_LATE_REPLY_MS / MS_PER_S)
-
-    async def _wait_until_emptied(self, inodes: list[int]) -> None:
-        """Pages matter only to accesses that skip the attribute check: mappings and splice(2). An
-        unanswered request for a page may be waiting for a new lease, which in turn waits for this
-        invalidation. Without such a request, the invalidation merely lacks CPU time."""
-        while inodes:
-            with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / MS_PER_S):
-                for inode in inodes:
-                    await self.wait_pages_invalidated(inode)
-                    if self._inodes.get(inode, NOTHING).pages is not None:
-                        # sent during an earlier invalidation, which may have passed them
-                        self.invalidate_pages(inode)
-                        await self.wait_pages_invalidated(inode)
-                return
-            inodes = [inode for inode in inodes if not self.is_busy(inode)]
+        for inode, dropped in emptied.items():
+            await self._kernel.page_locks.wait_dropped(inode, dropped.wait)
+        for inode in inodes:
+            await self.created_files.wait_processed(inode)
+        due_s = trio.current_time() + KERNEL_LEASE_MARGIN_MS / MS_PER_S
+        for inode in inodes:  # the kernel does not report that it has processed a reply
+            while not self._send_invalidation(inode) and trio.current_time() < due_s:  # noqa: ASYNC110
+                await trio.sleep(KERNEL_LATE_REPLY_MS / MS_PER_S)
 
     def forgotten(self, inodes: Iterable[tuple[int, int]]) -> None:
         """Handle FORGET, which gives the number of lookups that the kernel has dropped for each
@@ -394,15 +396,6 @@ class KernelCoherence:
                     del self._barriers[inode]
 
     # --- takeover
-
-    def tracked_threads(self) -> set[int]:
-        """The threads that may not have processed a reply that an invalidation must follow."""
-        listings = (one.listing for one in self._inodes.values())
-        return self._lookups.threads().union(
-            self.created_files.creators.values(),
-            *(barrier.removing for barrier in self._barriers.values()),
-            *(listing.readers for listing in listings if listing is not None),
-        )
 
     @property
     def is_invalidating(self) -> bool:
@@ -425,16 +418,26 @@ class KernelCoherence:
 
     def begin_removal(self, thread: int, names: Sequence[tuple[int, bytes]]) -> Removal:
         """Record that a thread removes these names, or renames the first to the second."""
-        removal, is_cached = Removal(), False
+        removal, is_cached = Removal(thread, names[0]), False
         if len(names) > 1:
             self._lookups.moved([directory for directory, _ in names])
         for directory, name in names:
             record = self._inodes[directory]
             is_cached = is_cached or directory in self._barriers or name in (record.names or ())
-        for directory, name in names if is_cached else ():
-            self._close(directory).removing[thread] = removal
-            self.cached.add_names(directory, (name,))  # the kernel renames what it has cached
+        if is_cached:
+            until_s = max(self._inodes[directory].names_until_s for directory, _ in names)
+            for directory, name in names:
+                self._close(directory).removal = removal
+                self.cached.add_names(directory, (name,))  # the kernel renames what it has cached
+                self._inodes[directory].names_until_s = until_s
+            self.replies.sent(thread)
         return removal
+
+    def end_removal(self, removal: Removal) -> None:
+        """Record the reply to a removal that had to wait."""
+        assert removal.answered is not None
+        self.replies.sent(removal.thread)
+        removal.answered.set()
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these names, so that the kernel looks them up before it uses them again."""
@@ -448,8 +451,9 @@ class KernelCoherence:
         barrier = self._barriers.get(directory)
         if barrier is None:
             return False
-        barrier.removing.pop(thread, None)
-        if barrier.removing or barrier.names or barrier.expired is not None:
+        if thread and barrier.removal is not None and barrier.removal.thread == thread:
+            barrier.removal = None
+        if barrier.removal or barrier.names or barrier.expired is not None:
             return True
         del self._barriers[directory]
         return False
@@ -460,27 +464,39 @@ class KernelCoherence:
         return barrier is not None and barrier.expired is not None
 
     async def enter(self, directory: int, thread: int) -> bool:
-        """Wait until the kernel has no stale names in a directory. If the expiry may be waiting for
-        this thread, returns False when the thread will look up no name, and raises STALE_HANDLE
-        when it may."""
+        """Wait until a thread can use no stale name in a directory. Returns whether the barrier is
+        open. Otherwise the thread will look up no name, or all names have timed out."""
         while self.is_closed(directory, thread):
             barrier = self._barriers[directory]
-            may_hold = self._holders.may_hold(thread)
+            may_hold = self._callers.may_hold(thread)
             if may_hold:
                 self._start_expiry(directory, barrier)
                 return False
-            if barrier.removing:
-                other, removal = next(iter(barrier.removing.items()))
-                if removal.answered is not None:
-                    await removal.answered.wait()
-                await wait_processed(other)
-                if barrier.removing.get(other) is removal:
-                    del barrier.removing[other]
+            if (removal := barrier.removal) is not None:
+                await self._wait_for_removal(removal)
+                if barrier.removal is removal:
+                    barrier.removal = None
             elif may_hold is False:
                 await self._start_expiry(directory, barrier).wait()
             elif not await self._wait_for_expiry(directory, barrier, thread):
                 return False
         return True
+
+    async def _wait_for_removal(self, removal: Removal) -> None:
+        """Wait until the remover has processed its reply. A notification about the name proves that
+        too, since the remover holds the directory until then."""
+
+        async def expire() -> None:
+            await self._kernel.send_from_thread([notify.expire_name(*removal.name)])
+            nursery.cancel_scope.cancel()
+
+        if removal.answered is not None:
+            await removal.answered.wait()
+        if not self.replies.is_processed(removal.thread):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(expire)
+                await self.replies.wait_processed(removal.thread)
+                nursery.cancel_scope.cancel()
 
     def _start_expiry(self, directory: int, barrier: _Barrier) -> trio.Event:
         """Start to expire the names. Returns an event that is set on completion."""
@@ -490,41 +506,39 @@ class KernelCoherence:
         return barrier.expired
 
     async def _wait_for_expiry(self, directory: int, barrier: _Barrier, thread: int) -> bool:
-        """Implement ``enter`` for a thread that may or may not hold the directory."""
-        expired = self._start_expiry(directory, barrier)
-        if makes_no_lookup(thread):
-            return False
-        timeouts, may_restart = 0, False
-        while timeouts < KERNEL_BARRIER_TIMEOUTS_MAX:
-            await barrier.wait(expired)
-            if expired.is_set() or self.is_busy(directory):
+        """Implement ``enter`` for a thread that may or may not hold the directory.
+
+        Inherited names may never time out. If nothing else explains a blocked expiry of those, this
+        raises STALE_HANDLE: Linux releases the directory and restarts the call (``retry_estale``).
+        """
+        expired, record = self._start_expiry(directory, barrier), self._inodes[directory]
+        blocked_ms = 0
+        while blocked_ms < self._name_ttl_ms:
+            with trio.move_on_after(KERNEL_BARRIER_POLL_MS / MS_PER_S):
+                await expired.wait()
+            if expired.is_set() or self._callers.may_hold(thread) is not None:
                 return True
-            if is_runnable(thread):  # its call is unknown until it sleeps
-                continue
-            if makes_no_lookup(thread):
+            if trio.current_time() > record.names_until_s:
                 return False
-            if not barrier.sender:
-                continue
-            timeouts += 1
-            may_restart = not self._was_restarted(thread) and restarts_after_estale(thread)
-            if may_restart and may_hold_directory(thread) and waits_for_lock(barrier.sender):
-                break
-        if not may_restart:
-            return False
-        log.info("thread %d may hold directory %d: its call is restarted", thread, directory)
-        self._restarted[thread] = trio.current_time() + KERNEL_RESTART_TTL_MS / MS_PER_S
+            if record.names_until_s == inf and not self.is_busy(directory):
+                blocked_ms += KERNEL_BARRIER_POLL_MS
         raise TideError(Code.STALE_HANDLE, f"directory {directory} is held by a thread that waits")
 
-    def _was_restarted(self, thread: int) -> bool:
-        """Whether the thread's call was restarted. Linux restarts a call only once, however many
-        directories it involves."""
-        now_s = trio.current_time()
-        for other in [one for one, until_s in self._restarted.items() if until_s <= now_s]:
-            del self._restarted[other]
-        return thread in self._restarted
-
     async def _expire(self, directory: int, barrier: _Barrier, expired: trio.Event) -> None:
+        began_s = trio.current_time()
         await self._lookups.wait_processed(directory)
-        await self._kernel.send_from_thread(barrier.expiry_notifications(directory))
+        names, barrier.names = barrier.names, set()
+        await self._kernel.send_from_thread(
+            map(partial(notify.expire_name, directory), sorted(names))
+        )
+        if (record := self._inodes.get(directory)) is not None:
+            if began_s < record.names_until_s < trio.current_time():  # a holder has blocked it
+                _set_contended(record)
+            if not (record.names or barrier.names):
+                record.names_until_s = 0.0
         barrier.expired = None
         expired.set()
+
+
+def _set_contended(directory: KernelInode) -> None:
+    directory.contended_until_s = trio.current_time() + KERNEL_CONTENDED_MS / MS_PER_S

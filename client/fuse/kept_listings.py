@@ -50,6 +50,7 @@ class KeptListings:
             if not self._coherence.cached.is_immutable:
                 self._expire_after(state.ttl_ms or SESSION_LEASE_MS, inode, listing)
         listing.readers.add(thread)
+        self._coherence.replies.sent(thread)
         listing.is_kept = False
         if offset == 0:
             listing.end, listing.size_bytes, listing.may_be_kept = 0, 0, True

@@ -13,6 +13,7 @@ Names may be cached if a notification about them is certain to follow the reply 
 
 from collections import defaultdict
 from collections.abc import Iterable
+from math import inf
 
 import msgspec
 from msgspec.structs import replace
@@ -54,6 +55,15 @@ class KernelInode(msgspec.Struct):
     """For a file or a listing, the data version of all cached pages, or MIXED."""
     sent_size: tuple[int, int] | None = None
     """The data version and the size of a file that were last sent (`file_sizes.py`)."""
+    growths: int = 0
+    sent_growths: int = 0
+    """How often other mounts have extended the file, and how many of these sizes were sent."""
+    has_pages: bool = False
+    """Whether the kernel has requested pages of a file, even if ``pages`` does not track them."""
+    names_until_s: float = 0.0
+    """The time by which all names in a directory have timed out; infinite if that is unknown."""
+    contended_until_s: float = -inf
+    """The time before which the kernel may cache no further name in a directory."""
     listing: KernelListing | None = None
     loss: Loss | None = None
 
@@ -152,12 +162,16 @@ class KernelCache:
         return CoherenceRecord(nodes, losses)
 
     def inherit(self, record: CoherenceRecord) -> None:
-        """Adopt the records of a predecessor. The kernel may have the attributes of any inode."""
+        """Adopt the records of a predecessor. The kernel may have the attributes and pages of any
+        inode. Release 0.3 gives names no effective timeout."""
         for node in record.nodes:
             listing = KernelListing(set(), may_be_kept=False) if node.has_listing else None
             names = set(node.names) if node.names else None
             self.inodes[node.inode] = KernelInode(
-                node.lookups, True, names, node.pages, listing=listing
+                *(node.lookups, True, names, node.pages),
+                has_pages=True,
+                names_until_s=inf if names else 0.0,
+                listing=listing,
             )
         for loss in record.losses:
             error = TideError(Code(loss.code), loss.detail)

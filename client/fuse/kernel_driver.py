@@ -8,6 +8,8 @@
     served_mode.py          what the handlers of one consistency mode share
     notifications.py        sends invalidations to the kernel
     invalidation.py         keeps the kernel's caches coherent under leases
+    page_locks.py           drops pages around those that unanswered requests have locked
+    file_sizes.py           raises the kernel's size of a file
     kernel_cache.py         what the kernel may have cached
     streams.py              directories that the kernel opens without a request
     offsets.py              the position of a reader in such a directory

@@ -1,17 +1,21 @@
 """Tracks the threads that an invalidation must wait for, lest it overtake their replies.
 
 Replies and notifications (`notifications.py`) take different paths through the kernel. So before
-something is invalidated, the threads that received it must have processed their replies
-(`callers.py`).
+something is invalidated, the threads that received it must have processed their replies.
 """
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import TypeAlias
 
-from .callers import has_processed, wait_processed
+import trio
+
+from ...fs.limits import KERNEL_LEASE_MARGIN_MS, KERNEL_REPLY_POLL_US
+from .callers import Callers, wait_scheduled
+from .protocol.opcodes import Opcode
 
 CREATE_TTL_MS = 1
 """The kernel rounds this up to whole ticks."""
+UNPROCESSED_MAX = 4_096
 CREATORS_MAX = 1_024
 LOOKUPS_MAX = 64
 """The maximum number of threads tracked per directory."""
@@ -19,6 +23,51 @@ LOOKUPS_MAX = 64
 ImpliedInvalidations: TypeAlias = dict[int, tuple[int, Callable[[tuple[int]], None]]]
 """Directories whose attributes the kernel invalidates when a thread processes the reply to a
 namespace change. Each maps to that thread and to a function that invalidates them immediately."""
+
+Unprocessed: TypeAlias = dict[int, float]
+"""The threads that have sent no request since a tracked reply, each with the time by which the
+reply is processed."""
+ASYNCHRONOUS = frozenset(map(int, (Opcode.READ, Opcode.WRITE, Opcode.RELEASE, Opcode.RELEASEDIR)))
+"""Requests that their thread may have queued before an earlier request."""
+_NO_ID = -1
+"""Stands for all threads with id 0, whose requests show nothing about each other."""
+
+
+class Replies:
+    """Finds out whether a thread has processed a reply. Its next request proves that, and so does
+    ``Callers.is_idle``. Without a proof, KERNEL_LEASE_MARGIN_MS must pass, on which every cache
+    timeout under a lease relies too."""
+
+    def __init__(self, callers: Callers) -> None:
+        self._callers = callers
+        self.unprocessed: Unprocessed = {}
+
+    def sent(self, thread: int) -> None:
+        """Track the reply that a thread is about to receive."""
+        now_s, unprocessed = trio.current_time(), self.unprocessed
+        unprocessed[thread or _NO_ID] = now_s + KERNEL_LEASE_MARGIN_MS / 1000
+        if len(unprocessed) > UNPROCESSED_MAX:
+            for other in [one for one, due_s in unprocessed.items() if due_s < now_s]:
+                del unprocessed[other]
+
+    def is_processed(self, thread: int) -> bool:
+        """Whether there is proof that a thread has processed its tracked reply."""
+        is_tracked = (thread or _NO_ID) in self.unprocessed
+        return not is_tracked or (thread > 0 and self._callers.is_idle(thread))
+
+    async def wait_processed(self, thread: int) -> None:
+        """Wait until a thread has processed its tracked reply."""
+        due_s = self.unprocessed.get(thread or _NO_ID, 0.0)
+        while not self.is_processed(thread) and (thread <= 0 or self.unprocessed[thread] == due_s):
+            if trio.current_time() >= due_s:
+                await wait_scheduled(thread)
+                return
+            await trio.sleep(KERNEL_REPLY_POLL_US / 10**6)
+
+    async def wait_all(self) -> None:
+        """Wait until all tracked replies are processed."""
+        for thread in [*self.unprocessed]:
+            await self.wait_processed(thread)
 
 
 class CreatedFiles:
@@ -31,7 +80,8 @@ class CreatedFiles:
     tracked.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, replies: Replies) -> None:
+        self._replies = replies
         self.creators: dict[int, int] = {}
         """For each inode, the thread that created it and may not have processed the reply."""
         self._created: dict[int, int] = {}
@@ -44,6 +94,7 @@ class CreatedFiles:
         self.creators.pop(self._created.get(thread, 0), None)
         self._created[thread] = inode
         self.creators[inode] = thread
+        self._replies.sent(thread)
         return CREATE_TTL_MS
 
     def has_any(self, inodes: Iterable[int]) -> bool:
@@ -54,7 +105,7 @@ class CreatedFiles:
         """Wait until the creator of an inode has processed the reply."""
         thread = self.creators.get(inode)
         if thread is not None:
-            await wait_processed(thread)
+            await self._replies.wait_processed(thread)
             if self.creators.get(inode) == thread:
                 del self.creators[inode], self._created[thread]
 
@@ -72,7 +123,8 @@ class RepeatedLookups:
     ``UNORDERED_NOTIFY_KERNELS``). On those kernels every thread that receives a name is tracked.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, replies: Replies) -> None:
+        self._replies = replies
         self._threads: dict[int, set[int]] = {}
 
     def note(self, directory: int, thread: int) -> bool:
@@ -82,10 +134,11 @@ class RepeatedLookups:
             return False
         threads = self._threads.setdefault(directory, set())
         if len(threads) >= LOOKUPS_MAX and thread not in threads:
-            threads -= {one for one in threads if has_processed(one)}
+            threads -= {one for one in threads if self._replies.is_processed(one)}
             if len(threads) >= LOOKUPS_MAX:
                 return False
         threads.add(thread)
+        self._replies.sent(thread)
         return True
 
     def moved(self, directories: Sequence[int]) -> None:
@@ -101,12 +154,8 @@ class RepeatedLookups:
         """Wait until all threads that received names in a directory have processed their
         replies."""
         for thread in tuple(self._threads.get(directory, ())):
-            await wait_processed(thread)
+            await self._replies.wait_processed(thread)
             self._threads.get(directory, set()).discard(thread)  # a name may have moved meanwhile
-
-    def threads(self) -> set[int]:
-        """All tracked threads."""
-        return set().union(*self._threads.values())
 
     def forget(self, directory: int) -> None:
         """Stop tracking a directory that the kernel has forgotten, and in which no lookup can

@@ -7,8 +7,8 @@ data, and may change other bytes of it. The whole page is later written back, wi
 
 Two rules ensure that no cached page lacks the data of a write(2):
 
-- A page that is read in during the write is overlaid with the written data, as a processor forwards
-  a pending store to later loads.
+- A page that is requested during the write is read after the write. With the new data any earlier,
+  the page would show a write that later reads on other mounts miss.
 - Pages that may have been read in earlier are invalidated first, by a thread that may block. Their
   changes are written back, and the write is applied on top. Linux before 6.16 can drop a page while
   a copy of it is still being written back (fs/fuse/file.c, fuse_writepage_args_page_fill), so the
@@ -25,20 +25,20 @@ from __future__ import annotations
 import os
 from collections.abc import Awaitable, Callable
 from functools import partial
-from mmap import PAGESIZE
 
 import trio
 from msgspec.structs import replace
 
 from ...fs.codec import Buffer
-from ...fs.errors import TideError
 from ..cache.intervals import END_OF_FILE_MAX, IntervalSet
 from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..takeover_record import MappingsRecord
 from ..vfs.interface import MIXED, Opened
 from .notifications import KernelNotifier
+from .page_locks import whole_pages
 from .protocol import notify
+from .protocol.negotiation import BACKGROUND_MAX
 from .protocol.opcodes import WRITE_CACHE, WRITE_LOCKOWNER
 from .protocol.requests import Arguments
 
@@ -46,24 +46,27 @@ Store = Callable[[Arguments], MaybeAwaitable[int]]
 
 RANGES_MAX = 1_024
 """The most page ranges tracked per file. Beyond this, the kernel is assumed to have all pages."""
+DELAYED_MAX = BACKGROUND_MAX // 2
+"""The most READs that wait for invalidations. They must not fill the kernel's background queue, in
+which the request for a page that blocks an invalidation may wait."""
 
 
 class _Write:
     """A write(2) in progress.
 
-    ``forwarded_ranges``: the ranges that were already forwarded to pages. ``waits``: the write is
-    waiting for older pages to be invalidated; the vfs does not have the data yet, so it can still
-    change.
+    ``waits``: it is waiting for older pages to be invalidated, in the scope ``invalidation``.
+    ``delayed``: the locked pages whose READs wait for ``done``.
     """
 
-    __slots__ = ("data", "end", "forwarded_ranges", "start", "waits")
+    __slots__ = ("delayed", "done", "end", "invalidation", "start", "waits")
 
-    def __init__(self, start: int, data: memoryview, waits: bool) -> None:
+    def __init__(self, start: int, end: int, waits: bool) -> None:
         self.start = start
-        self.end = start + len(data)
-        self.data = data
-        self.forwarded_ranges = IntervalSet()
+        self.end = end
         self.waits = waits
+        self.invalidation = trio.CancelScope()
+        self.delayed = IntervalSet()
+        self.done = trio.Event()
 
 
 class _File:
@@ -79,28 +82,9 @@ class _File:
 
     def keep(self, start: int, end: int) -> None:
         """Record that the kernel has, or will have, the pages of this range."""
-        self.pages.add(*_pages(start, end))
+        self.pages.add(*whole_pages(start, end))
         if len(self.pages) > RANGES_MAX:
             self.pages.add(0, END_OF_FILE_MAX)
-
-    def forwarded(self, start: int, end: int) -> list[tuple[int, bytes]]:
-        """The data of pending writes to overlay on a page, as (offset in the page, data) pairs."""
-        forwarded = []
-        for write in self.writes:
-            begin, stop = max(start, write.start), min(end, write.end)
-            if begin < stop:
-                data = write.data[begin - write.start : stop - write.start]
-                forwarded.append((begin - start, bytes(data)))
-                write.forwarded_ranges.add(begin, stop)
-        return forwarded
-
-    def written_back(self, start: int, data: memoryview) -> None:
-        """Update pending writes from a written-back page they were forwarded to, which is newer."""
-        for write in self.writes:
-            if write.waits:
-                for begin, end in write.forwarded_ranges.within(start, start + len(data)):
-                    newer = data[begin - start : end - start]
-                    write.data[begin - write.start : end - write.start] = newer
 
     def track_write_back(self, start: int, end: int, written: Awaitable[int]) -> Awaitable[int]:
         """Track the write-back of a page until ``written`` completes."""
@@ -123,32 +107,18 @@ class _File:
         """Whether the kernel may have pages that lack the data of a write to this range."""
         if not (self.pages.bytes or self.writes):
             return False
-        first, last = _pages(start, end)
+        first, last = whole_pages(start, end)
         return self.pages.intersects(first, last) or any(
             write.waits and write.start < last and first < write.end for write in self.writes
         )
 
     def begin(self, start: int, data: memoryview, *, waits: bool) -> _Write:
         """Register a write(2) as in progress."""
-        write = _Write(start, data, waits)
+        write = _Write(start, start + len(data), waits)
         if waits:
-            self.pages.remove(*_pages(write.start, write.end))
+            self.pages.remove(*whole_pages(write.start, write.end))
         self.writes.append(write)
         return write
-
-
-def _pages(start: int, end: int) -> tuple[int, int]:
-    """The range of whole pages that contains a byte range."""
-    return start - start % PAGESIZE, end + -end % PAGESIZE
-
-
-def _with(forwarded: list[tuple[int, bytes]], found: Buffer) -> Buffer:
-    """Overlay pending data on a page. If the file ends before that data, zeros fill the gap."""
-    page = bytearray(found)
-    for at, data in forwarded:
-        page.extend(bytes(max(0, at - len(page))))
-        page[at : at + len(data)] = data
-    return page
 
 
 class Mappings:
@@ -159,6 +129,7 @@ class Mappings:
 
     def __init__(self, caches: KernelNotifier) -> None:
         self._caches = caches
+        self._delayed = 0
         self.files: dict[int, _File] = {}
         """The files that are open with O_RDWR. Only their reads and writes need this class."""
         self._handles: dict[int, tuple[int, int]] = {}
@@ -216,11 +187,30 @@ class Mappings:
         """Execute a READ into the page cache, which ``read`` passes to the vfs."""
         file = self.files[inode]
         file.keep(start, start + length)
-        forwarded = file.forwarded(start, start + length)
-        found = read(handle, start, length)
-        if self.through_pages:
-            found = then(found, partial(self._kept, inode))
-        return then(found, partial(_with, forwarded)) if forwarded else found
+        earlier = []
+        for write in file.writes:
+            if write.start < start + length and start < write.end:
+                write.invalidation.cancel()  # it is repeated, without the delayed pages
+                if not write.waits or self._delayed < DELAYED_MAX:
+                    write.delayed.add(start, start + length)
+                    earlier.append(write)
+        found: MaybeAwaitable[Buffer]
+        if earlier:
+            self._delayed += 1
+            found = self._read_after(earlier, partial(read, handle, start, length))
+        else:
+            found = read(handle, start, length)
+        return then(found, partial(self._kept, inode)) if self.through_pages else found
+
+    async def _read_after(
+        self, writes: list[_Write], read: Callable[[], MaybeAwaitable[Buffer]]
+    ) -> Buffer:
+        try:
+            for write in writes:
+                await write.done.wait()
+        finally:
+            self._delayed -= 1
+        return await settled(read())
 
     def _kept(self, inode: int, found: Buffer) -> Buffer:
         self._note_pages(inode)
@@ -236,7 +226,6 @@ class Mappings:
         file = self.files[inode]
         start, flags, data = arguments[1], arguments[3], arguments[-1]
         if flags & WRITE_CACHE:
-            file.written_back(start, data)
             writing_back = store(arguments)
             if hasattr(writing_back, "__await__"):
                 return file.track_write_back(start, start + len(data), writing_back)
@@ -248,29 +237,28 @@ class Mappings:
         elif file.has_older_pages(start, start + len(data)):
             write = file.begin(start, data, waits=True)
             behind = self._store_after_invalidation(inode, file, write, partial(store, arguments))
-            return self._await_write(inode, file, write, behind)
+            return self._await_write(file, write, behind)
         written = store(arguments)
         if hasattr(written, "__await__"):
-            return self._await_write(inode, file, file.begin(start, data, waits=False), written)
+            return self._await_write(file, file.begin(start, data, waits=False), written)
         return written
 
     async def _store_after_invalidation(
         self, inode: int, file: _File, write: _Write, store: Callable[[], MaybeAwaitable[int]]
     ) -> int:
-        first, last = _pages(write.start, write.end)
-        await self._caches.send_from_thread([notify.invalidate_pages(inode, first, last - first)])
-        await file.wait_written_back(write.start, write.end)
-        write.waits = False
+        while write.waits:
+            with trio.CancelScope() as write.invalidation:
+                gaps = write.delayed.gaps(*whole_pages(write.start, write.end))
+                await self._caches.send_from_thread(
+                    notify.invalidate_pages(inode, start, end - start) for start, end in gaps
+                )
+                await file.wait_written_back(write.start, write.end)
+                write.waits = write.invalidation.cancel_called
         return await settled(store())
 
-    async def _await_write(
-        self, inode: int, file: _File, write: _Write, written: Awaitable[int]
-    ) -> int:
+    async def _await_write(self, file: _File, write: _Write, written: Awaitable[int]) -> int:
         try:
             return await written
-        except TideError:
-            if write.forwarded_ranges:  # a page has data that was never written
-                self._caches.invalidate_inode(inode, attributes_only=False)
-            raise
         finally:
             file.writes.remove(write)
+            write.done.set()

@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from ...fs.limits import KERNEL_MOVE_POLL_MS
-from .callers import is_renaming, wait_processed
+from .callers import is_renaming, wait_scheduled
 from .invalidation import MS_PER_S
 
 ATTEMPTS = 2
@@ -76,7 +76,7 @@ class MovedDirectories:
             if self.is_blocked(directory, thread):
                 await trio.sleep(KERNEL_MOVE_POLL_MS / MS_PER_S)
             for other in others:
-                await wait_processed(other)
+                await wait_scheduled(other)
             if not self.is_blocked(directory, thread):
                 return
 

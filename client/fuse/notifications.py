@@ -21,6 +21,7 @@ from ...fs.ids import ROOT
 from ..modes import MODES
 from ..vfs.interface import LeasedCaches
 from .nodeids import OTHER_MODES, Nodes, in_mode
+from .page_locks import PageLocks
 from .protocol import notify
 from .recording import record_notification
 
@@ -63,6 +64,7 @@ class KernelNotifier:
         self._root = root
         self._mode = mode
         self.nodes = Nodes()
+        self.page_locks = PageLocks(self.send_from_thread)
         self._queued: dict[tuple[int, bytes | None], None] = {}
         self._more = trio.Event()
         self._sending: set[trio.Event] = set()
@@ -86,6 +88,10 @@ class KernelNotifier:
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         await self.send_from_thread([notify.invalidate_pages(inode)])
+
+    async def invalidate_unlocked_pages(self, inode: int) -> None:
+        """Like ``invalidate_inode_and_wait``, but without waiting for any unanswered request."""
+        await self.page_locks.wait_dropped(inode, partial(self.invalidate_inode_and_wait, inode))
 
     async def extend(self, inode: int, size: int) -> None:
         """Raise the kernel's size of a file to at least ``size``, and wait until that has taken

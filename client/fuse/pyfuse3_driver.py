@@ -432,6 +432,13 @@ class Invalidation:
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: with pyfuse3, a name expires only at the end of its time to live."""
 
+    async def invalidate_unlocked_pages(self, inode: int) -> None:
+        """Start to invalidate all pages: pyfuse3 does not show which are locked."""
+        self.invalidate_inode(inode, attributes_only=False)
+
+    async def extend(self, inode: int, size: int) -> None:
+        """Do nothing: pyfuse3 cannot raise a size without storing data."""
+
     async def invalidate_inode_and_wait(self, inode: int) -> None:
         """Invalidate attributes and pages, and wait until that has taken effect."""
         queued: dict[tuple[int, bytes | None], bool] = {(self.nodes.of(inode), None): False}

@@ -12,6 +12,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.interface import FileSystem, Known
+from .callers import Callers
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .moved_directories import MovedDirectories
@@ -50,6 +51,7 @@ class ServedMode:
         passthrough: Passthrough | None = None,
         opens_directories: bool = True,
         is_immutable: bool = False,
+        callers: Callers | None = None,
     ) -> None:
         """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
         ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point.
@@ -69,7 +71,9 @@ class ServedMode:
         self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:
-            self.coherence = caches.leases = KernelCoherence(caches, is_immutable=is_immutable)
+            self.coherence = caches.leases = KernelCoherence(
+                caches, callers or Callers(), is_immutable=is_immutable
+            )
         self.modes: OtherModes | None = None
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that

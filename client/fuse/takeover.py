@@ -11,7 +11,6 @@ import trio
 
 from ..takeover_record import DriverRecord, ModeRecord
 from ..vfs.interface import BackingFile, FileSystem
-from .callers import wait_processed
 from .directory_modes import DirectoryModes
 from .dispatch import NAMES
 from .kernel_driver import KernelDriver
@@ -53,9 +52,9 @@ class Pause:
             await trio.sleep(POLL_S)
         admitted = self._admitted
         if self._processed != admitted:
-            modes = [served.coherence for served in self._driver.served_modes]
-            for thread in set().union(*(one.tracked_threads() for one in modes if one)):
-                await wait_processed(thread)
+            for served in self._driver.served_modes:
+                if served.coherence is not None:
+                    await served.coherence.replies.wait_all()
             self._processed = admitted
 
     def _unanswered(self) -> str:

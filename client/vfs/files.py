@@ -40,7 +40,6 @@ class FileOperations:
         self._file_locks = file_locks
         self._meta = core.meta
         self._kernel = core.kernel
-        self._kernel_pages = core.kernel_pages
         self._errors = core.files.errors
         self._metadata = core.metadata
         self._attributes = core.metadata.attributes
@@ -254,7 +253,6 @@ class FileOperations:
         file = opened.file
         if self._errors.inodes:
             self._errors.closed(file.inode, opened)
-        self._kernel_pages.closed(file)
         if opened.writable and self._closes is not None and not opened.lost:
             self._closes.closed(file.inode)
         holders = self._file_locks.at_release(handle, file)

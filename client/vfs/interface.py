@@ -314,6 +314,15 @@ class KernelCaches(Protocol):
         lock must not read earlier cached data. If this is cancelled, the outcome is unknown."""
         ...
 
+    async def invalidate_unlocked_pages(self, inode: int) -> None:
+        """Invalidate attributes and pages, without waiting for pages of unanswered requests."""
+        ...
+
+    async def extend(self, inode: int, size: int) -> None:
+        """Raise the kernel's size of a file, beyond which a mapping raises SIGBUS, to at least
+        ``size``."""
+        ...
+
 
 MIXED = -1
 """In place of a data version: the data is of several versions, or of an unknown one."""
@@ -344,6 +353,10 @@ class LeasedCaches(Protocol):
         """Wait until the pages of a file are invalidated."""
         ...
 
+    def has_grown(self, inode: int) -> None:
+        """Report that another mount may have extended a file."""
+        ...
+
     def invalidate_listing(self, directory: int) -> None:
         """Invalidate a listing that may be wrong although the directory's version is unchanged."""
         ...
@@ -353,8 +366,8 @@ class LeasedCaches(Protocol):
         are open if the kernel opens them without a request."""
         ...
 
-    def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:
-        """Whether the kernel may now cache names in a directory. ``listed``: they are the names of
+    def name_ttl_ms(self, directory: int, *, listed: bool = False) -> int:
+        """How long the kernel may now cache names in a directory. ``listed``: they are the names of
         a listing, which the kernel would look up next."""
         ...
 
@@ -363,9 +376,9 @@ class LeasedCaches(Protocol):
         returned, the invalidation is complete only after it has been awaited."""
         ...
 
-    def forget_all(self) -> None:
+    def forget_all(self, opened: Iterable[int]) -> None:
         """Invalidate the caches of all inodes, without waiting for replies in flight to the
-        kernel."""
+        kernel. The ``opened`` files may be mapped."""
         ...
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:

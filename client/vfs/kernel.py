@@ -2,12 +2,11 @@
 
 from collections.abc import Awaitable, Iterable
 
-import trio
-
-from ...fs.limits import KERNEL_PAGE_INVALIDATION_TIMEOUT_MS
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
-from .interface import MIXED, KernelCaches, LeasedCaches, Opened
+from .interface import KernelCaches, LeasedCaches, Opened
+
+GROWN_MAX = 4_096
 
 
 class Kernel:
@@ -18,9 +17,8 @@ class Kernel:
         self.caches: KernelCaches | None = None
         self.leased: LeasedCaches | None = None
         """The kernel's caches, if they are used under leases."""
-        self.read_unpaged: set[int] = set()
-        """Open files that were read with direct I/O. If a read was for a mapping, its data is in
-        the page cache nevertheless."""
+        self.grown: dict[int, None] = {}
+        """Without leases, the files that other mounts have extended since their last open."""
         self._leases = leases
 
     def attach(self, caches: KernelCaches | None) -> None:
@@ -57,17 +55,27 @@ class Kernel:
         return self._appended_elsewhere(file, length)
 
     async def _appended_elsewhere(self, file: File, length: int) -> int:
-        await self.invalidate_inode(file.inode)
+        if self.caches is not None:
+            await self.caches.invalidate_unlocked_pages(file.inode)
         return length
 
-    def suspect_pages(self, inodes: Iterable[int]) -> None:
-        """Mark the version of a file's pages as unknown if it had direct reads, which may have
-        filled the page cache for a mapping."""
-        for inode in inodes:
-            if inode in self.read_unpaged:
-                self.read_unpaged.remove(inode)
-                if self.leased is not None:
-                    self.leased.note_pages(inode, MIXED)
+    def has_grown(self, inode: int, *, is_certain: bool) -> None:
+        """Record that another mount may have extended a file. Under leases, the driver raises the
+        kernel's size at the next GETATTR, which precedes every open."""
+        if self.leased is not None:
+            self.leased.has_grown(inode)
+        elif is_certain and self.caches is not None:
+            self.grown[inode] = None
+            if len(self.grown) > GROWN_MAX:
+                del self.grown[next(iter(self.grown))]
+
+    async def extend(self, file: File) -> None:
+        """Raise the kernel's size to that of a file."""
+        size = file.size
+        if self.caches is not None and size:
+            await self.caches.extend(file.inode, size)
+        if file.size <= size:
+            self.grown.pop(file.inode, None)
 
     def invalidate(self, inodes: Iterable[int]) -> Awaitable[None] | None:
         """Invalidate what the kernel has cached for these inodes. If an awaitable is returned, the
@@ -78,13 +86,8 @@ class Kernel:
     def invalidate_all(self, opened: Iterable[File]) -> None:
         """Invalidate the caches of all inodes, without waiting. Mappings and splice(2) use the
         pages of the ``opened`` files without checking attributes."""
-        leased = self.leased
-        if leased is not None:
-            leased.forget_all()
-            self.suspect_pages([*self.read_unpaged])
-            for file in opened:
-                if file.paged or leased.pages_version(file.inode) is not None:
-                    leased.invalidate_pages(file.inode)
+        if self.leased is not None:
+            self.leased.forget_all(file.inode for file in opened)
 
 
 class KernelPages:
@@ -93,35 +96,19 @@ class KernelPages:
 
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
-        self._read_unpaged = kernel.read_unpaged
 
     def are_current(self, file: File) -> bool:
         """Whether the kernel has pages of a file that is being opened, all of the current
         version."""
         leased = self._kernel.leased
         assert leased is not None
-        if not file.paged:
-            self.closed(file)
         return leased.pages_version(file.inode) == file.version
 
     def filled(self, file: File) -> None:
         """Record that the kernel receives data of the file's current version."""
         leased = self._kernel.leased
-        if leased is None:
-            return
-        if file.paged:
+        if leased is not None and file.paged:
             leased.note_pages(file.inode, file.version)
-        else:
-            self._read_unpaged.add(file.inode)
-
-    def inherit(self, file: File) -> None:
-        """Assume that a predecessor has served direct reads of an open file."""
-        self._read_unpaged.add(file.inode)
-
-    def closed(self, file: File) -> None:
-        """Record that the pages of a mapping can outlive its open file."""
-        if file.inode in self._read_unpaged:
-            self._kernel.suspect_pages((file.inode,))
 
     def invalidate_old(self, file: File) -> bool:
         """Invalidate pages of another version. Returns whether there are any."""
@@ -136,14 +123,6 @@ class KernelPages:
         leased = self._kernel.leased
         if leased is not None and leased.pages_version(file.inode) is not None:
             leased.invalidate_pages(file.inode)
-
-    async def wait_invalidated(self, file: File) -> None:
-        """Wait, with a timeout, until the pages are invalidated. Pages that wait for other clients
-        can be left: only mappings and splice(2) use them, not read(2)."""
-        leased = self._kernel.leased
-        if leased is not None:
-            with trio.move_on_after(KERNEL_PAGE_INVALIDATION_TIMEOUT_MS / 1000):
-                await leased.wait_pages_invalidated(file.inode)
 
     def without_old(self, file: File, opened: Opened) -> MaybeAwaitable[Opened]:
         """The reply to an open(2), once the kernel has no pages of another version for splice(2) to

@@ -19,7 +19,6 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import (
     ATIME_UPDATES_MAX,
     INLINE_MAX_BYTES,
-    KERNEL_ENTRY_TTL_MS,
     KERNEL_LEASE_MARGIN_MS,
 )
 from ...fs.messages.base import Message, Request
@@ -172,6 +171,9 @@ class Metadata:
             change, trusted_until_ns = before.attributes.change, before.valid_until_ns
             if change < attributes.change:
                 self.kernel_is_behind(attributes)
+        is_longer = attributes.size > (0 if before is None else before.attributes.size)
+        if is_longer and self._file_cache is None and not self.attributes.is_leased(inode):
+            self._kernel.has_grown(inode, is_certain=before is not None and not own)
         cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
             return None
@@ -337,8 +339,8 @@ class Metadata:
             return 0
         if self._mode.leases:
             leased = self._kernel.leased
-            may_cache = leased is not None and leased.may_cache_names(parent, listed=listed)
-            return KERNEL_ENTRY_TTL_MS if may_cache and self.attributes.is_leased(parent) else 0
+            ttl_ms = 0 if leased is None else leased.name_ttl_ms(parent, listed=listed)
+            return ttl_ms if self.attributes.is_leased(parent) else 0
         cached = self.attributes.peek(parent)
         return 0 if cached is None else cached.trust_ms(now_ns)
 

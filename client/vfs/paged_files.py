@@ -13,7 +13,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES
+from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
@@ -72,7 +72,13 @@ class PagedFiles:
         if opened.keep_cache and flags & os.O_ACCMODE != os.O_WRONLY and not flags & os.O_NOATIME:
             # The kernel has the pages, so the client will not see the reads.
             self._metadata.was_read(file.inode)
+        if file.inode in self._kernel.grown:
+            return self._extended(file, opened)
         return self._kernel_pages.without_old(file, opened)
+
+    async def _extended(self, file: File, opened: Opened) -> Opened:
+        await self._kernel.extend(file)
+        return opened
 
     async def _truncate(self, file: File, opened: Opened, *, kills: bool) -> Opened:
         request = SetAttributes(file.inode, size=0, kill_privileges=kills)
@@ -114,7 +120,7 @@ class PagedFiles:
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
         file = opened.file
         if not self._mode.cache_data:
-            return self._reader.read_through(file, offset, length)
+            return self._read_through(file, offset, length)
         if self._mode.leases:
             return self._coherent.read(opened, offset, length)
         ahead = opened.read_ahead.follow(offset, length)
@@ -122,6 +128,15 @@ class PagedFiles:
         found = self._reader.read(file, offset, length, unit_bytes)
         if ahead is not None:
             self._reader.ahead(file, *ahead)
+        return found
+
+    async def _read_through(self, file: File, offset: int, length: int) -> Buffer:
+        """Read from the servers. Mappings then show no older data than this read."""
+        found = await self._reader.read_through(file, offset, length)
+        version, caches = file.version, self._kernel.caches
+        if file.kernel_version != version and caches is not None:
+            await caches.invalidate_unlocked_pages(file.inode)
+            file.kernel_version = version
         return found
 
     def write(
@@ -165,8 +180,8 @@ class PagedFiles:
                 return len(data)
             file.write(offset, data, self._clock.wall_ns())
             await self._write_out(file, offset, offset + len(data))
-        if file.paged and self._kernel_pages.invalidate_old(file):
-            await self._kernel_pages.wait_invalidated(file)
+        if file.paged:
+            self._kernel_pages.invalidate_old(file)
         return len(data)
 
     def _append(self, file: File, assumed_end: int, data: Buffer) -> MaybeAwaitable[int]:
@@ -367,6 +382,7 @@ class PagedFiles:
         version = file.version
         if file.kernel_version != version:
             await self._kernel.invalidate_inode(file.inode)
+            await self._kernel.extend(file)
             file.kernel_version = version
         elif answer.attributes.change != change:
             self._kernel.invalidate_attributes(file.inode)
@@ -378,8 +394,22 @@ class PagedFiles:
     # --- the mount
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Start the task that flushes files that have been dirty for long."""
+        """Start the tasks that flush files that have been dirty for long, and expire pages."""
         nursery.start_soon(self._writer.flush_forever)
+        if self._mode.leases and not self._mode.sessions:
+            nursery.start_soon(self._expire_pages_forever)
+
+    async def _expire_pages_forever(self) -> None:
+        """Drop the kernel's pages when the session lease ends. Unlike attributes, pages have no
+        timeout, and no recall reaches a partitioned mount."""
+        expired_ns = None
+        while True:
+            until_ns = self._meta.lease_until_ns
+            left_s = (until_ns - self._clock.monotonic_ns()) / 1e9
+            if left_s <= 0 and until_ns != expired_ns:
+                expired_ns = until_ns
+                await settled(self._kernel.invalidate(one.inode for one in self._files.all_open()))
+            await trio.sleep(max(left_s, 0.001) if left_s > 0 else SESSION_KEEPALIVE_MS / 1000)
 
     async def close(self) -> list[TideError]:
         failures: list[TideError] = []

@@ -81,7 +81,6 @@ class Recalls:
         return forgotten
 
     def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
-        self._kernel.suspect_pages(inodes)
         return self._kernel.invalidate(inodes)
 
     def _may_lead_to_deletions(self, inodes: list[int]) -> bool:

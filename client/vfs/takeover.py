@@ -147,7 +147,6 @@ def _inherit_file(core: Core, record: FileRecord) -> File:
     if record.cached is not None:  # it shows whether the file has a name
         core.metadata.attributes.see(record.cached)
         core.metadata.attributes.invalidate(record.inode)
-    core.kernel_pages.inherit(file)
     return file
 
 

@@ -494,6 +494,7 @@ class Kernel:
 
     def __init__(self):
         self.told = []
+        self.sizes = {}
 
     def invalidate_inode(self, inode, *, attributes_only):
         self.told.append((inode, attributes_only))
@@ -506,6 +507,11 @@ class Kernel:
 
     async def invalidate_inode_and_wait(self, inode):
         self.told.append((inode, "now"))
+
+    invalidate_unlocked_pages = invalidate_inode_and_wait
+
+    async def extend(self, inode, size):
+        self.sizes[inode] = size
 
 
 async def settled(answer):

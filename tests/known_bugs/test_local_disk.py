@@ -40,13 +40,6 @@ def test_a_write_sets_mtime_and_ctime_to_one_instant(sites, mode):
     sites.check(mode, repeated(text))
 
 
-@bug("nothing invalidates the pages of a mount without leases")
-def test_an_uncached_mapping_follows_the_writes_of_another_mount(sites):
-    text = """p0 put a A*7; p0 open f a O_RDWR; p0 map f m MAP_SHARED PROT_READ; p0 load m;
-        p1 put a B*7; p0 load m"""
-    sites.check("uncached+uncached", repeated(text))
-
-
 @several_copies
 @pytest.mark.parametrize("mode", ["afs", "coda"])
 @pytest.mark.parametrize("call", ["read f 9", "write f C*1"])

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 import trio
-from tidefs.client.fuse import callers, invalidation
-from tidefs.client.fuse.callers import DirectoryHolders
+from tidefs.client.fuse import invalidation
+from tidefs.client.fuse.callers import Callers
 from tidefs.client.options import DriverName
 from tidefs.client.vfs.interface import Known, LeasedCaches
 from tidefs.tests.mount.drivers import Mount, mounted, needs_fuse
@@ -37,8 +37,6 @@ pytestmark = [
 LONG_MS = 100_000
 THREADS = 4
 TIMEOUT_S = 100
-DOOR_TIMEOUT_MS = 5_000
-"""Long enough that a thread that merely lacks CPU time does not cause a timeout."""
 
 
 class Promising(MemoryFileSystem):
@@ -49,27 +47,7 @@ class Promising(MemoryFileSystem):
     def known(self, node: Node) -> Known:
         directory, attributes = node.parent.inode, node.attributes()
         believes = self.leases.may_cache_attributes(node.inode, attributes.data_version)
-        named = self.leases.may_cache_names(directory)
-        return Known(attributes, LONG_MS * believes, LONG_MS * named)
-
-
-@pytest.fixture
-def in_vain(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """A list with one entry for each barrier timeout."""
-    usual_ms = invalidation.KERNEL_BARRIER_TIMEOUT_MS
-    monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", DOOR_TIMEOUT_MS)
-    waits: list[int] = []
-    wait = invalidation._Barrier.wait
-
-    async def waited(door: invalidation._Barrier, doubted: trio.Event) -> None:
-        await wait(door, doubted)
-        if not doubted.is_set():
-            waits.append(1)
-        if len(waits) >= THREADS:  # the test has failed and should end soon
-            monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUT_MS", usual_ms)
-
-    monkeypatch.setattr(invalidation._Barrier, "wait", waited)
-    return waits
+        return Known(attributes, LONG_MS * believes, self.leases.name_ttl_ms(directory))
 
 
 @pytest.fixture
@@ -110,12 +88,10 @@ async def beside(mount: Mount, act: Callable[[Path], None]) -> None:
         others.cancel_scope.cancel()
 
 
-async def test_lock_holders_are_not_mistaken_for_arriving_threads(
-    mount: Mount, in_vain: list[int]
-) -> None:
+async def test_lock_holders_are_not_mistaken_for_arriving_threads(mount: Mount) -> None:
+    mount.caches.leases._name_ttl_ms = invalidation.IMMUTABLE_TTL_MS  # a mistake is a deadlock
     with trio.fail_after(TIMEOUT_S):
         await beside(mount, partial(work, rounds=20))
-    assert len(in_vain) < THREADS, "at first it is not known how this kernel shows who comes"
 
 
 async def close_barrier(mount: Mount) -> None:
@@ -126,66 +102,24 @@ async def close_barrier(mount: Mount) -> None:
     assert mount.caches.leases.is_closed(1, 0)
 
 
-@pytest.mark.parametrize("delay", ["before the thread starts", "in the thread"])
-@pytest.mark.parametrize("is_inspected", [True, False])
-async def test_fstat_succeeds_however_late_the_names_are_expired(
-    mount: Mount, monkeypatch: pytest.MonkeyPatch, delay: str, is_inspected: bool
+async def test_no_call_fails_beside_a_holder_that_cannot_be_inspected(
+    mount: Mount, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Linux does not restart fstat(2) after ESTALE, and opendir(3) calls it."""
-    monkeypatch.setattr(invalidation, "KERNEL_BARRIER_TIMEOUTS_MAX", 3)
-    in_thread = delay == "in the thread"
-    timeouts, timeouts_max = 0, 2 if in_thread and not is_inspected else 5
-    resume = threading.Event()
-    wait, send_from_thread = invalidation._Barrier.wait, mount.caches.send_from_thread
-
-    async def counted(barrier: invalidation._Barrier, expired: trio.Event) -> None:
-        nonlocal timeouts
-        if timeouts == timeouts_max:
-            resume.set()
-            await expired.wait()
-        await wait(barrier, expired)
-        timeouts += 1
-
-    def held_back(notifications):
-        for notification in notifications:
-            resume.wait(TIMEOUT_S)
-            yield notification
-
-    async def late(notifications) -> None:
-        if not in_thread:
-            await trio.to_thread.run_sync(resume.wait, TIMEOUT_S)
-        await send_from_thread(held_back(notifications))
-
+    """fsetxattr(2) holds the directory while the kernel requests its attributes. After ESTALE,
+    Linux restarts neither that call nor fstat(2)."""
+    monkeypatch.setattr(Callers, "may_hold", lambda self, thread: None)
+    mount.caches.leases._name_ttl_ms = invalidation.KERNEL_SHORT_ENTRY_TTL_MS
     directory = await mount.run(lambda path: os.open(path, os.O_RDONLY))
     try:
         await close_barrier(mount)
-        monkeypatch.setattr(invalidation._Barrier, "wait", counted)
-        monkeypatch.setattr(mount.caches, "send_from_thread", late)
-        monkeypatch.setattr(DirectoryHolders, "may_hold", lambda self, thread: None)
-        if not is_inspected:
-            monkeypatch.setattr(callers, "_syscall", lambda thread: [])
-        await mount.run(lambda path: os.fstat(directory))
-        assert timeouts >= 2
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(mount.run, lambda path: os.setxattr(directory, "user.a", b"1"))
+            while not mount.caches.leases.is_expiring(1):  # noqa: ASYNC110
+                await trio.sleep(0.001)
+            await mount.run(lambda path: os.fstat(directory))
+        assert await mount.run(lambda path: os.getxattr(directory, "user.a")) == b"1"
     finally:
-        resume.set()
         await mount.run(lambda path: os.close(directory))
-
-
-async def test_an_unrecognised_lock_holder_is_restarted_because_the_notification_blocks(
-    mount: Mount, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """setxattr(2) holds the directory while the kernel requests its attributes."""
-    monkeypatch.setattr(DirectoryHolders, "may_hold", lambda self, thread: None)
-    blocked: list[bool] = []
-
-    def waits_for_lock(sender: int) -> bool:
-        blocked.append(callers.waits_for_lock(sender))
-        return blocked[-1]
-
-    monkeypatch.setattr(invalidation, "waits_for_lock", waits_for_lock)
-    await close_barrier(mount)
-    await mount.run(lambda path: os.setxattr(path, "user.a", b"1"))
-    assert blocked[-1:] == [True]
 
 
 class Asked(MemoryFileSystem):
@@ -196,7 +130,7 @@ class Asked(MemoryFileSystem):
 
     def __init__(self) -> None:
         super().__init__()
-        self.holders = DirectoryHolders()
+        self.holders = Callers()
         self.thread = 0
         self.seen: list[bool | None] = []
 

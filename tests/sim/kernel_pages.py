@@ -16,7 +16,7 @@ mm/filemap.c, mm/truncate.c):
 - Before 6.16, dropping does not wait for a write-back in progress, which uses a copy of the page
   (``fuse_writepage_args_page_fill``).
 
-File sizes never change in this model.
+File sizes never change in this model, and the kernel caches nothing under leases: see ``linux.py``.
 """
 
 import os
@@ -99,7 +99,9 @@ class Kernel:
     leases: LeasedCaches | None = None
     reads_files = False
 
-    def __init__(self, vfs: FileSystem, seed: str, *, copies: bool = False) -> None:
+    def __init__(
+        self, vfs: FileSystem, seed: str, nursery: trio.Nursery, *, copies: bool = False
+    ) -> None:
         """``copies``: model a kernel before 6.16, which writes back copies of pages."""
         self.vfs = vfs
         self.when_lost: Callable[[], None] = lambda: None
@@ -108,7 +110,7 @@ class Kernel:
         self._table = table_of(ServedMode(vfs, self))  # type: ignore[arg-type]
         self._inodes: dict[int, _Inode] = {}
         self._random = random.Random(seed)
-        self._notices, self._noticed = trio.open_memory_channel[int](1_000)
+        self._nursery = nursery
 
     def inode(self, number: int) -> _Inode:
         return self._inodes.setdefault(number, _Inode())
@@ -207,7 +209,17 @@ class Kernel:
     # --- notifications
 
     async def send_from_thread(self, wanted: Iterable[bytes]) -> None:
-        """Process invalidation notifications."""
+        """Process invalidation notifications, even if the caller is cancelled."""
+
+        async def run() -> None:
+            await self._notify(wanted)
+            done.set()
+
+        done = trio.Event()
+        self._nursery.start_soon(run)
+        await done.wait()
+
+    async def _notify(self, wanted: Iterable[bytes]) -> None:
         for notice in wanted:
             *_, inode, offset, length = structures.INVAL_INODE.unpack(notice)
             await self._pass_on()
@@ -220,7 +232,7 @@ class Kernel:
 
     def invalidate_inode(self, inode: int, *, attributes_only: bool) -> None:
         if not attributes_only:
-            self._notices.send_nowait(inode)
+            self._nursery.start_soon(self.invalidate_inode_and_wait, inode)
 
     def invalidate_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: no dentries are cached."""
@@ -228,10 +240,11 @@ class Kernel:
     async def expire_entry(self, parent: int, name: bytes) -> None:
         """Do nothing: no dentries are cached."""
 
-    async def take_notices_forever(self) -> None:
-        """Process the asynchronous invalidations."""
-        async for inode in self._noticed:
-            await self.invalidate_inode_and_wait(inode)
+    async def invalidate_unlocked_pages(self, inode: int) -> None:
+        self.invalidate_inode(inode, attributes_only=False)
+
+    async def extend(self, inode: int, size: int) -> None:
+        """Do nothing: sizes are not cached."""
 
 
 class Descriptor:
@@ -405,10 +418,8 @@ def kernel_of(vfs: FileSystem) -> Kernel:
 async def paged(vfs: Vfs, seed: str) -> AsyncIterator[None]:
     """Within this context, the mount has a kernel with a page cache."""
     copies = random.Random(f"{seed} copies").random() < 0.5
-    kernel = _KERNELS[vfs] = Kernel(vfs, seed, copies=copies)
-    vfs.kernel = kernel
     async with trio.open_nursery() as nursery:
+        vfs.kernel = kernel = _KERNELS[vfs] = Kernel(vfs, seed, nursery, copies=copies)
         nursery.start_soon(kernel.write_back_forever)
-        nursery.start_soon(kernel.take_notices_forever)
         yield
         nursery.cancel_scope.cancel()

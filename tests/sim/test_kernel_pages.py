@@ -34,15 +34,16 @@ class SlowFiles(MemoryFileSystem):
 
 
 @pytest.fixture(params=[True, False], ids=["direct", "through pages"])
-def files(request, autojump_clock):
+async def files(request, autojump_clock, nursery):
     files = SlowFiles()
+    files.nursery = nursery
     files.direct_io = request.param
     return files
 
 
 async def opened(files, **how):
     """A kernel, and the descriptors of two processes that have the file open and mapped."""
-    kernel = Kernel(files, "seed", **how)
+    kernel = Kernel(files, "seed", files.nursery, **how)
     both = [await kernel.open(files.file.inode, os.O_RDWR, process) for process in (1, 2)]
     for one in both:
         one.map()

@@ -83,7 +83,8 @@ class AttributeHandlers:
     ) -> MaybeAwaitable[Known]:
         if coherence.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
-        has_new_size = arguments[0] & o.GETATTR_FH and coherence.sizes.is_new(known.attributes)
+        is_for_io = arguments[0] & o.GETATTR_FH != 0
+        has_new_size = coherence.sizes.is_new(known.attributes, is_for_io=is_for_io)
         if has_new_size:
             known = _uncached(known)
         if not coherence.admit_attributes(header[NODEID], known):

@@ -57,6 +57,7 @@ class DirectoryHandlers:
             mode=self._served.number,
             numbering=self._served.numbering,
         )
+        reply.caches_names = self._coherence is None or self._coherence.caches_for(header[PID])
         reply.marks_end = self._served.opens_directories
         if offset >= PARENT_COOKIE:
             return self._read(header, arguments, reply)
@@ -103,7 +104,7 @@ class DirectoryHandlers:
             return reply
         coherence.listed(header[PID], header[NODEID], reply)
         if coherence.created_files.has_any(reply.inodes):
-            return _after_creators(coherence, reply)
+            return _after_creators(coherence, header, reply)
         return reply
 
     def undo_lookups(self, listing: Listing) -> None:
@@ -125,7 +126,8 @@ def _if_removed(listing: Listing, error: TideError) -> Listing | None:
     return listing if error.code in REMOVED else None
 
 
-async def _after_creators(coherence: KernelCoherence, listing: Listing) -> Listing:
+async def _after_creators(coherence: KernelCoherence, header: Header, listing: Listing) -> Listing:
     for inode in listing.inodes:
         await coherence.created_files.wait_processed(inode)
+    coherence.names_listed(header[PID], header[NODEID], listing)
     return listing

@@ -36,6 +36,8 @@ class FileHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._pages = None if served.sessions else served.coherence
+        """The coherence state, if the pages of open files follow all writes."""
         self._mappings = served.mappings
         self._passthrough = served.passthrough
 
@@ -117,14 +119,22 @@ class FileHandlers:
     def read(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer]:
         handle, offset, length, flags = arguments[:4]
         inode = header[NODEID]
-        if inode in self._mappings.files and not flags & o.READ_LOCKOWNER:
-            return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
+        if not flags & o.READ_LOCKOWNER:
+            if self._pages is not None:
+                self._pages.cached.inodes[inode].has_pages = True
+            if inode in self._mappings.files:
+                return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
         return self._vfs.read(handle, offset, length)
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
-        if header[NODEID] in self._mappings.files:
-            return self._mappings.write(header[NODEID], self._write, arguments)
-        return self._write(arguments)
+        inode = header[NODEID]
+        if inode in self._mappings.files:
+            written = self._mappings.write(inode, self._write, arguments)
+        else:
+            written = self._write(arguments)
+        if self._pages is None or not arguments[3] & o.WRITE_LOCKOWNER:
+            return written
+        return after(written, self._pages.written, inode)
 
     def _write(self, arguments: Arguments) -> MaybeAwaitable[int]:
         handle, offset, _, flags, owner, open_flags, data = arguments

@@ -186,7 +186,7 @@ class NameHandlers:
             partial(_removed, coherence, names),
             partial(_removal_failed, coherence, names),
         )
-        return finally_(removing, removal.answered.set)
+        return finally_(removing, partial(coherence.end_removal, removal))
 
 
 def _removed(coherence: KernelCoherence, names: Sequence[tuple[int, bytes]], _: None) -> None:

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from ....fs.attributes import Kind
 from ....fs.messages.meta import DirectoryEntry
 from ...vfs.interface import Known
@@ -46,6 +48,7 @@ class Listing:
         self.names: list[bytes] = []
         self.name_lengths: list[int] = []
         self.last_offset = 0
+        self.caches_names = True
         self.marks_end = True
         """Whether a reply without entries completes the kernel's listing (`kept_listings.py`)."""
 
@@ -71,6 +74,8 @@ class Listing:
 
     def add(self, entries: Iterable[tuple[DirectoryEntry, Known]], cookies_before: int) -> None:
         """Add as many entries as fit. ``cookies_before`` is added to their cookies."""
+        if not self.caches_names:
+            entries = ((entry, replace(known, entry_ttl_ms=0)) for entry, known in entries)
         if self._plus:
             self._add_plus(entries, cookies_before)
         else:

@@ -67,7 +67,7 @@ class Kernel:
     def tell(self, opcode: Opcode, node: int, arguments: bytes) -> None:
         self._unique += 2
         length = s.IN_HEADER.size + len(arguments)
-        header = s.IN_HEADER.pack(length, opcode, self._unique, node, 0, 0, 0, 0, 0)
+        header = s.IN_HEADER.pack(length, opcode, self._unique, node, 0, 0, 1 << 23, 0, 0)
         self._end.send(header + arguments)
 
     async def lookup(self, directory: int, name: bytes) -> tuple[int, int, int]:
@@ -158,8 +158,10 @@ async def test_a_mode_with_leases_tracks_what_the_kernel_caches(kernel):
 
 
 @pytest.mark.parametrize("own_mode", ["strict"])
-async def test_a_dentry_is_covered_by_the_lease_of_the_parent_directory(kernel):
-    """A revalidating thread does not hold the directory, so the reply must not be cacheable."""
+async def test_a_dentry_is_covered_by_the_lease_of_the_parent_directory(kernel, monkeypatch):
+    """A revalidating thread does not hold the directory, so the reply is not cacheable unless the
+    thread is tracked."""
+    monkeypatch.setattr("tidefs.client.fuse.late_replies.LOOKUPS_MAX", 0)
 
     async def name_trust_s():
         _, entry = await kernel.ask(Opcode.LOOKUP, ROOT, b"inner\0")

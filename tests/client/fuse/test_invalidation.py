@@ -1,20 +1,26 @@
 """Invalidation of the kernel's dentries, and the barrier at which threads wait meanwhile."""
 
-import threading
+from mmap import PAGESIZE
 from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
-from tidefs.client.fuse import invalidation
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.nodeids import Nodes
 from tidefs.client.fuse.notifications import linux_version
+from tidefs.client.fuse.page_locks import PageLocks
 from tidefs.client.fuse.protocol import notify
+from tidefs.client.fuse.protocol.opcodes import READ_LOCKOWNER, Opcode, SetAttrValid
 from tidefs.client.vfs.interface import MIXED, Known
 from tidefs.fs.attributes import Attributes, Kind
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.limits import KERNEL_BARRIER_TIMEOUT_MS, KERNEL_UNCACHED_LOOKUPS_MIN
+from tidefs.fs.limits import (
+    KERNEL_CONTENDED_MS,
+    KERNEL_ENTRY_TTL_MS,
+    KERNEL_SHORT_ENTRY_TTL_MS,
+    KERNEL_UNCACHED_LOOKUPS_MIN,
+)
 
 ROOT, DIRECTORY, FILE = 1, 7, 8
 ONE, OTHER = 101, 102
@@ -33,6 +39,7 @@ class Kernel:
         self.free.set()
         self.has_inode = True
         self.nodes = Nodes()
+        self.page_locks = PageLocks(self.send_from_thread)
 
     def send(self, notice: bytes) -> bool:
         self.told.append(notice)
@@ -52,19 +59,21 @@ def known(inode: int) -> Known:
 
 
 @pytest.fixture
-async def kernel(monkeypatch):
-    kernel = Kernel()
-    monkeypatch.setattr(invalidation, "waits_for_lock", lambda sender: not kernel.free.is_set())
-    monkeypatch.setattr(invalidation, "is_runnable", lambda thread: False)
-    return kernel
+async def kernel():
+    return Kernel()
 
 
 @pytest.fixture
-async def leases(kernel, nursery):
-    leases = KernelCoherence(kernel)
+def callers():
+    return SimpleNamespace(shows_holders=True, is_idle=lambda _: True, may_hold=lambda _: None)
+
+
+@pytest.fixture
+async def leases(kernel, callers, nursery):
+    leases = KernelCoherence(kernel, callers)
     leases.nursery = nursery
-    leases.cached.looked_up(ROOT, b"folder", known(DIRECTORY))
-    leases.cached.looked_up(DIRECTORY, b"file", known(FILE))
+    leases.looked_up(ONE, ROOT, b"folder", known(DIRECTORY))
+    leases.looked_up(ONE, DIRECTORY, b"file", known(FILE))
     return leases
 
 
@@ -84,9 +93,9 @@ async def test_the_barrier_blocks_until_dentries_are_expired(kernel, leases, aut
     assert kernel.told[2:] == [notify.expire_name(DIRECTORY, b"file")]
     assert leases.may_cache_attributes(DIRECTORY, 1)
     for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN):
-        assert leases.may_cache_names(DIRECTORY, listed=True)
-        assert not leases.may_cache_names(DIRECTORY)
-    assert leases.may_cache_names(DIRECTORY)
+        assert leases.name_ttl_ms(DIRECTORY, listed=True)
+        assert not leases.name_ttl_ms(DIRECTORY)
+    assert leases.name_ttl_ms(DIRECTORY)
 
 
 async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
@@ -94,9 +103,7 @@ async def test_a_dentry_is_expired_after_revalidation_replies_are_processed(
 ):
     """Otherwise a late reply could make the dentry valid again."""
     hears = trio.Event()
-    monkeypatch.setattr(
-        "tidefs.client.fuse.late_replies.wait_processed", lambda thread: hears.wait()
-    )
+    monkeypatch.setattr(leases.replies, "wait_processed", lambda thread: hears.wait())
     assert leases.looked_up(0, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
     assert leases.looked_up(OTHER, DIRECTORY, b"file", known(FILE)) == known(FILE)
     leases.begin_removal(ONE, [(DIRECTORY, b"file"), (ROOT, b"moved")])
@@ -113,9 +120,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
     kernel, leases, monkeypatch
 ):
     hears = trio.Event()
-    monkeypatch.setattr(
-        "tidefs.client.fuse.late_replies.wait_processed", lambda thread: hears.wait()
-    )
+    monkeypatch.setattr(leases.replies, "wait_processed", lambda thread: hears.wait())
     leases.looked_up(ONE, ROOT, b"new", known(20))
     leases.forget([ROOT])
     assert await leases.enter(ROOT, ONE), "he holds the directory until then"
@@ -159,62 +164,44 @@ async def test_a_thread_that_may_wait_for_pages_gets_no_dentry_timeout(leases):
     assert leases.looked_up(ONE, DIRECTORY, b"file", known(FILE)).entry_ttl_ms == 0
 
 
-async def test_a_possible_holder_of_the_directory_gets_estale_once(kernel, leases, autojump_clock):
-    kernel.free = trio.Event()
-    leases.forget([DIRECTORY])
-    with pytest.raises(TideError) as caught:
-        await leases.enter(DIRECTORY, ONE)
-    assert caught.value.code is Code.STALE_HANDLE
-    assert not await leases.enter(DIRECTORY, ONE), (
-        "he asks for each name now, and may hold it again"
-    )
-    leases.is_busy = lambda directory: directory == DIRECTORY
-    with trio.move_on_after(60) as waited:
-        await leases.enter(DIRECTORY, OTHER)
-    assert waited.cancelled_caught, "somebody else holds it, and will be answered"
-
-
-async def test_a_thread_can_get_estale_again_in_its_next_call(kernel, leases, autojump_clock):
-    kernel.free = trio.Event()
-    leases.forget([DIRECTORY])
-    for timeouts in (2, 1, 1, 1, 1):  # the start of the first notification counts as progress
-        began_s = trio.current_time()
-        with pytest.raises(TideError):
-            await leases.enter(DIRECTORY, ONE)
-        assert trio.current_time() - began_s == pytest.approx(
-            timeouts * KERNEL_BARRIER_TIMEOUT_MS / 1000
-        )
-        leases.change(ONE, lambda: None)
-
-
-async def test_a_thread_that_is_not_asleep_yet_gets_no_estale(
-    kernel, leases, autojump_clock, monkeypatch
+async def test_an_unknown_thread_passes_a_blocked_barrier_after_the_names_time_out(
+    kernel, leases, autojump_clock
 ):
-    """Its call is unknown, and may be one that Linux does not restart."""
-    monkeypatch.setattr(invalidation, "is_runnable", lambda thread: True)
-    kernel.free = trio.Event()
-    leases.forget([DIRECTORY])
-    with trio.move_on_after(60) as waited:
-        await leases.enter(DIRECTORY, ONE)
-    assert waited.cancelled_caught
-
-
-async def test_a_call_that_would_not_be_restarted_passes_the_barrier(
-    kernel, leases, autojump_clock, monkeypatch
-):
-    monkeypatch.setattr(
-        "tidefs.client.fuse.invalidation.restarts_after_estale", lambda thread: False
-    )
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
     assert not await leases.enter(DIRECTORY, ONE)
+    assert trio.current_time() > KERNEL_ENTRY_TTL_MS / 1000
+    kernel.free.set()
+    assert await leases.enter(DIRECTORY, ONE)
+    assert not leases.name_ttl_ms(DIRECTORY, listed=True), "the wait is not repeated"
+
+
+async def test_contended_names_are_not_cached_if_holders_are_not_shown(
+    kernel, callers, autojump_clock
+):
+    callers.shows_holders = False
+    leases = KernelCoherence(kernel, callers)
+    leases.looked_up(ONE, ROOT, b"folder", known(DIRECTORY))
+    leases.forget([DIRECTORY])
+    assert leases.name_ttl_ms(DIRECTORY, listed=True) == 0
+    await trio.sleep(KERNEL_CONTENDED_MS / 1000)
+    assert leases.name_ttl_ms(DIRECTORY) == KERNEL_SHORT_ENTRY_TTL_MS
+
+
+async def test_an_unknown_thread_never_passes_inherited_names(kernel, leases, autojump_clock):
+    leases.cached.inherit(leases.export())
+    kernel.free = trio.Event()
+    leases.forget_all([])
+    with pytest.raises(TideError) as caught:
+        await leases.enter(DIRECTORY, ONE)
+    assert caught.value.code is Code.STALE_HANDLE
 
 
 async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
-    kernel, leases, autojump_clock, monkeypatch
+    kernel, leases, callers, autojump_clock
 ):
-    """The holder gets no ESTALE. A thread known not to be the holder waits without a time limit."""
-    monkeypatch.setattr(leases, "_holders", SimpleNamespace(may_hold=lambda one: one == ONE))
+    """A thread known not to be the holder waits without a time limit."""
+    callers.may_hold = lambda one: one == ONE
     kernel.free = trio.Event()
     leases.forget([DIRECTORY])
     came = trio.Event()
@@ -233,26 +220,8 @@ async def test_a_known_holder_of_the_directory_passes_the_barrier_immediately(
     assert notify.expire_name(DIRECTORY, b"file") in kernel.told
 
 
-async def test_the_barrier_blocks_while_notifications_make_progress(
-    kernel, leases, autojump_clock, monkeypatch
-):
-    """A directory may have many entries. No thread is suspected of holding it during progress."""
-
-    async def slowly(wanted):
-        for notice in wanted:
-            await trio.sleep(KERNEL_BARRIER_TIMEOUT_MS / 2000)
-            kernel.told.append(notice)
-
-    monkeypatch.setattr(kernel, "send_from_thread", slowly)
-    for number in range(100):
-        leases.cached.add_names(DIRECTORY, [b"%d" % number])
-    leases.forget([DIRECTORY])
-    assert await leases.enter(DIRECTORY, ONE)
-    assert len(kernel.told) == 102
-
-
 async def test_a_removal_closes_the_barrier_until_its_reply_is_processed(kernel, leases):
-    thread = threading.get_native_id()
+    thread = ONE
     leases.begin_removal(thread, [(DIRECTORY, b"file")])
     assert kernel.told == [notify.invalidate_attributes(DIRECTORY)]
     assert leases.is_closed(DIRECTORY, OTHER)
@@ -320,7 +289,7 @@ async def test_a_recall_invalidates_pages_that_were_sent_during_an_earlier_inval
 ):
     leases.note_pages(FILE, 5)
     kernel.free = trio.Event()
-    await leases.forget([FILE])
+    leases.invalidate_pages(FILE)
     leases.note_pages(FILE, 6)
     recalled = leases.forget([FILE])
     kernel.free.set()
@@ -333,11 +302,13 @@ async def test_a_recall_awaits_an_invalidation_that_is_merely_slow(
     kernel, leases, autojump_clock, nursery
 ):
     async def get_the_processor():
-        await trio.sleep(0.3)
+        await trio.sleep(3)
         kernel.free.set()
 
     leases.note_pages(FILE, 5)
     kernel.free = trio.Event()
+    direct = (0, Opcode.READ, 0, FILE), (0, 0, PAGESIZE, READ_LOCKOWNER)
+    kernel.page_locks.unanswered = lambda: [direct]
     nursery.start_soon(get_the_processor)
     await leases.forget([FILE])
     assert leases.pages_version(FILE) is None
@@ -350,7 +321,8 @@ async def test_attributes_are_not_cached_until_stale_pages_are_invalidated(
     assert leases.may_cache_attributes(FILE, 5)
     assert not leases.may_cache_attributes(FILE, 6)
     kernel.free = trio.Event()
-    leases.is_busy = lambda inode: inode == FILE  # the READ that blocks the invalidation
+    truncation = (0, Opcode.SETATTR, 0, FILE), (SetAttrValid.SIZE,)  # withholds a write-back
+    kernel.page_locks.unanswered = lambda: [truncation]
     began_s = trio.current_time()
     await leases.forget([FILE])
     assert trio.current_time() - began_s < 1, "a recall does not wait for who waits for it"

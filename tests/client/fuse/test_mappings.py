@@ -1,11 +1,12 @@
 """Writes that bypass the page cache, in interleavings that are rare on a real mount."""
 
 import os
+from mmap import PAGESIZE
 from types import SimpleNamespace
 
 import pytest
 import trio
-from tidefs.client.fuse.mappings import PAGESIZE, RANGES_MAX
+from tidefs.client.fuse.mappings import RANGES_MAX
 from tidefs.client.fuse.operations import table_of
 from tidefs.client.fuse.protocol import notify
 from tidefs.client.fuse.protocol.opcodes import (
@@ -38,7 +39,6 @@ class Kernel(MemoryFileSystem):
         self.file.data = bytearray(b"." * 4 * PAGESIZE)
         caches = SimpleNamespace(
             send_from_thread=self.invalidate_pages,
-            invalidate_inode=lambda inode, *, attributes_only: self.told.append("all"),
             leases=SimpleNamespace(note_pages=lambda *kept: self.kept.append(kept)),
         )
         self.kept = []
@@ -75,16 +75,18 @@ class Kernel(MemoryFileSystem):
         return super().write(handle, offset, data)
 
 
-async def test_a_page_read_includes_writes_in_flight(nursery):
+async def test_a_page_is_read_after_the_writes_in_flight(nursery):
     kernel = Kernel()
     nursery.start_soon(settled, kernel.write_past(PAGESIZE - 2, b"word"))
-    assert bytes(kernel.read_page(0)) == b"." * (PAGESIZE - 2) + b"wo"
-    assert bytes(kernel.read_page(1)) == b"rd" + b"." * (PAGESIZE - 2)
+    first, second = kernel.read_page(0), kernel.read_page(1)
     assert bytes(kernel.read_page(2)) == b"." * PAGESIZE
     assert bytes(kernel.read_page(1, READ_LOCKOWNER)) == b"." * PAGESIZE, "read(2) goes past them"
     nursery.start_soon(settled, kernel.write_past(4 * PAGESIZE + 3, b"behind the end"))
-    assert bytes(kernel.read_page(4)) == b"\0\0\0behind the end"
+    last = kernel.read_page(4)
     kernel.may_write.set()
+    assert bytes(await first) == b"." * (PAGESIZE - 2) + b"wo"
+    assert bytes(await second) == b"rd" + b"." * (PAGESIZE - 2)
+    assert bytes(await last) == b"\0\0\0behind the end"
 
 
 async def test_older_pages_are_invalidated_before_the_write():
@@ -104,20 +106,19 @@ async def test_older_pages_are_invalidated_before_the_write():
     assert len(kernel.told) == 1
 
 
-async def test_a_store_to_a_page_that_showed_the_write_takes_precedence():
-    kernel = Kernel()
+@pytest.mark.parametrize("may_delay", [True, False])
+async def test_a_page_read_restarts_the_invalidation_before_a_write(monkeypatch, may_delay):
+    """The repetition skips a page whose READ waits, and drops one that has received old data."""
+    monkeypatch.setattr("tidefs.client.fuse.mappings.DELAYED_MAX", int(may_delay))
+    kernel, reads = Kernel(), []
     kernel.may_write.set()
-    kernel.read_page(0)
-
-    def answer():
-        page = bytearray(kernel.read_page(0))
-        assert page[10:18] == b"question"
-        page[14:18] = b"ANSW"
-        kernel.write_past(0, page, WRITE_CACHE)
-
-    kernel.while_forgetting.append(answer)
-    assert await kernel.write_past(10, b"question") == 8
-    assert kernel.file.data[8:20] == b"..quesANSW.."
+    kernel.read_page(1)
+    kernel.while_forgetting.append(lambda: reads or reads.append(kernel.read_page(0)))
+    assert await kernel.write_past(PAGESIZE - 2, b"word") == 4
+    both = notify.invalidate_pages(kernel.file.inode, 0, 2 * PAGESIZE)
+    second = notify.invalidate_pages(kernel.file.inode, PAGESIZE, PAGESIZE)
+    assert kernel.told == [both, second if may_delay else both]
+    assert (await settled(reads[0]))[-2:] == (b"wo" if may_delay else b"..")
 
 
 async def test_a_page_under_write_back_is_written_first(nursery):
@@ -158,12 +159,11 @@ async def test_no_page_retains_the_data_of_a_failed_write(nursery):
     kernel = Kernel()
     kernel.refusal = TideError(Code.NO_SPACE, "full")
     write = kernel.write_past(0, b"word")
-    assert kernel.read_page(0)[:4] == b"word"
+    page = kernel.read_page(0)
     kernel.may_write.set()
     with pytest.raises(TideError, match="full"):
         await write
-    assert kernel.told == ["all"]
-    assert kernel.read_page(0)[:4] == b"...."
+    assert (await page)[:4] == b"...."
 
 
 async def test_a_file_that_cannot_be_mapped_writable_needs_no_invalidation():
@@ -188,8 +188,9 @@ async def test_the_page_cache_is_used_if_direct_io_files_cannot_be_mapped(nurser
     assert kernel.kept == [(kernel.file.inode, MIXED)]
     nursery.start_soon(settled, kernel.write_past(0, b"word", 0))
     assert len(kernel.kept) == 2
-    assert kernel.read_page(0)[:4] == b"word", "it was told to forget the page meanwhile"
+    page = kernel.read_page(0)
     kernel.may_write.set()
+    assert (await page)[:4] == b"word", "it was told to forget the page meanwhile"
     assert not kernel.told, "nobody waits for pages that the write itself holds"
 
 

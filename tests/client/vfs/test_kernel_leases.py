@@ -42,13 +42,16 @@ class Leased:
     def lost(self, inodes, error):
         self.losses.append((*inodes, error.code))
 
-    def may_cache_names(self, directory, *, listed=False):
-        return directory not in self.closed
+    def name_ttl_ms(self, directory, *, listed=False):
+        return 0 if directory in self.closed else KERNEL_ENTRY_TTL_MS
+
+    def has_grown(self, inode):
+        pass
 
     def forget(self, inodes):
         self.told.append(("forget", *inodes))
 
-    def forget_all(self):
+    def forget_all(self, opened):
         self.told.append("forget all")
 
     def expire_names(self, names):
@@ -143,4 +146,3 @@ async def test_pages_that_a_mapping_may_have_read_are_invalidated(mount):
     await mount.read(both.handle, 0, 100)
     assert mount.kernel.leases.bytes == {}
     assert not (await mount.open(inode, os.O_RDONLY)).keep_cache
-    assert ("forget bytes", inode) in mount.cluster.calls

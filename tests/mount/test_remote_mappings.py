@@ -1,0 +1,89 @@
+"""A mapping shows the data and the size that another mount has written."""
+
+import fcntl
+import mmap
+import os
+from mmap import PAGESIZE
+
+import pytest
+from tidefs.deploy.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
+from tidefs.fs.linux import fallocate
+
+pytestmark = pytest.mark.mount
+
+
+def two_paths(standing, mode, data):
+    here, there = (one / "file" for one in standing.pair("--mode", mode))
+    there.write_bytes(data)
+    assert os.listdir(here.parent) == ["file"]  # in nfs, the directory is cached as empty
+    return here, there
+
+
+def write(path, data, offset):
+    with path.open("r+b", buffering=0) as file:
+        os.pwrite(file.fileno(), data, offset)
+
+
+CALLS = {
+    "open": lambda path, file: os.close(os.open(path, os.O_RDONLY)),
+    "lock": lambda path, file: fcntl.flock(file, fcntl.LOCK_SH),
+    "stat": lambda path, file: path.stat(),
+    "read": lambda path, file: os.pread(file.fileno(), 1, 0),
+    "nothing": lambda path, file: None,
+}
+REVALIDATIONS = [
+    *((mode, call) for mode in ("strict", "uncached", "nfs") for call in ("open", "lock")),
+    *((mode, "stat") for mode in ("strict", "uncached")),
+]
+
+
+@pytest.mark.parametrize(
+    ("mode", "call"), [*REVALIDATIONS, ("uncached", "read"), ("strict", "nothing")]
+)
+def test_a_mapping_follows_a_write(standing, mode, call):
+    here, there = two_paths(standing, mode, b"old")
+    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        assert mapping[:] == b"old"
+        write(there, b"new", 0)
+        CALLS[call](here, file)
+        assert mapping[:] == b"new"
+
+
+@pytest.mark.parametrize(("mode", "call"), REVALIDATIONS)
+def test_an_added_part_can_be_mapped(standing, tmp_path, mode, call):
+    here, there = two_paths(standing, mode, b"old")
+    with here.open("r+b") as file:
+        write(there, b"new", 3 * PAGESIZE)
+        CALLS[call](here, file)
+        assert read_mapped(file.fileno(), 3, 3 * PAGESIZE, str(tmp_path)) == b"new"
+
+
+@pytest.mark.smoke
+@pytest.mark.parametrize("call", ["stat", "open"])
+def test_an_added_part_can_be_mapped_although_the_kernel_discards_the_size(
+    standing, tmp_path, call
+):
+    """The client drops outdated pages before it answers the GETATTR, and that notification makes
+    the kernel discard the reply."""
+    here, there = two_paths(standing, "strict", b"old")
+    with here.open("r+b") as direct, here.open("rb") as paged:
+        write(there, b"new", 3 * PAGESIZE)
+        assert os.pread(direct.fileno(), 3, 0) == b"old"
+        fallocate(direct.fileno(), PUNCH_HOLE, 0, 1)  # a new data version
+        CALLS[call](here, paged)
+        assert read_mapped(paged.fileno(), 3, 3 * PAGESIZE, str(tmp_path)) == b"new"
+
+
+@pytest.mark.parametrize("dirty", [pytest.param(3, marks=pytest.mark.smoke), 40])
+def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
+    """The write-back of the dirty pages needs a lease, and so waits for the other mount's write."""
+    here, there = two_paths(standing, "strict", bytes((dirty + 1) * PAGESIZE))
+    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        for value in range(1, 6):
+            assert mapping[-1] == value - 1
+            for page in range(dirty):
+                mapping[page * PAGESIZE] = value
+            write(there, bytes([value]), len(mapping) - 1)
+            assert mapping[-1] == value
+            mapping.flush()
+            assert there.read_bytes()[::PAGESIZE] == bytes([value] * dirty + [0])
