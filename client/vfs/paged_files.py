@@ -275,7 +275,7 @@ class PagedFiles:
     async def _write_out(self, file: File, start: int, end: int) -> None:
         """Commit a write of this range. On failure, drop the data and raise the error."""
         try:
-            await self._writer.flush(file)
+            await (self._writer.flush if self._mode.leases else self._writer.flush_write)(file)
         except TideError:
             await self._writer.discard(file)
             raise
@@ -396,6 +396,7 @@ class PagedFiles:
     def start(self, nursery: trio.Nursery) -> None:
         """Start the tasks that flush files that have been dirty for long, and expire pages."""
         nursery.start_soon(self._writer.flush_forever)
+        nursery.start_soon(self._writer.pusher.grants.run)
         if self._mode.leases and not self._mode.sessions:
             nursery.start_soon(self._expire_pages_forever)
 

@@ -21,7 +21,7 @@ from ..checkers.exposure import SESSION_EXPIRY_S, Change
 from ..model import Check, Setting, Step, Verdict, ViolationError
 from ..time_source import now_s
 from ..worker import InterruptedByFaultError, Worker
-from .allowances import after_late_error, note_unsynced
+from .allowances import after_late_error
 from .base import Workload
 from .sharing import SharedFiles, commit
 
@@ -190,9 +190,6 @@ class Transfers(Workload):
             self._inspect(worker, DATABASE, committed)
         for name in self._shared.conflict_copies(self.workers[0], DATABASE):
             self._inspect(self.workers[0], name, [])
-        # A rollback rewrites the pages of an interrupted transaction, but not its journal.
-        changes = [transfer.change for transfer in self._transfers]
-        note_unsynced(self.setting, self.workers[0], f"{DATABASE}-journal", changes)
         counts = {BALANCED: len(self._audits), INTACT: len(self.workers), DURABLE: len(committed)}
         return [Check(NAME, guarantee, Verdict.PASSED, one) for guarantee, one in counts.items()]
 
