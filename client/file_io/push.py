@@ -269,6 +269,9 @@ class Pusher:
     ) -> None:
         offset, also = write_offsets(ranges)
         async with self._limit:
+            meta, is_bound = self._backend.meta, file.inode in self._backend.bound
+            if is_bound and self._backend.clock.monotonic_ns() >= meta.lease_until_ns:
+                await meta.renew(meta.session)  # the writer may have lost its lock unnoticed
             file.check_not_lost()
             loan = file.data.lend(ranges)
             await self._backend.chunks.write(

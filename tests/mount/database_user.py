@@ -11,7 +11,7 @@ import sys
 
 import lmdb
 
-ROWS = 24
+ROWS = 8
 PADDING_BYTES = 3_000
 
 

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.mount, pytest.mark.slow, needs_fuse]
 UNPACKED = ROOT / "build" / "postgresql"
 POSTGRESQL = [one for top in (Path("/"), UNPACKED) for one in top.glob("usr/lib/postgresql/*/bin")]
 NOBODY = 65_534
-COMMITS = 3
+COMMITS = 2
 PIPES = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
 
 

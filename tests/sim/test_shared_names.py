@@ -301,6 +301,30 @@ def test_a_change_under_a_lock_is_not_applied_in_a_later_session(mode, delay_s, 
     play(scene)
 
 
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
+def test_a_former_holder_cannot_use_its_write_grant(mode):
+    """The chunkserver is cut off from the leader too, and so knows nothing of the expiry."""
+
+    async def scene(stage):
+        holder, _, _, second = await holding(stage, mode, b"data" * 10_000)
+        journal = await holder.open(b"db-journal")
+        await holder.write(journal, b"mine")
+        await holder.fsync(journal)
+
+        async def late():
+            with suppress(OSError):
+                await holder.write(journal, b"late")
+                await holder.fsync(journal)
+
+        with stage.kept_back("c0", "m1"), stage.kept_back("m1", "s1"):
+            await trio.sleep(1.5 * SESSION_LEASE_MS / 1000)
+            stage.nursery.start_soon(late)
+            await trio.sleep(1)
+        assert (await second.read_all(JOURNAL))[1][:4] == b"mine"
+
+    play(scene)
+
+
 @pytest.mark.parametrize("mode", ["strict", "afs", "nfs"])
 def test_only_the_buffered_changes_of_the_holder_are_dropped_and_reported(mode):
     async def scene(stage):

@@ -151,6 +151,18 @@ async def test_an_open_file_needs_no_path_until_it_is_closed(tree):
     assert await error(user, read(tree.file)) is MISSING
 
 
+async def test_a_pin_needs_a_path_and_gives_no_permission(tree):
+    user, pin = await tree.machine(), meta.Lookup(tree.inner, b"file", pin=True)
+    await tree.chmod(tree.top, 0o700)
+    assert await error(user, pin) is MISSING
+    await tree.chmod(tree.top, 0o711)
+    await user.call(pin)
+    await tree.owner.change(meta.Unlink(tree.inner, b"file"))
+    assert await error(user, read(tree.file)) is None
+    await tree.chmod(tree.file, 0o600)
+    assert await error(user, read(tree.file)) is Code.ACCESS_DENIED
+
+
 async def test_orphan_is_accessible_only_to_sessions_that_have_it_open(tree):
     user = await tree.machine()
     await user.call(meta.Open(tree.file, 0))
