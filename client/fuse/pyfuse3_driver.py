@@ -11,6 +11,7 @@ Locks, fallocate, lseek and copy_file_range are handled by the kernel alone.
 import errno
 import functools
 import logging
+import os
 import stat
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, TypeVar, cast
@@ -156,6 +157,8 @@ class Operations(pyfuse3.Operations):
         self._inode = nodes.inode
         self.counters = file_system.counters
         self._listed: dict[int, int] = {}  # directory handle -> its inode
+        self._synchronous: set[int] = set()
+        """Handles with O_DSYNC or O_SYNC and direct I/O, whose writes the kernel does not sync."""
         self._unprivileged: set[int] = set()
         """Handles whose writes clear set-user-id and similar bits. The kernel clears them only if
         it caches pages, and does not identify the writer, so the user who opened the file
@@ -301,7 +304,7 @@ class Operations(pyfuse3.Operations):
         opened = await settled(
             self._vfs.open(self._inode(inode), flags, kill_privileges=ctx.uid != 0)
         )
-        return self._file_info(opened, ctx)
+        return self._file_info(opened, flags, ctx)
 
     @_translated
     async def create(
@@ -311,11 +314,15 @@ class Operations(pyfuse3.Operations):
             self._inode(parent_inode), name, stat.S_IMODE(mode), flags, _caller(ctx)
         )
         known, opened = await settled(made)
-        return self._file_info(opened, ctx), self._stat(known)
+        return self._file_info(opened, flags, ctx), self._stat(known)
 
-    def _file_info(self, opened: Opened, context: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
+    def _file_info(
+        self, opened: Opened, flags: int, context: pyfuse3.RequestContext
+    ) -> pyfuse3.FileInfo:
         if opened.direct_io and context.uid != 0:
             self._unprivileged.add(opened.handle)
+        if opened.direct_io and flags & os.O_DSYNC:
+            self._synchronous.add(opened.handle)
         return _file_info(opened)
 
     @_translated
@@ -326,7 +333,10 @@ class Operations(pyfuse3.Operations):
     @_translated
     async def write(self, fh: int, off: int, buf: bytes) -> int:
         kills = fh in self._unprivileged
-        return await settled(self._vfs.write(fh, off, buf, kill_privileges=kills))
+        count = await settled(self._vfs.write(fh, off, buf, kill_privileges=kills))
+        if fh in self._synchronous:
+            await settled(self._vfs.fsync(fh, False))
+        return count
 
     @_translated
     async def flush(self, fh: int) -> None:
@@ -339,6 +349,7 @@ class Operations(pyfuse3.Operations):
     @_translated
     async def release(self, fh: int) -> None:
         self._unprivileged.discard(fh)
+        self._synchronous.discard(fh)
         await settled(self._vfs.release(fh))
 
     @_translated

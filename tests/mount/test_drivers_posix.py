@@ -712,3 +712,17 @@ async def test_a_kernel_that_is_too_old_is_refused(
         async with mounted(tmp_path / "mnt", MemoryFileSystem(), DriverName.KERNEL):
             await trio.sleep_forever()
     assert "driver=pyfuse3" in str(first_error(caught.value))
+
+
+@pytest.mark.parametrize("direct_io", [False, True])
+@pytest.mark.parametrize("flag", [0, os.O_DSYNC, os.O_SYNC])
+async def test_a_synchronous_write_is_synced_once(mount: Mount, direct_io: bool, flag: int) -> None:
+    def write(root: Path) -> list[str]:
+        with open(os.open(root / "file", os.O_WRONLY | os.O_CREAT | flag), "wb", 0) as file:
+            file.write(b"data")
+            return [call for call in mount.file_system.calls if call.startswith("fsync")]
+
+    mount.file_system.direct_io = direct_io
+    syncs = await mount.run(write)
+    assert len(syncs) == bool(flag)
+    assert flag != os.O_SYNC or syncs == ["fsync False"]

@@ -140,7 +140,7 @@ class FileHandlers:
 
     def _write(self, arguments: Arguments) -> MaybeAwaitable[int]:
         handle, offset, _, flags, owner, open_flags, data = arguments
-        return self._vfs.write(
+        written = self._vfs.write(
             handle,
             offset,
             data,
@@ -148,6 +148,16 @@ class FileHandlers:
             append=open_flags & os.O_APPEND != 0 and not flags & o.WRITE_CACHE,
             owner=owner if flags & o.WRITE_LOCKOWNER else None,
         )
+        if open_flags & os.O_DSYNC and flags & o.WRITE_LOCKOWNER:
+            return self._synced(written, handle, data_only=open_flags & os.O_SYNC != os.O_SYNC)
+        return written
+
+    async def _synced(self, written: MaybeAwaitable[int], handle: int, *, data_only: bool) -> int:
+        """Linux sends no FSYNC after a direct write with O_DSYNC or O_SYNC, and only passes these
+        flags (fs/fuse/file.c, ``fuse_direct_write_iter`` and ``fuse_write_flags``)."""
+        count = await settled(written)
+        await settled(self._vfs.fsync(handle, data_only))
+        return count
 
     # --- flush, fsync and release
 
