@@ -313,7 +313,9 @@ class Publisher:
             raise fenced(f"a write to inode {file.inode}")
         ended = self._metadata.begin_change([file.inode])
         try:
-            return await self._transfers.publish(file, container, base=base, sync=sync)
+            published = await self._transfers.publish(file, container, base=base, sync=sync)
+            self._metadata.absorb(published[0].attributes, own=True)  # before the next prediction
+            return published
         finally:
             ended()
 

@@ -215,6 +215,26 @@ def test_an_unlock_commits_the_writes_to_other_files():
     play(scene)
 
 
+def test_a_journal_is_removed_while_its_failed_writer_publishes_it(caplog):
+    async def scene(stage):
+        user = await stage.mount("c0", "afs")
+        for path in ((b"a",), (b"b",), (b"c",), JOURNAL):  # the last is under a write lease
+            await user.entries(())
+            await create(user, path)
+            await trio.sleep(1)
+        holder, successor = processes(user)
+        journal = await holder.open(b"db-journal")
+        await holder.write(journal, b"last" * 10_000)
+        stage.nursery.start_soon(holder.close, journal)
+        await stage.seen("c0>m1", "Publish#")
+        await stage.seen("c0>m1", "Unlock#")
+        await successor.unlink(b"db-journal")
+        await trio.sleep(5)
+
+    play(scene)
+    assert "not as predicted" not in caplog.text
+
+
 # --- the former holder of a lock
 
 
@@ -303,12 +323,12 @@ def test_a_change_under_a_lock_is_not_applied_in_a_later_session(mode, delay_s, 
 
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
 def test_a_former_holder_cannot_use_its_write_grant(mode):
-    """The chunkserver is cut off from the leader too, and so knows nothing of the expiry."""
+    """The next holder has the lock before the chunkserver learns of the expiry."""
 
     async def scene(stage):
-        holder, _, _, second = await holding(stage, mode, b"data" * 10_000)
+        holder, _, _, second = await holding(stage, mode)
         journal = await holder.open(b"db-journal")
-        await holder.write(journal, b"mine")
+        await holder.write(journal, b"mine" * 10_000)
         await holder.fsync(journal)
 
         async def late():
@@ -316,10 +336,12 @@ def test_a_former_holder_cannot_use_its_write_grant(mode):
                 await holder.write(journal, b"late")
                 await holder.fsync(journal)
 
-        with stage.kept_back("c0", "m1"), stage.kept_back("m1", "s1"):
-            await trio.sleep(1.5 * SESSION_LEASE_MS / 1000)
-            stage.nursery.start_soon(late)
-            await trio.sleep(1)
+        with stage.kept_back("c0", "m1"):
+            await trio.sleep(SESSION_LEASE_MS / 1000 - 1.5)
+            with stage.kept_back("m1", "s1"):
+                await locked_database(second)
+                stage.nursery.start_soon(late)
+                await trio.sleep(0.1)
         assert (await second.read_all(JOURNAL))[1][:4] == b"mine"
 
     play(scene)
