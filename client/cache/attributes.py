@@ -86,6 +86,8 @@ class AttributesCache:
         self._by_age = trust.basis is ValidityBasis.UNTIL
         self._lease_until_ns = lease_until_ns
         self._capacity = capacity
+        self._timed: set[int] = set()
+        """The inodes that were given a time to live since ``expire_all``."""
         self._entries: OrderedDict[int, Cached] = OrderedDict()
         self.peek: Callable[[int], Cached | None] = self._entries.get
         """The entry of an inode, valid or not, without changing the LRU order."""
@@ -131,6 +133,9 @@ class AttributesCache:
         if self._by_age:  # skipping the call speeds up large listings
             unchanged_ns = self._clock.wall_ns() - max(attributes.mtime_ns, attributes.ctime_ns)
             entry.valid_until_ns += self._trust.ttl_ms_for(unchanged_ns // NS_PER_MS) * NS_PER_MS
+            self._timed.add(attributes.inode)
+            if len(self._timed) > 2 * self._capacity:
+                self._timed.intersection_update(self._entries)
         return entry
 
     def recent(self, count: int) -> list[int]:
@@ -187,6 +192,12 @@ class AttributesCache:
             return all(inode in readable and not self._entries[inode].changing for inode in inodes)
         entries = map(self._entries.get, inodes)
         return all(entry is not None and entry.valid_until_ns > now_ns for entry in entries)
+
+    def expire_all(self) -> None:
+        """End every time to live. Names and listings are valid only with their directory."""
+        timed, self._timed = self._timed, set()
+        for inode in timed:
+            self.invalidate(inode)
 
     def invalidate(self, inode: int) -> None:
         """Invalidate the entry."""

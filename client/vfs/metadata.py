@@ -18,7 +18,6 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     ATIME_UPDATES_MAX,
-    ATTRIBUTES_CACHED_MAX,
     INLINE_MAX_BYTES,
     KERNEL_LEASE_MARGIN_MS,
 )
@@ -151,8 +150,6 @@ class Metadata:
         self._files = files
         self._kernel = kernel
         self._file_cache = file_cache
-        self._timed: set[int] = set()
-        """The inodes that were given a time to live since ``expire_all``."""
 
     # --- replies
 
@@ -180,8 +177,6 @@ class Metadata:
         cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
             return None
-        if cached.valid_until_ns > cached.seen_ns:
-            self._note_timed(inode)
         if attributes.kind is Kind.DIRECTORY:
             if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
                 self.attributes.invalidate(inode)
@@ -199,17 +194,6 @@ class Metadata:
         elif attributes.kind is Kind.FILE:
             self._files.see(attributes)
         return cached
-
-    def _note_timed(self, inode: int) -> None:
-        self._timed.add(inode)
-        if len(self._timed) > 2 * ATTRIBUTES_CACHED_MAX:
-            self._timed = set(filter(self.attributes.peek, self._timed))
-
-    def expire_all(self) -> None:
-        """End every time to live. Names and listings are valid only with their directory."""
-        timed, self._timed = self._timed, set()
-        for inode in timed:
-            self.attributes.invalidate(inode)
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
         """Record that an inode was found in a directory, which is its ``..`` if it is a

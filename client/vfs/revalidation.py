@@ -33,7 +33,7 @@ class Revalidation:
         """Return when no cache uses a name or attributes that were fetched before this call."""
         if self.kernel is not None:
             await self.kernel.wait_answered()
-        self._metadata.expire_all()
+        self._metadata.attributes.expire_all()
         if self.kernel is not None:
             await self.kernel.expire(self._inode_of)
 
@@ -52,7 +52,7 @@ class Revalidation:
         in progress may wait for the network."""
         before_ns, self._asleep_ns = self._asleep_ns, self._clock.asleep_ns()
         if self._asleep_ns - before_ns > SUSPENSION_MIN_MS * NS_PER_MS:
-            self._metadata.expire_all()
+            self._metadata.attributes.expire_all()
             if self.kernel is not None:
                 self.kernel.expire_attributes()
             self._nursery.start_soon(self.run)

@@ -382,6 +382,8 @@ class MemoryFileSystem:
 class Late:
     """Wraps a file system so that each reply is an awaitable that really suspends."""
 
+    locking_processes = revalidation = None
+
     AT_ONCE = ("counters", "forget", "releasedir")
 
     def __init__(self, inner: MemoryFileSystem) -> None:
