@@ -16,9 +16,9 @@ import trio
 from ...fs.limits import NFS_TTL_MAX_MS
 from ..takeover_record import Sent
 from ..vfs.interface import InodeOf
-from .callers import wait_processed
 from .dispatch import MS_PER_S, Dispatcher
 from .handlers import after
+from .late_replies import Replies
 from .operations import Call
 from .protocol import notify
 from .protocol.opcodes import Opcode
@@ -44,9 +44,11 @@ class KernelTimedCaches:
         self._served = served
         self._caches = served.caches
         self._dispatcher = dispatcher
-        self._sent: OrderedDict[tuple[int, bytes], tuple[int, int, float]] = OrderedDict()
-        """By directory and name: the inode (0: unknown), the thread of a lookup, and the time.
+        self._sent: OrderedDict[tuple[int, bytes], tuple[int, float]] = OrderedDict()
+        """By directory and name: the inode (0: unknown), and the time.
         Attributes are under their inode and an empty name."""
+        self._replies = Replies(served.callers)
+        self._replies.unprocessed = dispatcher.unprocessed
         self._expiring = trio.Lock()
         table = dispatcher.tables[served.number]
         for opcode in _TRACKED:
@@ -57,6 +59,8 @@ class KernelTimedCaches:
 
     def _replying(self, header: Header, arguments: Arguments, reply: Any) -> Any:
         opcode, node = header[OPCODE], header[NODEID]
+        if opcode != Opcode.GETATTR:  # the kernel ignores that reply after a notification
+            self._replies.sent(header[PID])
         if opcode in _ATTRIBUTES:
             self.add([(node, b"", 0)])
         elif opcode in _RENAMES:  # an entry moves with its time to live
@@ -69,19 +73,19 @@ class KernelTimedCaches:
         else:
             inode = (reply[0] if opcode in _OPENING else reply).attributes.inode
             name = arguments[0 if opcode == Opcode.SYMLINK else -1]
-            self.add([(node, name, inode), (inode, b"", 0)], header[PID])
+            self.add([(node, name, inode), (inode, b"", 0)])
         return reply
 
-    def add(self, sent: Sent, thread: int = 0) -> None:
+    def add(self, sent: Sent) -> None:
         now_s = trio.current_time()
         for node, name, inode in sent:
-            self._sent[node, name] = inode, thread, now_s
+            self._sent[node, name] = inode, now_s
             self._sent.move_to_end((node, name))
-        while sent and next(iter(self._sent.values()))[2] < now_s - _RETAINED_S:
+        while sent and next(iter(self._sent.values()))[1] < now_s - _RETAINED_S:
             self._sent.popitem(last=False)
 
     def export(self) -> Sent:
-        return [(*key, inode) for key, (inode, _, _) in self._sent.items()]
+        return [(*key, inode) for key, (inode, _) in self._sent.items()]
 
     async def wait_answered(self) -> None:
         waiting = self._dispatcher.waiting
@@ -100,15 +104,14 @@ class KernelTimedCaches:
         async with self._expiring:  # an expiry in progress has taken a part of the entries
             sent, self._sent = self._sent, OrderedDict()
             # A thread that has yet to process its reply would set the time to live again.
-            for thread in {one[1] for one in sent.values()} - self._dispatcher.waiting_threads():
-                await wait_processed(thread)
+            await self._replies.wait_all()
             notifications = []
             for (node, name), one in sent.items():
                 if not name:
                     notifications.append(notify.invalidate_attributes(node))
                 elif self._caches.can_expire:
                     notifications.append(notify.expire_name(node, name))
-                elif one[2] < trio.current_time() - _RETAINED_S:
+                elif one[1] < trio.current_time() - _RETAINED_S:
                     continue
                 elif await inode_of(node, name) == one[0]:  # invalidation would detach its mounts
                     self._sent.setdefault((node, name), one)

@@ -18,9 +18,7 @@ from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
     ATIME_UPDATES_MAX,
-    ATTRIBUTES_CACHED_MAX,
     INLINE_MAX_BYTES,
-    KERNEL_ENTRY_TTL_MS,
     KERNEL_LEASE_MARGIN_MS,
 )
 from ...fs.messages.base import Message, Request
@@ -152,8 +150,6 @@ class Metadata:
         self._files = files
         self._kernel = kernel
         self._file_cache = file_cache
-        self._timed: set[int] = set()
-        """The inodes that were given a time to live since ``expire_all``."""
 
     # --- replies
 
@@ -175,11 +171,12 @@ class Metadata:
             change, trusted_until_ns = before.attributes.change, before.valid_until_ns
             if change < attributes.change:
                 self.kernel_is_behind(attributes)
+        is_longer = attributes.size > (0 if before is None else before.attributes.size)
+        if is_longer and self._file_cache is None and not self.attributes.is_leased(inode):
+            self._kernel.has_grown(inode, is_certain=before is not None and not own)
         cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
             return None
-        if cached.valid_until_ns > cached.seen_ns:
-            self._note_timed(inode)
         if attributes.kind is Kind.DIRECTORY:
             if is_in_trash(inode):  # in any mode: a restored name must not lead into the trash
                 self.attributes.invalidate(inode)
@@ -197,17 +194,6 @@ class Metadata:
         elif attributes.kind is Kind.FILE:
             self._files.see(attributes)
         return cached
-
-    def _note_timed(self, inode: int) -> None:
-        self._timed.add(inode)
-        if len(self._timed) > 2 * ATTRIBUTES_CACHED_MAX:
-            self._timed = set(filter(self.attributes.peek, self._timed))
-
-    def expire_all(self) -> None:
-        """End every time to live. Names and listings are valid only with their directory."""
-        timed, self._timed = self._timed, set()
-        for inode in timed:
-            self.attributes.invalidate(inode)
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
         """Record that an inode was found in a directory, which is its ``..`` if it is a
@@ -353,8 +339,8 @@ class Metadata:
             return 0
         if self._mode.leases:
             leased = self._kernel.leased
-            may_cache = leased is not None and leased.may_cache_names(parent, listed=listed)
-            return KERNEL_ENTRY_TTL_MS if may_cache and self.attributes.is_leased(parent) else 0
+            ttl_ms = 0 if leased is None else leased.name_ttl_ms(parent, listed=listed)
+            return ttl_ms if self.attributes.is_leased(parent) else 0
         cached = self.attributes.peek(parent)
         return 0 if cached is None else cached.trust_ms(now_ns)
 

@@ -86,7 +86,6 @@ class Recalls:
         )
 
     def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
-        self._kernel.suspect_pages(inodes)
         return self._kernel.invalidate(inodes)
 
     async def _return_leases(
