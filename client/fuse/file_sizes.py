@@ -10,18 +10,23 @@ client cannot tell whether that has happened, so it takes two precautions:
   overtake the reply.
 - Before that reply, a notification raises the kernel's size. No notification can lower the size,
   but a short reply to READ does.
+
+That notification makes the kernel discard the reply, and a permission check then uses the old mode
+and owner (fs/fuse/dir.c, ``fuse_permission``). So new permissions are first sent without one.
 """
 
 from ...fs.attributes import Attributes, Kind
 from ..vfs.interface import Known
 from .kernel_cache import NOTHING, KernelCache
+from .late_replies import Replies
 from .notifications import KernelNotifier
 
 
 class FileSizes:
     """Sends the size of each version of a file to the kernel once."""
 
-    def __init__(self, kernel: KernelNotifier, cached: KernelCache) -> None:
+    def __init__(self, kernel: KernelNotifier, cached: KernelCache, replies: Replies) -> None:
+        self._replies = replies
         self._kernel = kernel
         self._cached = cached
 
@@ -30,6 +35,21 @@ class FileSizes:
         record = self._cached.inodes.get(inode)
         if record is not None:
             record.growths += 1
+
+    def has_new_permissions(self, inode: int) -> None:
+        """Record that the mode or owner of a file may have changed."""
+        record = self._cached.inodes.get(inode)
+        if record is not None:
+            record.has_new_permissions = True
+
+    def sends_permissions(self, inode: int, thread: int) -> bool:
+        """Whether the reply that a thread is about to receive is the first with new permissions."""
+        record = self._cached.inodes.get(inode, NOTHING)
+        if not record.has_new_permissions:
+            return False
+        record.has_new_permissions, record.permissions_thread = False, thread
+        self._replies.sent(thread)
+        return True
 
     def is_new(self, attributes: Attributes, *, is_for_io: bool) -> bool:
         """Whether the kernel may have another size for a file. A call that ``is_for_io`` also needs
@@ -47,6 +67,9 @@ class FileSizes:
         attributes = known.attributes
         record = self._cached.inodes[attributes.inode]
         growths = record.growths
+        if record.permissions_thread:
+            await self._replies.wait_processed(record.permissions_thread)
+            record.permissions_thread = 0
         if attributes.size:
             await self._kernel.extend(attributes.inode, attributes.size)
         record.sent_growths = max(record.sent_growths, growths)

@@ -93,7 +93,9 @@ class KernelCoherence:
         self._name_ttl_ms = IMMUTABLE_TTL_MS if is_immutable else ttl_ms
         self.cached = KernelCache(kernel.nodes, is_immutable=is_immutable)
         self._inodes = self.cached.inodes
-        self.sizes = FileSizes(kernel, self.cached)
+        self.replies = Replies(callers)
+        self.sizes = FileSizes(kernel, self.cached, self.replies)
+        self.has_new_permissions = self.sizes.has_new_permissions
         self.has_grown = self.sizes.has_grown
         self.note_pages = self.cached.add_pages
         self.is_busy: Callable[[int], bool] = lambda directory: False
@@ -109,7 +111,6 @@ class KernelCoherence:
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
-        self.replies = Replies(callers)
         self.created_files = CreatedFiles(self.replies)
         self._lookups = RepeatedLookups(self.replies)
 

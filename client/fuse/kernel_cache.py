@@ -58,6 +58,9 @@ class KernelInode(msgspec.Struct):
     growths: int = 0
     sent_growths: int = 0
     """How often other mounts have extended the file, and how many of these sizes were sent."""
+    has_new_permissions: bool = False
+    permissions_thread: int = 0
+    """Whether the kernel may have an old mode or owner, and the thread that got the new ones."""
     has_pages: bool = False
     """Whether the kernel has requested pages of a file, even if ``pages`` does not track them."""
     names_until_s: float = 0.0

@@ -357,6 +357,10 @@ class LeasedCaches(Protocol):
         """Report that another mount may have extended a file."""
         ...
 
+    def has_new_permissions(self, inode: int) -> None:
+        """Report that another mount may have changed the mode or owner of a file."""
+        ...
+
     def invalidate_listing(self, directory: int) -> None:
         """Invalidate a listing that may be wrong although the directory's version is unchanged."""
         ...

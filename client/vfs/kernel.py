@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Iterable
 
+from ...fs.attributes import Attributes
 from ..file_io.file import File
 from ..servers.maybe_awaitable import MaybeAwaitable
 from .interface import KernelCaches, LeasedCaches, Opened
@@ -59,13 +60,17 @@ class Kernel:
             await self.caches.invalidate_unlocked_pages(file.inode)
         return length
 
-    def has_grown(self, inode: int, *, is_certain: bool) -> None:
-        """Record that another mount may have extended a file. Under leases, the driver raises the
-        kernel's size at the next GETATTR, which precedes every open."""
+    def changed_elsewhere(self, old: Attributes | None, new: Attributes, own: int) -> None:
+        """Record newer attributes of a file that was not leased. ``own``: they answer a change of
+        this mount. Under leases, the driver raises the kernel's size at the next GETATTR, which
+        precedes every open."""
         if self.leased is not None:
-            self.leased.has_grown(inode)
-        elif is_certain and self.caches is not None:
-            self.grown[inode] = None
+            if old is None or old.size < new.size:
+                self.leased.has_grown(new.inode)
+            if old is None or (old.mode, old.uid, old.gid) != (new.mode, new.uid, new.gid):
+                self.leased.has_new_permissions(new.inode)
+        elif self.caches is not None and old is not None and old.size < new.size and not own:
+            self.grown[new.inode] = None
             if len(self.grown) > GROWN_MAX:
                 del self.grown[next(iter(self.grown))]
 

@@ -171,9 +171,9 @@ class Metadata:
             change, trusted_until_ns = before.attributes.change, before.valid_until_ns
             if change < attributes.change:
                 self.kernel_is_behind(attributes)
-        is_longer = attributes.size > (0 if before is None else before.attributes.size)
-        if is_longer and self._file_cache is None and not self.attributes.is_leased(inode):
-            self._kernel.has_grown(inode, is_certain=before is not None and not own)
+        is_paged = attributes.kind is Kind.FILE and self._file_cache is None
+        if is_paged and change < attributes.change and not self.attributes.is_leased(inode):
+            self._kernel.changed_elsewhere(before.attributes if before else None, attributes, own)
         cached = self.attributes.see(attributes, own=own, leased=leased)
         if cached is None:
             return None

@@ -74,6 +74,17 @@ def test_an_added_part_can_be_mapped_although_the_kernel_discards_the_size(
         assert read_mapped(paged.fileno(), 3, 3 * PAGESIZE, str(tmp_path)) == b"new"
 
 
+@pytest.mark.smoke
+def test_a_new_size_does_not_hide_new_permissions(standing, tmp_path):
+    here, there = two_paths(standing, "strict", b"old")
+    with here.open("rb") as file:
+        for pages, mode in enumerate([0o755, 0o644] * 2, 1):
+            write(there, b"new", pages * PAGESIZE)
+            there.chmod(mode)
+            assert os.access(f"/proc/self/fd/{file.fileno()}", os.X_OK) is (mode == 0o755)
+            assert read_mapped(file.fileno(), 3, pages * PAGESIZE, str(tmp_path)) == b"new"
+
+
 @pytest.mark.parametrize("dirty", [pytest.param(3, marks=pytest.mark.smoke), 40])
 def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
     """The write-back of the dirty pages needs a lease, and so waits for the other mount's write."""

@@ -87,7 +87,10 @@ class AttributeHandlers:
         has_new_size = coherence.sizes.is_new(known.attributes, is_for_io=is_for_io)
         if has_new_size:
             known = _uncached(known)
-        if not coherence.admit_attributes(header[NODEID], known):
+        is_admitted = coherence.admit_attributes(header[NODEID], known)
+        if not is_for_io and coherence.sizes.sends_permissions(header[NODEID], header[PID]):
+            return known if is_admitted else _uncached(known)
+        if not is_admitted:
             return self._getattr_without_pages(coherence, header, arguments)
         return coherence.sizes.send(known) if has_new_size else known
 

@@ -48,6 +48,8 @@ class Leased:
     def has_grown(self, inode):
         pass
 
+    has_new_permissions = has_grown
+
     def forget(self, inodes):
         self.told.append(("forget", *inodes))
 
