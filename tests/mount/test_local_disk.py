@@ -21,7 +21,9 @@ def sites(_clean_machine):
         yield opened
 
 
-@pytest.mark.parametrize("site", ["strict", "strict+strict", "nfs", full("uncached")])
+@pytest.mark.parametrize(
+    "site", ["strict", "strict+strict", "nfs", full("uncached"), full("uncached+uncached")]
+)
 def test_random_programs_without_relations_of_timestamps(sites, site):
     programs = random_programs(deep(60))
     sites.check(site, [tuple(line for line in one if "times " not in line) for one in programs])

@@ -66,13 +66,8 @@ REMOVED_FILE = Excuse(
 )
 OLD_SIZE = Excuse(
     "old-size-in-kernel",
-    "a mapping misses a change of another mount until stat(2) updates the kernel",
+    "a mapping of an open file lacks a part that another mount added, until stat(2)",
     "reference/posix.md#known-exceptions",
-)
-OLD_PAGES = Excuse(
-    "old-pages-in-kernel",
-    "a mapping shows old data until the kernel has dropped its pages",
-    "reference/modes.md#mode-strict",
 )
 HELD_QUOTA = Excuse(
     "held-quota",

@@ -4,7 +4,6 @@ import errno
 import fcntl
 import mmap
 import os
-import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
@@ -27,8 +26,6 @@ LENGTHS = (200, 200, 5_000, 9_000, 20_000, 70_000)
 SIZE_MAX_BYTES = 250_000
 """Only an append, which is then followed by a truncation, makes a file larger."""
 UNSUPPORTED = (errno.EOPNOTSUPP, errno.ENOSYS, errno.ENODEV, errno.ENOLCK)
-INVALIDATION_WAITS_S = (0.05, 0.5, 1.5)
-"""The waits for the kernel of a busy machine to drop the pages of a file."""
 FLAGS = {
     "O_RDONLY": os.O_RDONLY,
     "O_RDWR": os.O_RDWR,
@@ -131,31 +128,20 @@ class Access:
             self._check_mapping(offset, length)
 
     def _check_mapping(self, offset: int, length: int) -> None:
-        """After another mount's change, the kernel can have an old size, and briefly old pages."""
-        file, excuse, first = self.file, None, None
-        waits_s = [*INVALIDATION_WAITS_S]
-        while True:
-            is_informed = self._mount in file.informed
-            step, found = self._read_mapping(offset, length, () if is_informed else [errno.EIO])
-            if step.error in UNSUPPORTED:
-                return
-            first = first or step
-            if not (
-                step.error or contradiction(self._allowed(is_settled=False), found, offset, length)
-            ):
-                break
-            step.result = step.result or "other data"
-            if not is_informed:
-                excuse = excused.OLD_SIZE
-                self.stat()
-            elif self._worker.mount.mode == "strict" and file.writer != self._mount and waits_s:
-                excuse = excused.OLD_PAGES
-                threading.Event().wait(waits_s.pop(0))
-            else:
-                break
-        self._compare(step, found, offset, length)
-        if excuse:
-            self._worker.ledger.use(excuse, first.scope(file.name))
+        """A page fault does not update the kernel's size. Without leases, only a call on the file
+        updates its pages."""
+        file, descriptor = self.file, self._open("O_RDONLY")
+        if self._is_coherent and self._worker.mount.mode != "strict":
+            with self._operation("read 1 byte"):
+                os.pread(descriptor, 1, 0)
+        may_fail = self._mount not in file.informed
+        step, found = self._read_mapping(offset, length, [errno.EIO] if may_fail else ())
+        if step.error == errno.EIO:
+            self.stat()
+            first, (step, found) = step, self._read_mapping(offset, length, ())
+            self._worker.ledger.use(excused.OLD_SIZE, first.scope(file.name))
+        if step.error not in UNSUPPORTED:
+            self._compare(step, found, offset, length)
 
     def _read_mapping(
         self, offset: int, length: int, expected: Collection[int]
@@ -254,6 +240,7 @@ class Access:
         if kind not in self._descriptors:
             with self._operation(f"open with {kind}"):
                 self._descriptors[kind] = os.open(self._path, FLAGS[kind])
+            self.file.informed.add(self._mount)
             self.file.holder = "" if self._is_coherent else self._mount
         return self._descriptors[kind]
 

@@ -18,7 +18,7 @@ class FileModel:
     ``base``: the offset at which the versions begin; the file is a hole before it. ``writer``: the
     mount that has changed the file last. ``holder``: the mount that has the file open, in modes
     that let only one mount use it. ``in_doubt``: a fault may have lost changes, so a read can mix
-    the versions until the file is rewritten. ``informed``: the mounts that have called stat(2)
+    the versions until the file is rewritten. ``informed``: the mounts with a stat or open
     since the last change by another mount.
     """
 

@@ -69,7 +69,10 @@ class Sites:
             for number, mode in enumerate(name.split("+"))
         ]
         (points[0] / name).mkdir()
-        return Site([View(point.name, point / name) for point in points])
+        return Site(
+            [View(point.name, point / name) for point in points],
+            is_unleased=name == "uncached+uncached",
+        )
 
     def _traveller(self):
         traveller = Traveller(str(self._cluster.directory), self._top, PurePath("volume"), 1)

@@ -91,15 +91,15 @@ def test_a_fault_excuses_only_unsynced_writes_of_its_mount(tmp_path, fault, sync
 
 
 @pytest.mark.parametrize(
-    ("results", "excuse"),
+    ("results", "is_open", "excuse"),
     [
-        ([None], "old-size-in-kernel"),
-        ([None, None], None),
-        ([b""] * 2, "old-pages-in-kernel"),
-        ([b""] * 99, None),
+        ([None], True, "old-size-in-kernel"),
+        ([None], False, None),
+        ([None, None], True, None),
+        ([b""], True, None),
     ],
 )
-def test_a_mapping_must_catch_up_with_another_mount(tmp_path, monkeypatch, results, excuse):
+def test_a_mapping_must_follow_another_mount(tmp_path, monkeypatch, results, is_open, excuse):
     read_mapped, results = file_calls.read_mapped, [*results]
 
     def stale(*arguments):
@@ -110,10 +110,11 @@ def test_a_mapping_must_catch_up_with_another_mount(tmp_path, monkeypatch, resul
         return found
 
     monkeypatch.setattr(file_calls, "read_mapped", stale)
-    monkeypatch.setattr(data_access, "INVALIDATION_WAITS_S", (0, 0))
     with local_round("data", tmp_path, mode="strict") as round_:
         file, setting = FileModel("file-1", "m1"), round_.workload.setting
         writer, reader = (Access(one, file, setting, syncs_locally=False) for one in round_.workers)
+        if is_open:
+            reader.verify()
         writer.append()
         writer.close()
         with nullcontext() if excuse else pytest.raises(ViolationError):

@@ -29,23 +29,25 @@ _RENAMES: dict[int, Callable[[Path, Path], None]] = {
 
 class Place(NamedTuple):
     """Where a process runs a program. ``is_foreign``: it may be no TideFS mount. ``is_shared``: the
-    program runs on two mounts."""
+    program runs on two mounts. ``is_unleased``: no recall drops the pages of those mounts."""
 
     directory: str
     is_oracle: bool
     is_foreign: bool
     is_shared: bool
+    is_unleased: bool = False
 
 
 class Calls:
     """One process of one program. ``bounce``: a descriptor of a local file."""
 
     def __init__(self, place: Place, bounce: int) -> None:
-        directory, self._is_oracle, self._is_foreign, self._is_shared = place
+        directory, self._is_oracle, self._is_foreign, self._is_shared, self._is_unleased = place
         self._top = Path(directory)
         self._bounce = bounce
         self._files: dict[Slot, int] = {}
         self._mappings: dict[Slot, mmap.mmap] = {}
+        self._mapped_files: dict[Slot, int] = {}
         self._unlocks: dict[Slot, list[Callable[[], object]]] = {}
         self._pins: list[int] = []
 
@@ -290,6 +292,8 @@ class Calls:
         self._refuse_directory(slot, Omission.SPACE)
         with suppress(ValueError):
             self._mappings[new] = mmap.mmap(self._file(slot), 0, flags, protection)
+            if self._is_unleased:
+                self._mapped_files[new] = os.dup(self._file(slot))
             return f"{len(self._mappings[new])} bytes"
         return "the file is empty"
 
@@ -314,6 +318,8 @@ class Calls:
     def munmap(self, slot: Slot) -> None:
         self._mapping(slot).close()
         del self._mappings[slot]
+        if self._is_unleased:
+            os.close(self._mapped_files.pop(slot))
 
     def _mapping(self, slot: Slot) -> mmap.mmap:
         if slot not in self._mappings:
@@ -324,6 +330,8 @@ class Calls:
         mapping = self._mapping(slot)
         if self._is_oracle and mapping.size() < len(mapping):
             raise LeftOutError(Omission.BEYOND_THE_END)
+        if self._is_unleased:  # Omission.UNLEASED_PAGES
+            os.pread(self._mapped_files[slot], 1, 0)
         if self._is_shared and not self._is_reachable(mapping):
             mapping.size()  # Omission.OLD_SIZE
         return mapping

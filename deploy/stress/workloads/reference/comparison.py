@@ -32,11 +32,13 @@ class View(NamedTuple):
 
 class Site(NamedTuple):
     """Where programs are tested: one directory on one or two mounts. ``traveller``: it executes the
-    events. ``is_foreign``: the site may be another file system, such as a local disk."""
+    events. ``is_foreign``: the site may be another file system, such as a local disk. For
+    ``is_unleased``, see ``Place``."""
 
     views: Sequence[View]
     traveller: Traveller | None = None
     is_foreign: bool = False
+    is_unleased: bool = False
 
 
 class Difference(NamedTuple):
@@ -186,7 +188,13 @@ class Comparer:
         is_foreign = is_oracle or site.is_foreign
         if is_foreign and any("times " in one for one in run.program):
             _wait_for_tick(run.returned_ns or time.time_ns())
-        place = Place(f"{view.directory}/{run.name}", is_oracle, is_foreign, len(site.views) > 1)
+        place = Place(
+            f"{view.directory}/{run.name}",
+            is_oracle,
+            is_foreign,
+            len(site.views) > 1,
+            site.is_unleased,
+        )
         run.places.add((process, place))
         result = self._callers[process].call(place, line)
         run.returned_ns = time.time_ns()

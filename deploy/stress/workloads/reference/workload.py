@@ -58,7 +58,9 @@ class Reference(Workload):
         self._local = Path(setting.scratch, f"{REFERENCE}-{setting.number}")
         self._sites = {ONE_MOUNT: Site(views[:1], is_foreign=bool(plan.paths))}
         if len(views) > 1 and shows_writes_at_once(plan):
-            self._sites[TWO_MOUNTS] = Site(views, is_foreign=bool(plan.paths))
+            self._sites[TWO_MOUNTS] = Site(
+                views, is_foreign=bool(plan.paths), is_unleased=plan.guarantees == "uncached"
+            )
         if events_of(plan.calls):
             self._sites.clear()
         with worker.operation("create the directories", counted=False):
