@@ -119,6 +119,8 @@ class Options:
     visitors: int = 0
     mappers: int = 0
     """Programs that map files: their mounts have a simulated page cache."""
+    kernels: bool = False
+    """The run ends with threads on modelled kernels (``linux_programs.py``)."""
     walkers: int = 0
     """Applications that walk, change and remove parts of one tree, on mounts with leases."""
     travellers: int = 0

@@ -10,6 +10,7 @@ before and after a power loss of all members.
 import random
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -34,6 +35,7 @@ from .group_watch import GroupWatch
 from .history import History
 from .housekeeper import Housekeeper, new_volume
 from .inside import check_state, orphans, what_is_left
+from .linux_programs import share_directory
 from .lock_callers import LockCaller
 from .nemesis import Nemesis
 from .objects import tree
@@ -44,6 +46,7 @@ from .resent_writes import ResentWrites
 from .rivals import Rival
 from .sharers import Sharer
 from .sharing import make_sharers
+from .stage import Script, Stage
 from .taste import Taste
 from .timeline import Timeline
 from .trace import Trace
@@ -142,6 +145,10 @@ class Scenario:
             await self._finish(cluster)
         self._check_history(resent)
         await self._check(cluster)
+        if self._options.kernels:
+            self._trace.note("check", "threads on modelled kernels share a directory")
+            stage = Stage(cluster, replace(self._options, mappers=0), Script(), nursery)
+            await share_directory(stage, self._seed)
 
     # --- workloads -----------------------------------------------------------------------------
 

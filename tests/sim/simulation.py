@@ -126,6 +126,7 @@ def _options(seed: int, how: How, chance: random.Random, broken: Mutation) -> Op
     if how.mode:
         options = Options.of_mode(how.mode, chance, random.Random(f"{seed} mounts"))
         options = options.with_offline_features(random.Random(f"{seed} offline"))
+        options = replace(options, kernels=how.mode == "strict")
     else:
         options = Options.draw(chance, of_locks, of_mounts)
     if options.applications and not (how.mutation or mode_named(options.mode).disconnects):

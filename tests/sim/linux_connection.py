@@ -1,0 +1,160 @@
+"""The FUSE connection of the model in ``linux.py``: its threads, /dev/fuse and /proc.
+
+The real dispatcher and handlers receive encoded requests. A thread can be delayed between any two
+steps, in particular between a reply and its processing, so that notifications overtake replies.
+"""
+
+import os
+import random
+from collections.abc import Awaitable, Callable, Iterable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from enum import Enum
+from itertools import count
+from typing import Any
+
+import trio
+from tidefs.client.fuse.directory_modes import serve
+from tidefs.client.fuse.dispatch import Dispatcher
+from tidefs.client.fuse.notifications import KernelNotifier
+from tidefs.client.fuse.protocol.opcodes import Opcode
+from tidefs.client.fuse.protocol.structures import IN_HEADER, OUT_HEADER
+from tidefs.client.fuse.served_mode import ServedMode
+from tidefs.client.vfs.vfs import Vfs
+
+FIRST_THREAD = 1 << 23
+"""Beyond PID_MAX_LIMIT, so that the real /proc has no such thread."""
+STEP_MAX_S = 0.0002
+PREEMPTED_IN = 0.05
+PREEMPTED_MAX_S = 0.06
+
+
+class Sight(Enum):
+    """What the client can see of the threads."""
+
+    STACKS = "a mount by root"
+    STATES = "a mount by another user"
+    IDS = "no /proc"
+    NOTHING = "threads in another pid namespace"
+
+
+@dataclass
+class Thread:
+    """A thread. ``is_idle``: it sleeps interruptibly. ``walks``: it is in ``link_path_walk``."""
+
+    id: int
+    is_idle: bool = False
+    walks: bool = False
+
+
+CURRENT: ContextVar[Thread] = ContextVar("CURRENT")
+
+
+class _Notifier(KernelNotifier):
+    """The real notifier, with tasks for its threads."""
+
+    can_expire = True
+    notifies_unordered = False
+
+    def __init__(self, connection: "Connection") -> None:
+        super().__init__(-1)
+        self._connection = connection
+
+    def _write(self, notification: bytes, data: memoryview | None = None) -> bool:
+        return self._connection.notify_now(notification)
+
+    async def send_from_thread(self, wanted: Iterable[bytes], send: Any = None) -> None:
+        async def send_all() -> None:
+            for notification in wanted:
+                await self._connection.step()
+                await self._connection.notify(notification)
+            await self._connection.step()
+            sent.set()
+
+        sent = trio.Event()
+        self._connection.in_background(send_all)
+        await sent.wait()
+
+
+class Connection:
+    """Stands for the ``Device`` and the ``Callers`` of one mount."""
+
+    notify_now: Callable[[bytes], bool]
+    notify: Callable[[bytes], Awaitable[None]]
+
+    def __init__(self, vfs: Vfs, nursery: trio.Nursery, seed: str, sight: Sight) -> None:
+        self.shows_holders = sight is Sight.STACKS
+        self.random = random.Random(seed)
+        self._sight = sight
+        self._nursery = nursery
+        self._threads: dict[int, Thread] = {}
+        self._unique = count(1)
+        self._pending: dict[int, tuple[Thread, trio.MemorySendChannel[bytes]]] = {}
+        self._dispatcher = Dispatcher(self, vfs.counters, lambda _: None)
+        self._dispatcher.nursery = self._dispatcher.outliving = nursery
+        served = ServedMode(vfs, _Notifier(self), leases=True, callers=self)
+        serve(served, self._dispatcher)
+        served.start(nursery)
+        vfs.kernel = served.caches
+
+    # --- threads
+
+    def become_thread(self) -> Thread:
+        """Make the calling task a new thread."""
+        thread = Thread(0 if self._sight is Sight.NOTHING else FIRST_THREAD + len(self._threads))
+        self._threads[thread.id] = thread
+        CURRENT.set(thread)
+        return thread
+
+    def in_background(self, work: Callable[..., Awaitable[None]], *arguments: Any) -> None:
+        """Start work that no system call waits for."""
+
+        async def run() -> None:
+            CURRENT.set(Thread(0))
+            await work(*arguments)
+
+        self._nursery.start_soon(run)
+
+    async def step(self) -> None:
+        """Let other threads run."""
+        is_preempted = self.random.random() < PREEMPTED_IN
+        await trio.sleep(self.random.uniform(0, PREEMPTED_MAX_S if is_preempted else STEP_MAX_S))
+
+    def is_idle(self, thread: int) -> bool:
+        return self._sight in (Sight.STACKS, Sight.STATES) and self._threads[thread].is_idle
+
+    def may_hold(self, thread: int) -> bool | None:
+        return not self._threads[thread].walks if self.shows_holders else None
+
+    # --- the device
+
+    def post(self, opcode: Opcode, node: int, body: bytes, unique: int = 0, pid: int = 0) -> None:
+        """Pass a request to the client."""
+        length = IN_HEADER.size + len(body)
+        request = IN_HEADER.pack(length, opcode, unique, node, 0, 0, pid, 0, 0) + body
+        self._dispatcher.handle(memoryview(bytearray(request)), length)
+
+    async def ask(self, opcode: Opcode, node: int, body: bytes) -> bytes:
+        """Return the whole reply to a request, or raise its error (``fuse_simple_request``)."""
+        thread, unique = CURRENT.get(), next(self._unique)
+        sent, received = trio.open_memory_channel[bytes](1)
+        self._pending[unique] = thread, sent
+        await self.step()
+        thread.is_idle = True
+        self.post(opcode, node, body, unique, thread.id)
+        reply = await received.receive()
+        await self.step()
+        if number := -OUT_HEADER.unpack_from(reply)[1]:
+            raise OSError(number, f"{opcode.name} of inode {node}: {os.strerror(number)}")
+        return reply
+
+    def send(self, reply: Any) -> bool:
+        whole = reply if isinstance(reply, bytes) else b"".join(reply)
+        thread, sent = self._pending.pop(OUT_HEADER.unpack_from(whole)[2])
+        thread.is_idle = False
+        sent.send_nowait(whole)
+        return True
+
+    def unanswered(self) -> list[str]:
+        """The requests that wait, for the report of a deadlock."""
+        return [f"{Opcode(one[1]).name} of {one[3]}" for one, _ in self._dispatcher.unanswered()]

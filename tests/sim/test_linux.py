@@ -1,0 +1,121 @@
+"""The client keeps the caches of the modelled kernel coherent, and the model detects defects."""
+
+import os
+from functools import partial
+from mmap import PAGESIZE
+
+import pytest
+import trio
+from tidefs.client.fuse import page_locks
+from tidefs.client.fuse.file_sizes import FileSizes
+from tidefs.client.fuse.invalidation import KernelCoherence
+from tidefs.client.fuse.late_replies import Replies
+from tidefs.tests.depth import deep
+from tidefs.tests.sim.conditions import ViolationError
+from tidefs.tests.sim.linux_connection import Sight
+from tidefs.tests.sim.linux_programs import DATA, SUBJECTS, mount_kernels, share_directory
+from tidefs.tests.sim.mutation import nothing, nothing_soon, patching
+from tidefs.tests.sim.stage import play
+
+NEW = b"n" * PAGESIZE
+TWO_HOSTS = {"k0": Sight.STACKS, "k1": Sight.STACKS}
+
+
+def run(seed, subject, sight=None):
+    play(partial(share_directory, seed=seed, subject=subject, sight=sight))
+
+
+@pytest.mark.parametrize("seed", range(deep(1)))
+@pytest.mark.parametrize("subject", [one for one in SUBJECTS if one != "names"])
+def test_calls_are_linearizable(subject, seed):
+    run(seed, subject)
+
+
+@pytest.mark.parametrize("seed", range(deep(1)))
+@pytest.mark.parametrize("sight", Sight)
+def test_names_are_linearizable_whatever_the_client_sees_of_threads(sight, seed):
+    run(seed, "names", sight)
+
+
+async def mapper_and_writer(stage):
+    """Functions that load a page on k0, where it is cached, and that overwrite it on k1."""
+    here, there = await mount_kernels(stage, 1, TWO_HOSTS)
+    mapped, written = [await linux.open(DATA, os.O_RDWR) for linux in (here, there)]
+    assert await here.load(mapped, 0) == bytes(PAGESIZE)
+    return here, partial(here.load, mapped, 0), partial(there.write, written, 0, NEW)
+
+
+def test_a_partitioned_mount_drops_its_pages_before_its_session_expires():
+    async def scene(stage):
+        async def check():
+            assert await load() == NEW
+
+        _, load, write = await mapper_and_writer(stage)
+        leader = stage.leader().host
+        async with trio.open_nursery() as nursery:
+            with stage.kept_back("k0", leader), stage.kept_back(leader, "k0"):
+                await write()
+                nursery.start_soon(check)
+                await trio.sleep(1)
+
+    play(scene)
+
+
+def test_a_session_resumes_only_after_the_pages_are_dropped():
+    async def scene(stage):
+        here, load, write = await mapper_and_writer(stage)
+        here.connection.step = partial(trio.sleep, 1)
+        stage.break_connections("k0", stage.leader().host)
+        await write()
+        assert await load() == NEW
+
+    play(scene)
+
+
+def _impatient(wait):
+    async def impatient(*arguments):
+        with trio.move_on_after(0.01):
+            return await wait(*arguments)
+        return False
+
+    return impatient
+
+
+MUTATIONS = {
+    "a recall gives up on pages": (
+        patching(page_locks.PageLocks, "wait_dropped", _impatient),
+        ("mappings", Sight.STACKS, "mapped page . is stale"),
+    ),
+    "a recall waits for locked pages": (
+        patching(page_locks, "_locked", lambda locked: lambda inode, _: locked(inode, [])),
+        ("mappings", Sight.STACKS, "a deadlock"),
+    ),
+    "stat does not raise the size": (
+        patching(FileSizes, "has_grown", nothing),
+        ("sizes", Sight.STACKS, "after (stat|open), the last page"),
+    ),
+    "a barrier opens after a timeout": (
+        patching(KernelCoherence, "_wait_for_expiry", _impatient),
+        ("names", Sight.IDS, "a name is stale"),
+    ),
+    "a reply counts as processed": (
+        patching(Replies, "wait_processed", nothing_soon),
+        ("names", Sight.STACKS, "a name is stale"),
+    ),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("name", MUTATIONS)
+def test_the_model_detects_a_defect(name):
+    patched, (subject, sight, message) = MUTATIONS[name]
+    for seed in range(100):
+        try:
+            with patched():
+                run(seed, subject, sight)
+        except ExceptionGroup:
+            run(seed, subject, sight)
+            if pytest.ExceptionInfo.from_current().group_contains(ViolationError, match=message):
+                return
+    pytest.fail("no seed detects the defect")
