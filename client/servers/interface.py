@@ -45,9 +45,9 @@ class SessionEvents(Protocol):
         and are retained."""
         ...
 
-    def recalled(self, inodes: list[int]) -> Awaitable[None] | None:
-        """Called when the leases of these inodes are recalled. The recall is answered once the
-        returned awaitable, if any, completes."""
+    def recalled(self, inodes: list[int], generation: int = 0) -> Awaitable[None] | None:
+        """Called when the leases of these inodes are recalled, up to ``generation`` (0: all). The
+        recall is answered once the returned awaitable, if any, completes."""
         ...
 
 
@@ -99,6 +99,12 @@ class MetaServers(Protocol):
     def session(self) -> int:
         """The session id. It changes when a session expires; that session's reservations are then
         void, and files that it had open may be deleted."""
+        ...
+
+    @property
+    def cluster_version(self) -> int:
+        """The cluster version when the session was last opened, resumed or renewed. 0: not known,
+        because no leader has answered yet, or the leader runs a release before 0.4."""
         ...
 
     @property

@@ -13,7 +13,7 @@ import msgspec
 
 from ..attributes import Attributes, Kind
 from ..ids import ROOT
-from .base import Done, Message, Request, method
+from .base import Done, Embedded, Message, Request, Since2, method
 from .health import Alert, InternalErrors
 from .locations import ChunkLocation
 
@@ -27,6 +27,11 @@ class Change(Request[R]):
 # --- replies ---------------------------------------------------------------------------------
 
 
+Grant = int | bool
+"""The generation in which a reply grants leases (`leases.py`). False: it grants none. True: the
+grant has no number, as in protocol version 1."""
+
+
 class Entry(Message):
     """One inode, and its directory after the request (the post-operation attributes of NFSv3).
 
@@ -36,7 +41,7 @@ class Entry(Message):
 
     attributes: Attributes
     parent: Attributes
-    leased: bool = False
+    leased: Grant = False
 
 
 class Node(Message):
@@ -44,7 +49,7 @@ class Node(Message):
     change, so it must send changes synchronously instead of buffering them."""
 
     attributes: Attributes
-    leased: bool = False
+    leased: Grant = False
     limited: bool = False
 
 
@@ -68,7 +73,7 @@ class Listing(Message):
     directory: Attributes
     entries: list[DirectoryEntry]
     end: bool
-    leased: bool = False
+    leased: Grant = False
 
 
 class Names(Message):
@@ -88,7 +93,7 @@ class Content(Message):
 
     attributes: Attributes
     inline: bool
-    leased: bool = False
+    leased: Grant = False
 
 
 class Layout(Message):
@@ -137,12 +142,14 @@ class SessionOpened(Message):
     lease_ms: int
     slots: int
     history: int = 0
+    cluster_version: Since2[int] = 0
 
 
 class Alive(Message):
     """The session is valid for ``lease_ms`` from the moment when this request was sent."""
 
     lease_ms: int
+    cluster_version: Since2[int] = 0
 
 
 class RenameDone(Message):
@@ -371,11 +378,8 @@ CURRENT = 0
 """In a compound, stands for the inode in the reply of the previous step."""
 
 
-class Step(Message):
+class Step(Embedded):
     """One request of a compound: its method and fields, where CURRENT may stand for an inode."""
-
-    method: int
-    fields: list[object]
 
 
 class Outcome(Message):
@@ -445,7 +449,7 @@ class KeepAlive(Request[Alive]):
     """Renew the session lease."""
 
     session: int
-    internal_errors: InternalErrors | None = None
+    internal_errors: Since2[InternalErrors | None] = None
 
 
 @method(0x0123)

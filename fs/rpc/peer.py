@@ -9,6 +9,7 @@ outside rounds, in batches, and data that the network did not accept immediately
 for the next deadline. A request needs its own task only if its handler returns an awaitable.
 """
 
+import itertools
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
@@ -51,6 +52,8 @@ READS_PER_PASS = 16
 SLOW_FRAME_MS = 250
 """A frame that takes longer to arrive shows that the link, not the peer, is delaying replies."""
 
+_numbers = itertools.count(1)
+
 
 class Peer:
     """One connection, in both directions. Created by ``connect`` and ``serve``."""
@@ -67,6 +70,8 @@ class Peer:
     ) -> None:
         """``once`` deduplicates warnings across several connections."""
         self.closed = False
+        self.number = next(_numbers)
+        """Orders the connections of this process by their age."""
         self._clock = clock
         self._stream = stream
         self._connection = connection
@@ -94,6 +99,11 @@ class Peer:
         """The handshake message of the other side."""
         assert self._connection.remote is not None, "a peer is available after the handshake"
         return self._connection.remote
+
+    @property
+    def version(self) -> int:
+        """The negotiated protocol version. Releases up to 0.3 speak version 1."""
+        return self._connection.version
 
     @property
     def name(self) -> str:
@@ -441,7 +451,7 @@ class Peer:
     def _abort(self, error: TideError) -> None:
         """Close the connection after invalid data. Log the reason, and send it to the peer."""
         # Copy the error, whose traceback would keep the received data alive.
-        self._refused = TideError(error.code, error.detail)
+        self._refused = error.copy()
         if isinstance(error, RefusedError):
             self._log_refusal("%s: refused by the other side: %s", error)
         elif not self.closed:
@@ -540,7 +550,7 @@ async def _opened_or_closed(peer: Peer) -> None:
         both.start_soon(until, peer._closed)
         both.start_soon(until, peer._opened)
     if peer.closed and peer._refused is not None:
-        raise TideError(peer._refused.code, f"{peer.name}: {peer._refused.detail}")
+        raise peer._refused.copy(f"{peer.name}: {peer._refused.detail}")
     if peer.closed:
         raise TideError(Code.DISCONNECTED, f"{peer.name}: {peer._reason}")
 

@@ -422,7 +422,8 @@ class Service:
             raise TideError(Code.SESSION_EXPIRED, f"session {session}")
 
     def _alive(self) -> Answer:
-        return Answer(meta.Alive(self._sessions.session_leases.lease_ms))
+        lease_ms = self._sessions.session_leases.lease_ms
+        return Answer(meta.Alive(lease_ms, self._state.totals.version))
 
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
@@ -432,12 +433,14 @@ class Service:
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
         assert isinstance(opened, meta.SessionOpened)
+        self._connections.check_not_superseded(opened.session, caller.peer)
         self._sessions.opened(opened.session)
         self._bind(caller.peer, opened.session)
         lease_ms = self._sessions.session_leases.lease_ms
         recovery = self._state.tables.recoveries.last
         history = 0 if recovery is None else recovery.term
-        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history))
+        version = self._state.totals.version
+        return Answer(meta.SessionOpened(opened.session, lease_ms, SESSION_SLOTS, history, version))
 
     def _bind(self, peer: Peer, session: int) -> None:
         """Bind the session to this connection."""
@@ -452,6 +455,7 @@ class Service:
     def _resume_session(self, request: meta.ResumeSession, caller: Caller) -> Answer:
         self._clients.check_not_evicted(caller.peer, request.session)
         self._check_alive(request.session)
+        self._connections.check_not_superseded(request.session, caller.peer)
         earlier = self._resuming.pop(caller.peer, None)
         if earlier is not None and earlier.session == request.session:
             request = msgspec.structs.replace(
@@ -502,7 +506,8 @@ class Service:
         )
         limited = self._authorization.is_limited(caller.peer, inode, scoped=request.scoped)
         scope = scope_of(self._state.tables, inode) if request.scoped else None
-        return Answer(Claimed(self._state.attributes(inode), claimed, limited, scope))
+        grant = claimed and self._recalls.grant_for(caller.peer)
+        return Answer(Claimed(self._state.attributes(inode), grant, limited, scope))
 
     def _acquire_free_write_leases(self, request: ClaimFree, caller: Caller) -> Answer:
         # The reply cannot say ``limited``, and a limited machine must not write back changes.
