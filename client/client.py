@@ -260,6 +260,8 @@ def assemble(
         feed=feed,
     )
     vfs = new_vfs(environment, containers)
+    if mode.leases and isinstance(vfs.contents, PagedFiles):
+        meta.drop_pages = vfs.contents.drop_pages
     starter.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None

@@ -84,7 +84,7 @@ class Link:
 
 
 class LinkEvents(Protocol):
-    """Callbacks from ``LinkKeeper``. None of them waits."""
+    """Callbacks from ``LinkKeeper``. Only ``resuming`` waits."""
 
     def linked(self, session: int) -> None:
         """Called for each new link. Notifications on the previous link may have been lost."""
@@ -92,6 +92,10 @@ class LinkEvents(Protocol):
 
     def expired(self, session: int) -> None:
         """Called when a session has expired, with everything that it held."""
+        ...
+
+    async def resuming(self) -> None:
+        """Called before a resumption, which ends the leases without a recall."""
         ...
 
     def leases_to_reclaim(self) -> list[int]:
@@ -301,6 +305,7 @@ class LinkKeeper:
                 await _close(peer, session)
                 self.expire(session)
                 continue
+            await self._events.resuming()
             try:
                 for piece in resumption(
                     session, self._opens.all(), self._events.leases_to_reclaim()

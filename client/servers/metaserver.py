@@ -83,6 +83,8 @@ class MetaClient:
         """The id of the latest session; 0 before the first one."""
         self.generations = Generations()
         self._opens = OpenInodes()
+        self.drop_pages: Callable[[], Awaitable[None]] | None = None
+        """Drops the kernel's pages, in a mode whose leases cover mappings."""
         self._links = LinkKeeper(ports, addresses, owner, self._opens, self, readdress, memory)
         self._slots = SlotTable(self._links)
         self._inflight = InflightRequests(self._links, self._opens, self._slots, self)
@@ -332,6 +334,12 @@ class MetaClient:
         self.generations.end_all()
         if self._events is not None:
             self._events.expired(session)
+
+    async def resuming(self) -> None:
+        """End the leases, and wait until no mapping shows data that they covered."""
+        if self.drop_pages is not None:
+            self.leases_to_reclaim()
+            await self.drop_pages()
 
     def leases_to_reclaim(self) -> list[int]:
         """The inodes whose write leases the session reclaims on the next link."""

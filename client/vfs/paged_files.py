@@ -399,6 +399,10 @@ class PagedFiles:
         if self._mode.leases and not self._mode.sessions:
             nursery.start_soon(self._expire_pages_forever)
 
+    async def drop_pages(self) -> None:
+        """Drop the kernel's pages of all open files, whose leases have ended without a recall."""
+        await settled(self._kernel.invalidate(one.inode for one in self._files.all_open()))
+
     async def _expire_pages_forever(self) -> None:
         """Drop the kernel's pages when the session lease ends. Unlike attributes, pages have no
         timeout, and no recall reaches a partitioned mount."""
@@ -408,7 +412,7 @@ class PagedFiles:
             left_s = (until_ns - self._clock.monotonic_ns()) / 1e9
             if left_s <= 0 and until_ns != expired_ns:
                 expired_ns = until_ns
-                await settled(self._kernel.invalidate(one.inode for one in self._files.all_open()))
+                await self.drop_pages()
             await trio.sleep(max(left_s, 0.001) if left_s > 0 else SESSION_KEEPALIVE_MS / 1000)
 
     async def close(self) -> list[TideError]:
