@@ -107,6 +107,7 @@ nav:
       - design/architecture.md
       - design/read-write-paths.md
       - design/leases.md
+      - design/kernel-caches.md
       - design/failover.md
       - design/offline-operation.md
       - design/inotify.md
