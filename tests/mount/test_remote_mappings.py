@@ -6,6 +6,7 @@ import os
 from mmap import PAGESIZE
 
 import pytest
+from tidefs.client.fuse.protocol.negotiation import BACKGROUND_MAX
 from tidefs.deploy.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
 from tidefs.fs.linux import fallocate
 
@@ -98,3 +99,14 @@ def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
             assert mapping[-1] == value
             mapping.flush()
             assert there.read_bytes()[::PAGESIZE] == bytes([value] * dirty + [0])
+
+
+def test_a_recall_ends_although_the_kernel_withholds_write_backs(standing):
+    dirty = 4 * BACKGROUND_MAX
+    here, there = two_paths(standing, "strict", bytes((dirty + 1) * PAGESIZE))
+    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        assert mapping[-1] == 0
+        mapping[:-PAGESIZE] = b"d" * dirty * PAGESIZE
+        write(there, b"w", len(mapping) - 1)
+        expected = b"d" * dirty * PAGESIZE + bytes(PAGESIZE - 1) + b"w"
+        assert here.read_bytes() == there.read_bytes() == mapping[:] == expected
