@@ -6,6 +6,7 @@ import os
 from mmap import PAGESIZE
 
 import pytest
+from tidefs.client.fuse.protocol.negotiation import BACKGROUND_MAX
 from tidefs.deploy.stress.workloads.file_calls import PUNCH_HOLE, read_mapped
 from tidefs.fs.linux import fallocate
 
@@ -74,6 +75,17 @@ def test_an_added_part_can_be_mapped_although_the_kernel_discards_the_size(
         assert read_mapped(paged.fileno(), 3, 3 * PAGESIZE, str(tmp_path)) == b"new"
 
 
+@pytest.mark.smoke
+def test_a_new_size_does_not_hide_new_permissions(standing, tmp_path):
+    here, there = two_paths(standing, "strict", b"old")
+    with here.open("rb") as file:
+        for pages, mode in enumerate([0o755, 0o644] * 2, 1):
+            write(there, b"new", pages * PAGESIZE)
+            there.chmod(mode)
+            assert os.access(f"/proc/self/fd/{file.fileno()}", os.X_OK) is (mode == 0o755)
+            assert read_mapped(file.fileno(), 3, pages * PAGESIZE, str(tmp_path)) == b"new"
+
+
 @pytest.mark.parametrize("dirty", [pytest.param(3, marks=pytest.mark.smoke), 40])
 def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
     """The write-back of the dirty pages needs a lease, and so waits for the other mount's write."""
@@ -87,3 +99,14 @@ def test_a_clean_page_behind_dirty_ones_follows_a_write(standing, dirty):
             assert mapping[-1] == value
             mapping.flush()
             assert there.read_bytes()[::PAGESIZE] == bytes([value] * dirty + [0])
+
+
+def test_a_recall_ends_although_the_kernel_withholds_write_backs(standing):
+    dirty = 4 * BACKGROUND_MAX
+    here, there = two_paths(standing, "strict", bytes((dirty + 1) * PAGESIZE))
+    with here.open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapping:
+        assert mapping[-1] == 0
+        mapping[:-PAGESIZE] = b"d" * dirty * PAGESIZE
+        write(there, b"w", len(mapping) - 1)
+        expected = b"d" * dirty * PAGESIZE + bytes(PAGESIZE - 1) + b"w"
+        assert here.read_bytes() == there.read_bytes() == mapping[:] == expected
