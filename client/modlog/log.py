@@ -90,6 +90,13 @@ class Record(msgspec.Struct, eq=False):
         return self.after[2].inode if len(self.after) > 3 else 0
 
     @property
+    def deleted(self) -> Ancestor:
+        """The permissions of the inode that a deletion unlinks."""
+        gone = self.after[3 if isinstance(self.request, Rename) else 0]
+        parent = self.deletes_in if isinstance(self.request, RemoveDirectory) else 0
+        return Ancestor.of(replace(gone, change=gone.change - 1), parent)
+
+    @property
     def created_inode(self) -> int:
         """The inode that the change creates; 0: none."""
         return self.after[0].inode if isinstance(self.request, CREATING_CHANGES) else 0

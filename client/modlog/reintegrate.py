@@ -597,7 +597,7 @@ class Reintegrator:
             else:
                 changes.append(record.refusable())
         if not self._only_whole_files:  # mode coda has its own inode numbers and versions
-            _state_ancestors(batch, changes)
+            _state_ancestors(batch, changes, is_exclusive=self._is_exclusive)
         payload = [record.payload for record in batch if record.payload and not record.is_void]
         closes = [one for one in self.closes.for_request() if one.inode not in self.parked]
         request = self._sender.request(changes, overwritten, closes)
@@ -751,11 +751,17 @@ def _is_partial(request: Change[Any]) -> bool:
     return is_truncation or isinstance(request, Commit)
 
 
-def _state_ancestors(batch: Sequence[Record], changes: list[BatchedChange]) -> None:
-    """Add the ancestors to the deletions: their leases end with the connection."""
+def _state_ancestors(
+    batch: Sequence[Record], changes: list[BatchedChange], *, is_exclusive: bool
+) -> None:
+    """Add the ancestors to the deletions: their leases end with the connection. The lease on a
+    deleted inode ends only with the session."""
     stated: dict[int, Ancestor] = {}
     for at, record in enumerate(batch):
-        if news := [one for one in record.ancestors if stated.get(one.inode) != one]:
+        seen = record.ancestors
+        if seen and not is_exclusive:
+            seen += (record.deleted,)
+        if news := [one for one in seen if stated.get(one.inode) != one]:
             stated.update((one.inode, one) for one in news)
             changes[at] = replace(changes[at], ancestors=tuple(news))
 

@@ -44,10 +44,10 @@ CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
 
 
 class Ancestor(Message):
-    """The permissions of a directory above a deleted name, at the time of the deletion.
+    """The permissions of a deleted inode or of a directory above it, at the time of the deletion.
 
-    ``parent``: 0 for the root of the volume. ``revision`` stands for the ACL: it counts the changes
-    other than those of entries, and is None without extended attributes.
+    ``parent``: 0 for a file or a volume's root. ``revision`` stands for the ACL: it counts the
+    changes other than those of the contents, and is None without extended attributes.
     """
 
     inode: int

@@ -193,3 +193,16 @@ def test_own_changes_and_unchanged_acls_restrict_nothing(deletion):
         assert (await in_trash(there, PROJECT)).mode == 0o777
 
     play(scene)
+
+
+@pytest.mark.parametrize("deletion", DELETIONS)
+def test_only_its_owner_reads_a_file_that_was_opened_up_after_its_deletion(deletion):
+    async def scene(stage: Stage) -> None:
+        here, there = await private_project(stage)
+        await DELETIONS[deletion](here)
+        async with expiry(stage):
+            await there.change(KEYS, NewAttributes(mode=0o666))
+        await here.sync_directory(())
+        assert (await in_trash(there, KEYS)).mode == 0o600
+
+    play(scene)

@@ -147,14 +147,13 @@ class TrashTree:
         return Permissions(inode.mode, inode.uid, inode.gid, acl or b"")
 
     def _permissions_at_deletion(self, source: Inode, context: Context) -> Permissions:
-        """Permissions that allow no more than a directory allows now, nor than it allowed when the
+        """Permissions that allow no more than an inode allows now, nor than it allowed when the
         client buffered the deletion. The two differ only if the client has lost its lease."""
         permissions, then = self._permissions_of(source), context.ancestors.get(source.number)
         if then is None:
             return permissions
-        now = Ancestor.of(
-            source.attributes(), 0 if source.number == source.volume else source.parent
-        )
+        has_parent = source.kind is Kind.DIRECTORY and source.number != source.volume
+        now = Ancestor.of(source.attributes(), source.parent if has_parent else 0)
         if now == then:
             return permissions
         if permissions.acl or now != replace(then, mode=now.mode):
@@ -309,7 +308,9 @@ class TrashTree:
 
     def _link(self, inode: Inode, directory: TrashDirectory, cookie: int, context: Context) -> None:
         deleted = self.deleted(inode.number)
-        deleted = deleted or Deleted(self._permissions_of(inode), inode.data_version)
+        deleted = deleted or Deleted(
+            self._permissions_at_deletion(inode, context), inode.data_version
+        )
         deleted.names += 1
         deleted.wall_ns, deleted.log_index = context.wall_ns, context.log_index
         self._kv.put(records.deleted_key(inode.number), pack(deleted))

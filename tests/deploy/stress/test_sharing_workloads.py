@@ -77,6 +77,14 @@ def test_damaged_appends_are_detected(tmp_path, monkeypatch, damage, guarantee):
         assert violated(round_.check) == guarantee
 
 
+@pytest.mark.parametrize(("mode", "is_retained"), [("strict", True), ("nfs", False)])
+def test_full_disks_excuse_no_loss_of_data_that_strict_has_accepted(mode, is_retained):
+    full = Fault("disk-full", "", 0, 10, fills_disk=True)
+    change, step = Change(Mount("a", "", mode), 1), Step("a", "write", 1, 2)
+    assert Exposure([full]).is_retained(change, step) is is_retained
+    assert not Exposure([full, Fault("kill", "", 3, 4, restarts=("a",))]).is_retained(change, step)
+
+
 def test_a_fault_excuses_only_the_unsynced_appends_of_its_victim(tmp_path, monkeypatch):
     monkeypatch.setattr(appends, "SYNCS", 0)
     with local_round("appends", tmp_path) as round_:
