@@ -27,6 +27,7 @@ nav:
       - guides/mount.md
       - guides/mount-at-boot.md
       - guides/python.md
+      - guides/databases.md
       - guides/trash.md
       - guides/snapshots.md
       - guides/directory-size.md
@@ -78,6 +79,7 @@ nav:
       - reference/transfers.md
       - reference/locks.md
       - reference/posix.md
+      - reference/exceptions.md
       - reference/inotify.md
       - reference/volumes.md
       - reference/snapshots.md
@@ -107,6 +109,7 @@ nav:
       - design/architecture.md
       - design/read-write-paths.md
       - design/leases.md
+      - design/kernel-caches.md
       - design/failover.md
       - design/offline-operation.md
       - design/inotify.md

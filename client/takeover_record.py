@@ -20,6 +20,8 @@ FORMAT = 1
 
 Ranges = list[tuple[int, int]]
 """Byte ranges, each with its start and its end."""
+Sent = list[tuple[int, bytes, int]]
+"""Directory, name and inode of entries; or an inode, an empty name and 0 for attributes."""
 
 
 # --- the session
@@ -74,6 +76,15 @@ class LocksRecord(Struct):
     known: list[HolderRecord]
     pids: list[int]
     waits: list[WaitRecord]
+
+
+class ProcessRecord(Struct):
+    """A process with locks. ``lost``: inode, kind, owner and handle of its lost locks. ``files``:
+    the open files that it has changed under a lock."""
+
+    pid: int
+    lost: list[tuple[int, int, int, int]]
+    files: list[int]
 
 
 # --- open files
@@ -142,6 +153,7 @@ class VfsRecord(Struct):
     errors: list[ErrorRecord]
     locks: LocksRecord
     write_back_log: int
+    processes: list[ProcessRecord] = []
 
 
 # --- the file cache
@@ -294,6 +306,8 @@ class ModeRecord(Struct):
     variants: dict[int, tuple[int, int]]
     named_by: dict[int, int]
     seen_directories: list[Attributes]
+    openers: dict[int, tuple[int, int]] = {}
+    timed: Sent = []
 
 
 class DriverRecord(Struct):

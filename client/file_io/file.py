@@ -17,7 +17,7 @@ from functools import cached_property
 
 import msgspec
 
-from ...fs.attributes import Attributes
+from ...fs.attributes import Attributes, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.flight_recorder import recorder
@@ -28,13 +28,15 @@ from .cached_data import CachedData
 from .dirty_ranges import Account
 from .layout import FileLayout
 from .lock_state import UNLOCKED
-from .pending import Loss
+from .pending import Loss, Parked
 from .write_state import WriteState
 from .writeback_errors import WritebackErrors
 
 
 class File:
     """One file. ``size`` is what applications on this mount see; ``server_size`` is committed."""
+
+    parked: Parked | None = None
 
     def __init__(
         self,
@@ -69,6 +71,7 @@ class File:
         it."""
         self.kernel_version = 0
         self.seen_change = attributes.change
+        self._seen = attributes
         self.inline = _is_inline(attributes)
         """Whether the data is stored in the inode, as of ``version``. None: unknown."""
         self.sync_all = attributes.size > 0
@@ -174,8 +177,10 @@ class File:
             raise self._writes.lost.error
 
     def report_loss(self, error: TideError) -> None:
-        """Report to every open file that changes were dropped."""
-        self._errors.add([self.inode], error)
+        """Report to every open file that changes were dropped. Parked data is never dropped for
+        lack of space."""
+        if self.parked is None or error.code is not self.parked.error.code:
+            self._errors.add([self.inode], error)
 
     def is_stored(self, start: int, end: int) -> bool:
         """Whether a range lies in chunks that the file has: see ``FileLayout``."""
@@ -188,7 +193,11 @@ class File:
 
     def merged(self, attributes: Attributes) -> Attributes:
         """The server's attributes as applications on this mount must see them. Those of a file with
-        deferred writes already include them."""
+        deferred writes already include them, unless they are parked."""
+        if self.parked is not None:
+            size = self.parked.size
+            stored_bytes = attributes.stored_bytes + max(0, size - attributes.size)
+            return msgspec.structs.replace(attributes, size=size, stored_bytes=stored_bytes)
         writes = self._writes
         if writes is None or self.inode in self._deferred or not self.modified:
             return attributes
@@ -209,6 +218,7 @@ class File:
         if attributes.change < self.seen_change:
             return
         self.seen_change = attributes.change
+        before, self._seen = self._seen, attributes
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             if recorder.is_on:
@@ -216,6 +226,8 @@ class File:
             self.version = attributes.data_version
             self.inline = _is_inline(attributes) if attributes.size else None
             self.sync_all = True
+            if self._writes is not None:
+                self._retain_unsynced(is_valid=was_only_invalidated(before, attributes))
             self.forget_layout()
             self.drop_clean()
         size = attributes.size
@@ -227,6 +239,31 @@ class File:
         if size < self.size:
             self.data.forget(size)
         self.size = size
+
+    def _retain_unsynced(self, *, is_valid: bool) -> None:
+        """A power loss invalidates the cache, but fsync(2) must still write the lost data again.
+        ``is_valid``: no other client has committed a change."""
+        unsynced = self.writes.unsynced
+        if not is_valid:
+            unsynced.retained = []
+            return
+        wanted = IntervalSet(unsynced.ranges)
+        for start, end in (
+            *((at, at + len(data)) for at, data in unsynced.retained),
+            *self.pinned_ranges(),
+        ):
+            wanted.remove(start, end)
+        for start, end in (piece for one in wanted for piece in self.data.valid.within(*one)):
+            unsynced.retained.append((start, memoryview(bytes(self.data.get(start, end)))))
+
+    def restore_unsynced(self, index: int) -> None:
+        """Mark the retained data of a chunk dirty again, after all replicas have lost it."""
+        unsynced = self.writes.unsynced
+        lost = IntervalSet(unsynced.ranges_of(index))
+        for at, data in unsynced.retained:
+            for start, end in lost.within(at, at + len(data)):
+                self.data.write(start, data[start - at : end - at], pinned=True)
+                self.kernel_version = 0
 
     def see_own(self, attributes: Attributes, base: int) -> None:
         """Apply the attributes in the reply to this client's own change of data version ``base``.
@@ -395,6 +432,13 @@ class File:
             self.data.forget(start, end)
             self.settle(start, end)
         self.size = max(self.server_size, writes.changes.end)
+
+    def drop_applied(self, start: int, end: int) -> None:
+        """Drop changes that have taken effect without a Commit."""
+        self.writes.changes.drop(start, end)
+        self.data.forget(start, end)
+        self.settle(start, end)
+        self.size = max(self.server_size, self.writes.changes.end)
 
     def _is_only_promoted(self, end: int) -> bool:
         """Whether all changes before offset ``end`` are inline data on its way to chunk 0."""

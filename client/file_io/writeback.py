@@ -24,7 +24,7 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.limits import DIRTY_MAX_BYTES, WRITE_BEHIND_AGE_MS, WRITE_BEHIND_BYTES
-from ...fs.messages.meta import Node, SetAttributes
+from ...fs.messages.meta import RETURN_GRANTS_VERSION, Node, SetAttributes
 from ..cache.intervals import END_OF_FILE_MAX, Range
 from ..servers.retry import Retry
 from .backend import Backend
@@ -35,6 +35,7 @@ from .file_table import FileTable
 from .pending import Loss
 from .push import Pusher
 from .sync import Syncer
+from .write_once import WriteOnce
 from .write_state import Quiesced
 
 COMMIT_BEHIND_BYTES = DIRTY_MAX_BYTES // 4
@@ -197,6 +198,8 @@ class Writer:
         if sync:
             file.writes.begin_sync()
         try:
+            if file.parked is not None:
+                await file.parked.store()
             await self._flush(file, sync=sync)
         except TideError:
             if file.lost is None:
@@ -208,6 +211,21 @@ class Writer:
             if sync:
                 file.writes.end_sync()
             file.writes.clear_failure()
+
+    async def flush_write(self, file: File) -> None:
+        """Commit the write(2) that was just made without a write lease: see `write_once.py`."""
+        if self._backend.meta.cluster_version < RETURN_GRANTS_VERSION:
+            await self.flush(file)
+            return
+        once = WriteOnce(self._backend.chunks, file.writes.unsynced)
+        file.forget_layout()
+        file.writes.set_once(once)
+        try:
+            await self.flush(file)
+        finally:
+            file.writes.set_once(None)
+        if once.needs_commit:
+            await self.committer.report_overwrite(file)
 
     async def overwrite(self, file: File) -> bool:
         """Put overwritten data on stable storage on every replica, without committing it. Returns
@@ -274,6 +292,7 @@ class Writer:
             await self._acquire_write_lease(
                 file
             )  # other sessions may have been granted leases meanwhile
+            await self.committer.drop_applied(file)
 
     async def _flush_once(self, file: File, retry: Retry, *, sync: bool) -> None:
         """Make one attempt to flush. It is incomplete if data became dirty again
@@ -336,6 +355,7 @@ class Writer:
 
     async def set_attributes(self, file: File, request: SetAttributes) -> Node:
         """Change a file's size or times, in order with the writes to it."""
+        await self.store_deferred(file, request.size)
         async with self._without_deferred(file):
             if request.size is not None:
                 await self._before_resize(file, request.size)
@@ -361,6 +381,13 @@ class Writer:
         self._space.unpark_all()
         return reply
 
+    async def store_deferred(self, file: File, size: int | None = None) -> None:
+        """Send the deferred writes of a file, even if they are parked. See ``Parked.store``."""
+        if file.has_deferred:
+            await self._backend.reintegrator.flush()
+        if file.parked is not None:
+            await file.parked.store(size)
+
     async def _before_resize(self, file: File, size: int) -> None:
         """Commit earlier writes before a resize, since the servers truncate only committed data.
 
@@ -377,7 +404,9 @@ class Writer:
 
     async def discard(self, file: File, start: int = 0) -> None:
         """Discard uncommitted changes from ``start`` on, because they will never be read, or
-        because they could not be written and the error was reported."""
+        because they could not be written and the error was reported. Parked data remains."""
+        if file.parked is not None:
+            start = max(start, file.parked.size)
         if await self._drop(file, start):
             await self.committer.invalidate_others(file)
 
@@ -400,7 +429,8 @@ class Writer:
     async def discard_at_last_close(self, file: File) -> None:
         """Discard uncommitted changes at the last close, unless the file was reopened meanwhile."""
         async with file.writes.lock, Quiesced(file.writes):
-            replaced = file.openings == 1 and await self.committer.discard(file)
+            is_unused = file.openings == 1 and file.parked is None
+            replaced = is_unused and await self.committer.discard(file)
         self._space.unpark_all()
         if replaced:
             await self.committer.invalidate_others(file)
@@ -437,6 +467,8 @@ class Writer:
         while True:
             if file.has_deferred:
                 await self._backend.reintegrator.flush()
+            if file.parked is not None:
+                raise TideError(file.parked.error.code, file.parked.error.detail)
             async with file.writes.lock:
                 if not file.has_deferred:
                     async with Quiesced(file.writes):

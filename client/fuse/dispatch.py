@@ -24,7 +24,7 @@ from ..servers.counters import Counters
 from ..servers.future import Future
 from .callers import is_dying
 from .device import Device
-from .late_replies import ImpliedInvalidations
+from .late_replies import ASYNCHRONOUS, ImpliedInvalidations, Unprocessed
 from .nodeids import INODE_MASK, mode_of, with_inode
 from .operations import Operation, Table
 from .protocol import replies
@@ -35,11 +35,13 @@ from .protocol.requests import (
     OPCODE,
     PID,
     UNIQUE,
+    Arguments,
     Header,
     MalformedRequestError,
     decode_header,
 )
 from .recording import record_reply, record_request
+from .restarts import Restarts
 
 log = logging.getLogger(__name__)
 
@@ -57,6 +59,7 @@ class _Waiting(msgspec.Struct, eq=False):
     ``scope``."""
 
     header: Header
+    arguments: Arguments
     operation: Operation
     buffer: memoryview
     began_s: float
@@ -66,6 +69,7 @@ class _Waiting(msgspec.Struct, eq=False):
     scope: trio.CancelScope | None = None
     request: bytes = b""
     """A copy of a request that waits for a lock, for a successor."""
+    cancelled_with: int = errno.EINTR
 
     @property
     def is_plain_lock_wait(self) -> bool:
@@ -100,11 +104,14 @@ class Dispatcher:
         self.root = ROOT_NODE
         """The inode at the mount point."""
         self.implied: ImpliedInvalidations = {}
+        self.unprocessed: Unprocessed = {}
         self.refuses = False
         """Whether every request is answered with ENOTCONN, because the mount is shutting down."""
         self.divert: Callable[[Header, Operation], Operation] | None = None
         """Replaces the operation of each request, while there is a replayer (`client/notify/`)."""
+        self.restarts = Restarts()
         self._renaming_thread = 0
+        self._when_answered: dict[int, list[Callable[[], None]]] = {}
 
     def may_hold(self, directory: int) -> bool:
         """Whether the kernel may hold a directory because of an unanswered request."""
@@ -114,9 +121,17 @@ class Dispatcher:
             for waiting in self.waiting.values()
         )
 
+    def waiting_threads(self) -> set[int]:
+        """The threads with unanswered requests."""
+        return {one.header[PID] for one in self.waiting.values()}
+
+    def unanswered(self) -> list[tuple[Header, Arguments]]:
+        """The unanswered requests, except those that wait for a lock."""
+        return [(one.header, one.arguments) for one in self.waiting.values() if not one.for_lock]
+
     def recent_threads(self) -> set[int]:
         """The threads with unanswered requests, and the one that has sent the last rename."""
-        return {self._renaming_thread, *(one.header[PID] for one in self.waiting.values())} - {0}
+        return {self._renaming_thread, *self.waiting_threads()} - {0}
 
     def handle(self, buffer: memoryview, length: int) -> bool:  # noqa: C901, PLR0912 - the hot path
         """Answer the request at the start of ``buffer``. Returns whether the buffer is retained."""
@@ -131,6 +146,8 @@ class Dispatcher:
         elif header[NODEID] > INODE_MASK:
             table = self.tables[mode_of(header[NODEID])]
             header = with_inode(header)
+        if header[PID] in self.unprocessed and header[OPCODE] not in ASYNCHRONOUS:
+            del self.unprocessed[header[PID]]
         if self.implied:
             self._invalidate_implied(header[PID])
         operation = table.get(header[OPCODE])
@@ -156,7 +173,7 @@ class Dispatcher:
             return False
         self._waited[name] += 1
         for_lock = operation.waits_for_lock is not None and operation.waits_for_lock(arguments)
-        waiting = _Waiting(header, operation, buffer, trio.current_time(), for_lock)
+        waiting = _Waiting(header, arguments, operation, buffer, trio.current_time(), for_lock)
         if for_lock:
             waiting.request = bytes(buffer[:length])
         if type(answer) is Future:
@@ -196,10 +213,23 @@ class Dispatcher:
             timings.waits.observe(NAMES[waiting.header[OPCODE]], waited_s)
         if waiting.operation.keeps_buffer:
             self._release_buffer(waiting.buffer)
+        if self._when_answered:
+            for call in self._when_answered.pop(waiting.header[UNIQUE], ()):
+                call()
+
+    def when_answered(self, unique: int, call: Callable[[], None]) -> None:
+        """Call a function after the reply to a request that has to wait."""
+        self._when_answered.setdefault(unique, []).append(call)
+
+    def fail(self, unique: int, number: int) -> None:
+        """End a request with this errno, if it is waiting."""
+        if unique in self.waiting:
+            self._cancel(self.waiting[unique], number)
 
     def _cancel(self, waiting: _Waiting, number: int) -> None:
         """End a waiting request with this errno, now or soon."""
         if waiting.scope is not None:
+            waiting.cancelled_with = number
             waiting.scope.cancel()
         elif waiting.answer is not None:
             waiting.answer.cancel()
@@ -213,6 +243,8 @@ class Dispatcher:
             return
         if recorder.is_on:
             record_reply(header, answer)
+        if self.restarts.by_thread:
+            self.restarts.answered(header)
         try:
             if operation.encode is None or self._device.send(
                 operation.encode(header[UNIQUE], answer)
@@ -247,7 +279,7 @@ class Dispatcher:
                 self._reply(waiting.header, waiting.operation, answer)
                 del answer  # the traceback of an error holds this frame
             if scope.cancelled_caught:
-                number = errno.EINTR
+                number = waiting.cancelled_with
         finally:
             if number:
                 self._device.send(replies.failed(waiting.header[UNIQUE], number))
@@ -293,6 +325,8 @@ class Dispatcher:
             number = error.errno
             if number == errno.ENOSYS:  # ENOSYS would disable the operation permanently
                 number = errno.EOPNOTSUPP
+            elif number == errno.ESTALE and not operation.outlives:
+                self.restarts.begin(header[PID], self.nursery, self.waiting_threads)
         else:
             number = errno.EIO
             if isinstance(error, MalformedRequestError):

@@ -1,43 +1,77 @@
 """Makes the kernel adopt the size of a file that another mount has changed.
 
-read(2) through the page cache and lseek(2) with SEEK_END request invalid attributes, and then use
-the size in the kernel's inode, not the size in the reply. The kernel discards the reply if a
-notification or another reply about the inode has come since the request was created
-(fs/fuse/inode.c, ``attr_version`` in ``fuse_change_attributes``), and the call continues with the
-old size. The client cannot tell whether that has happened, so it takes two precautions:
+Mappings, read(2) through the page cache and lseek(2) with SEEK_END use the size in the kernel's
+inode, whereas stat(2) returns the size in the reply to its GETATTR. The kernel discards that reply
+if a notification or another reply about the inode has come since the request was created
+(fs/fuse/inode.c, ``attr_version`` in ``fuse_change_attributes``), and retains the old size. The
+client cannot tell whether that has happened, so it takes two precautions:
 
 - The first reply with a size is not cacheable, so that a recall needs no notification, which could
   overtake the reply.
 - Before that reply, a notification raises the kernel's size. No notification can lower the size,
   but a short reply to READ does.
+
+That notification makes the kernel discard the reply, and a permission check then uses the old mode
+and owner (fs/fuse/dir.c, ``fuse_permission``). So new permissions are first sent without one.
 """
 
 from ...fs.attributes import Attributes, Kind
 from ..vfs.interface import Known
 from .kernel_cache import NOTHING, KernelCache
+from .late_replies import Replies
 from .notifications import KernelNotifier
 
 
 class FileSizes:
     """Sends the size of each version of a file to the kernel once."""
 
-    def __init__(self, kernel: KernelNotifier, cached: KernelCache) -> None:
+    def __init__(self, kernel: KernelNotifier, cached: KernelCache, replies: Replies) -> None:
+        self._replies = replies
         self._kernel = kernel
         self._cached = cached
 
-    def is_new(self, attributes: Attributes) -> bool:
-        """Whether the kernel may have another size for a file."""
+    def has_grown(self, inode: int) -> None:
+        """Record that another mount may have extended a file."""
+        record = self._cached.inodes.get(inode)
+        if record is not None:
+            record.growths += 1
+
+    def has_new_permissions(self, inode: int) -> None:
+        """Record that the mode or owner of a file may have changed."""
+        record = self._cached.inodes.get(inode)
+        if record is not None:
+            record.has_new_permissions = True
+
+    def sends_permissions(self, inode: int, thread: int) -> bool:
+        """Whether the reply that a thread is about to receive is the first with new permissions."""
+        record = self._cached.inodes.get(inode, NOTHING)
+        if not record.has_new_permissions:
+            return False
+        record.has_new_permissions, record.permissions_thread = False, thread
+        self._replies.sent(thread)
+        return True
+
+    def is_new(self, attributes: Attributes, *, is_for_io: bool) -> bool:
+        """Whether the kernel may have another size for a file. A call that ``is_for_io`` also needs
+        the size after this mount's own changes, whose replies may still be unprocessed."""
         if self._cached.is_immutable or attributes.kind is not Kind.FILE:
             return False
-        sent = self._cached.inodes.get(attributes.inode, NOTHING).sent_size
-        return sent != (attributes.data_version, attributes.size)
+        record = self._cached.inodes.get(attributes.inode, NOTHING)
+        return record.growths > record.sent_growths or (
+            is_for_io and record.sent_size != (attributes.data_version, attributes.size)
+        )
 
     async def send(self, known: Known) -> Known:
         """Return the reply to a GETATTR once the kernel's size is at least the size in the reply.
         The kernel must have no pages of an earlier version."""
         attributes = known.attributes
         record = self._cached.inodes[attributes.inode]
+        growths = record.growths
+        if record.permissions_thread:
+            await self._replies.wait_processed(record.permissions_thread)
+            record.permissions_thread = 0
         if attributes.size:
             await self._kernel.extend(attributes.inode, attributes.size)
+        record.sent_growths = max(record.sent_growths, growths)
         record.sent_size = attributes.data_version, attributes.size
         return known

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ..servers.maybe_awaitable import MaybeAwaitable
-from ..vfs.interface import FileSystem, Known
+from ..vfs.interface import FileSystem, Known, TimedCaches
+from .callers import Callers
 from .invalidation import KernelCoherence
 from .mappings import Mappings
 from .moved_directories import MovedDirectories
@@ -19,6 +20,7 @@ from .nodeids import INODE_MASK, mode_of, node_in
 from .notifications import KernelNotifier
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
+from .restarts import Restarts
 from .st_ino import Numbering, st_ino_of
 from .streams import SeenDirectories
 
@@ -50,6 +52,7 @@ class ServedMode:
         passthrough: Passthrough | None = None,
         opens_directories: bool = True,
         is_immutable: bool = False,
+        callers: Callers | None = None,
     ) -> None:
         """``leases`` and ``sessions`` are those of the ``Mode``. ``number`` is encoded in the node
         ids, and is 0 for the mount's own mode. ``root`` is the inode at the mount point.
@@ -66,10 +69,17 @@ class ServedMode:
         self.numbering = numbering
         self.passthrough = passthrough
         self.mappings = Mappings(caches)
+        self.openers: dict[int, tuple[int, int]] = {}
+        """For each handle of a file, its inode and the thread that opened it."""
+        self.timed: TimedCaches | None = None
+        self.restarts = Restarts()
+        self.callers = callers or Callers()
         self.moved_directories = MovedDirectories()
         self.coherence: KernelCoherence | None = None
         if leases:
-            self.coherence = caches.leases = KernelCoherence(caches, is_immutable=is_immutable)
+            self.coherence = caches.leases = KernelCoherence(
+                caches, self.callers, is_immutable=is_immutable
+            )
         self.modes: OtherModes | None = None
         self.named_by: dict[int, KernelCoherence] = {}
         """The topmost directories of this mode, each with the coherence state of the mode that

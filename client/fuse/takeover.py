@@ -11,7 +11,6 @@ import trio
 
 from ..takeover_record import DriverRecord, ModeRecord
 from ..vfs.interface import BackingFile, FileSystem
-from .callers import wait_processed
 from .directory_modes import DirectoryModes
 from .dispatch import NAMES
 from .kernel_driver import KernelDriver
@@ -53,9 +52,9 @@ class Pause:
             await trio.sleep(POLL_S)
         admitted = self._admitted
         if self._processed != admitted:
-            modes = [served.coherence for served in self._driver.served_modes]
-            for thread in set().union(*(one.tracked_threads() for one in modes if one)):
-                await wait_processed(thread)
+            for served in self._driver.served_modes:
+                if served.coherence is not None:
+                    await served.coherence.replies.wait_all()
             self._processed = admitted
 
     def _unanswered(self) -> str:
@@ -101,6 +100,8 @@ def export(driver: KernelDriver) -> DriverRecord:
                 served.caches.nodes.export(),
                 {inode: numbers[outer] for inode, outer in served.named_by.items()},
                 [] if served.directories is None else [*served.directories.attributes.values()],
+                served.openers,
+                [] if served.timed is None else served.timed.export(),
             )
             for name, served in named.items()
         ],
@@ -132,6 +133,9 @@ def inherit(
         if served.coherence is not None and mode.coherence is not None:
             served.coherence.cached.inherit(mode.coherence)
         served.mappings.inherit(mode.mappings)
+        if served.timed is not None:
+            served.timed.add(mode.timed)
+        served.openers.update(mode.openers or mode.mappings.handles)
         served.caches.nodes.inherit(mode.variants)
         for inode, number in mode.named_by.items():
             if (outer := coherences[number]) is not None:

@@ -5,7 +5,7 @@ from the front, in batches, when the servers have executed them.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Any, NamedTuple, Protocol, TypeVar
 
@@ -34,7 +34,7 @@ from ...fs.messages.meta import (
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.modlog import CREATING_CHANGES, BatchedChange
+from ...fs.messages.modlog import CREATING_CHANGES, Ancestor, BatchedChange
 
 T = TypeVar("T")
 
@@ -74,6 +74,27 @@ class Record(msgspec.Struct, eq=False):
     after: tuple[Attributes, ...]
     file: Any = None
     buffered_bytes: int = 0
+    is_bound: bool = False
+    """Whether the change was made under a lock, and may be applied only in that session."""
+    is_void: bool = False
+    """Whether the change must not be applied any more."""
+    ancestors: tuple[Ancestor, ...] = ()
+    """The directories above a deleted name, whose names and permissions the trash records."""
+
+    @property
+    def deletes_in(self) -> int:
+        """The directory in which the change removes or replaces a name; 0: none."""
+        if isinstance(self.request, Unlink | RemoveDirectory):
+            return self.request.parent
+        # The fourth inode of a rename is the one that loses its name.
+        return self.after[2].inode if len(self.after) > 3 else 0
+
+    @property
+    def deleted(self) -> Ancestor:
+        """The permissions of the inode that a deletion unlinks."""
+        gone = self.after[3 if isinstance(self.request, Rename) else 0]
+        parent = self.deletes_in if isinstance(self.request, RemoveDirectory) else 0
+        return Ancestor.of(replace(gone, change=gone.change - 1), parent)
 
     @property
     def created_inode(self) -> int:
@@ -118,7 +139,7 @@ class Record(msgspec.Struct, eq=False):
         return BatchedChange(request.METHOD, fields, self.time_ns, len(self.payload), inode, base)
 
     def refusable(self) -> BatchedChange:
-        """A change that the servers refuse, sent in place of stale data."""
+        """A change that the servers refuse, sent in place of stale data or a void change."""
         inode = self.after[0].inode
         fields = list(to_wire(Commit(inode, 0, None, [], [], 0, False)))
         return BatchedChange(Commit.METHOD, fields, self.time_ns, base=OVERTAKEN)
@@ -130,6 +151,11 @@ class Record(msgspec.Struct, eq=False):
         if self.before is not None:
             self.before = _renumbered(self.before, numbers)
         self.after = tuple(_renumbered(attributes, numbers) for attributes in self.after)
+        new = numbers.get
+        self.ancestors = tuple(
+            replace(one, inode=new(one.inode, one.inode), parent=new(one.parent, one.parent))
+            for one in self.ancestors
+        )
 
     def __str__(self) -> str:
         """The kind of change and its name or inode, for messages."""
@@ -190,7 +216,9 @@ class Stage(Protocol):
 class WriteBackLog:
     """The unsent changes of one mount."""
 
-    def __init__(self) -> None:
+    def __init__(self, bound: Collection[int] = ()) -> None:
+        """``bound``: see ``LockingProcesses.bound``."""
+        self._bound = bound
         self._records: deque[Record] = deque()
         self._touched: dict[int, int] = {}
         self.touches: Callable[[int], bool] = self._touched.__contains__
@@ -200,6 +228,8 @@ class WriteBackLog:
         """Whether the log creates the inode, so that it does not exist on the servers yet."""
         self.kept: dict[int, int] = {}
         """The files with buffered data that needs chunks, each with its number of records."""
+        self.parked: dict[int, None] = {}
+        """The files whose data waits for space outside the log. Each counts once in ``kept``."""
         self._transferred: set[int] = set()
         """The files whose user or group has changed after a buffered write."""
         self._written: dict[int, Record] = {}
@@ -210,8 +240,8 @@ class WriteBackLog:
         self.bytes = 0
         self.taken = 0
         """How many changes have left the log."""
-        self._deletions_end = 0
-        """``end`` after the last deletion."""
+        self._ancestors: dict[int, int] = {}
+        """The directories above deleted names, each with its number of records."""
 
     @property
     def end(self) -> int:
@@ -232,12 +262,12 @@ class WriteBackLog:
         self._mergeable = record if type(record.request) is SetAttributes else None
         self.count += 1
         self.bytes += len(record.payload)
-        # The fourth inode of a rename is the one that loses its name.
-        if type(record.request) in (Unlink, RemoveDirectory) or len(record.after) > 3:
-            self._deletions_end = self.taken + self.count
+        for ancestor in record.ancestors:
+            self._ancestors[ancestor.inode] = self._ancestors.get(ancestor.inode, 0) + 1
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
+            record.is_bound |= attributes.inode in self._bound
         inode = record.after[0].inode
         if record.request is None:
             self._written[inode] = record
@@ -276,6 +306,7 @@ class WriteBackLog:
         )
         last.after = (replace(after, change=last.after[0].change),)
         last.time_ns = after.ctime_ns
+        last.is_bound |= request.inode in self._bound
         if request.inode in self.kept and last.changes_owner:
             self._transferred.add(request.inode)
         return last.after[0]
@@ -284,6 +315,34 @@ class WriteBackLog:
         """The record of a file's buffered data, if nothing has changed the inode since and the
         record is not being sent."""
         return self._written.get(inode)
+
+    def rewrite(self, record: Record, after: Attributes, time_ns: int) -> None:
+        """Add a further write to the record of a file's buffered data."""
+        record.after, record.time_ns = (after,), time_ns
+        record.is_bound |= after.inode in self._bound
+
+    def void_bound(self) -> list[Any]:
+        """At the end of a session, void its bound changes, and the later changes of the same
+        inodes, which may rely on them. Returns the files whose buffered data must be dropped."""
+        inodes = set()
+        for record in self._records:
+            if record.is_bound or record.after[0].inode in inodes:
+                record.is_void = True
+                inodes.add(record.after[0].inode)
+        files = {one.file: None for one in self._records if one.is_void and one.request is None}
+        for record in self._records:  # all records of a file share its data
+            record.is_void |= record.file in files
+        return list(files)
+
+    def park(self, inode: int) -> list[Record]:
+        """Let the buffered data of a file outlive its records, and return these."""
+        self.parked[inode] = None
+        self.kept[inode] += 1
+        return [one for one in self._records if one.request is None and one.file.inode == inode]
+
+    def unpark(self, inode: int) -> None:
+        """Record that parked data, whose records have left the log, is stored or dropped."""
+        del self.parked[inode], self.kept[inode]
 
     def is_overwritten(self, inode: int) -> bool:
         """Whether the only logged change of a file overwrites data without changing its size."""
@@ -297,9 +356,9 @@ class WriteBackLog:
         record.buffered_bytes += more_bytes
         self.bytes += more_bytes
 
-    def has_deletions(self) -> bool:
-        """Whether the log removes or replaces a name."""
-        return self.taken < self._deletions_end
+    def relies_on(self, inode: int) -> bool:
+        """Whether the log changes the inode, or deletes a name below it."""
+        return inode in self._touched or inode in self._ancestors
 
     def is_transferred(self, inode: int) -> bool:
         """Whether the log may have buffered data of a file for a previous user or group."""
@@ -322,6 +381,8 @@ class WriteBackLog:
         self._made.update(made)
         self._transferred = {numbers.get(inode, inode) for inode in self._transferred}
         _move(self._touched, numbers)
+        _move(self._ancestors, numbers)
+        _move(self.parked, numbers)
         _move(self.kept, numbers)
         _move(self._written, numbers)
 
@@ -352,6 +413,7 @@ class WriteBackLog:
             elif record.before is None:
                 self._made.discard(record.after[0].inode)
             _count_down(self._touched, record.after)
+            _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:
@@ -363,7 +425,7 @@ class WriteBackLog:
         return records
 
 
-def _count_down(counts: dict[int, int], changed: Iterable[Attributes]) -> None:
+def _count_down(counts: dict[int, int], changed: Iterable[Attributes | Ancestor]) -> None:
     for attributes in changed:
         if counts[attributes.inode] > 1:
             counts[attributes.inode] -= 1

@@ -5,7 +5,7 @@ the servers would send, and the change goes into the write-back log. The log is 
 
 - within WRITE_BACK_MS, or FEED_WRITE_BACK_MS after a change that watchers wait for;
 - before fsync(2) of any file or directory returns, and before the mount ends;
-- before a ``Recall`` of an inode in it is answered;
+- before a ``Recall`` of an inode in it, or of a directory above a deletion in it, is answered;
 - before any other change is sent, and any query about an inode in it.
 
 The whole log is sent each time, in order. So no client sees an effect before its cause, and if this
@@ -17,7 +17,7 @@ Under a quota, a change is applied locally only if this mount's budgets cover it
 The log outlives the session. When the session expires, other clients may change the same inodes.
 Each change is then sent with its base version, and is refused if the inode has a different one, as
 in Coda's reintegration. A refused change is lost. It is reported in the process's log, and when the
-mount ends.
+mount ends. A change that was made under a lock is always lost with its session.
 
 Metaservers forget a log that is unused for WRITE_BACK_LOG_RETENTION_MS; some do so even while its
 session lives. So a log that has been unused for hours is replaced before it takes more changes. If
@@ -46,6 +46,7 @@ from ...fs.errors import Code, TideError
 from ...fs.ids import ROOT
 from ...fs.internal_errors import log_bug
 from ...fs.limits import (
+    BUFFERED_DELETION_DEPTH_MAX,
     BUFFERED_FILE_MAX_BYTES,
     FEED_WRITE_BACK_MS,
     WRITE_BACK_FREE_MIN_BYTES,
@@ -68,12 +69,21 @@ from ...fs.messages.meta import (
     RemoveDirectory,
     Rename,
     ReportFailure,
+    ReturnGrants,
     SetAttributes,
     Unlink,
 )
-from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
+from ...fs.messages.modlog import (
+    Ancestor,
+    BatchedChange,
+    BeginLog,
+    Refused,
+    Reintegrate,
+    Reintegrated,
+)
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
+from ..locks.processes import fenced
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS
@@ -91,7 +101,7 @@ log = logging.getLogger(__name__)
 R = TypeVar("R", bound=Message)
 _INODE_FIELDS = ("inode", "parent")
 """The fields of queries that name inodes. (Changes wait for all of the log.)"""
-_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure)
+_NEVER_WAIT = (BeginLog, Reintegrate, ReportFailure, ReturnGrants)
 _SPACE = GetSpace()
 _SPACE_OF_CLUSTER = GetSpace(without_quotas=True)
 _ABOUT_SPACE = (_SPACE, _SPACE_OF_CLUSTER, GetSpace(was_refused=True))
@@ -143,9 +153,9 @@ class Reintegrator:
         self._lost = lost
         self._renumbered = renumbered
         self._log = changes
-        self.touches = changes.touches
-        self.has_deletions = changes.has_deletions
-        self.is_new = changes.is_new
+        self.touches, self.relies_on = changes.touches, changes.relies_on
+        self.park, self.parked = changes.park, changes.parked
+        self.is_new, self.void_bound = changes.is_new, changes.void_bound
         self._in_place = InPlaceSyncs()
         self._budgets = Budgets(clock)
         self._sender = BatchSender(meta)
@@ -175,7 +185,7 @@ class Reintegrator:
         self._free_bytes = 0
         self._free_until_ns = 0
         self._is_free_space_wrong = False
-        """Whether the quota of the root volume may have been mistaken for the free space."""
+        """Whether the disks were full, or the root volume's quota was taken for the free space."""
         if enabled:
             meta.send_first(self)
 
@@ -185,9 +195,8 @@ class Reintegrator:
         """Apply a change locally and return the predicted reply; None if it must be sent
         instead."""
         predictor = PREDICTORS.get(type(request))
-        if predictor is None or not self._accepts():
-            return None
-        if self._only_whole_files and _is_partial(request):
+        is_excluded = self._only_whole_files and _is_partial(request)
+        if predictor is None or is_excluded or not self._accepts():
             return None
         now_ns = self._clock.wall_ns()
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
@@ -197,6 +206,10 @@ class Reintegrator:
         if type(logged) is Create:  # the open is reported when the lease ends
             logged = replace(logged, open=False, exclusive=True)
         record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
+        if directory := record.deletes_in:
+            record.ancestors, unleased = self._view.ancestors(directory)
+            if unleased:
+                return None
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)
         if scope.quotas:
@@ -215,6 +228,14 @@ class Reintegrator:
         if scope.volume in self.watched:
             self._send_soon()
         return predicted.reply  # type: ignore[return-value]  # to cast is a call
+
+    def unleased_above(self, directory: int) -> int:
+        """The next directory on which a deletion in a directory under a write lease needs a lease;
+        0: none."""
+        if self._view.attributes(directory) is None or not self._meta.is_linked:
+            return 0
+        found, unleased = self._view.ancestors(directory)
+        return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
 
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
@@ -311,7 +332,7 @@ class Reintegrator:
             self._log.add(record)
             self._wake_if_due()
         else:
-            record.after, record.time_ns = (after,), now_ns
+            self._log.rewrite(record, after, now_ns)
         if length:
             self._log.grow(record, length)
             if self._log.is_large:
@@ -321,7 +342,7 @@ class Reintegrator:
     def may_push(self, inode: int) -> bool:
         """Whether a file's buffered data may go to the chunkservers before its batch: the file
         exists on the servers, and no other client can have changed it."""
-        return self._is_exclusive and not self._log.is_new(inode)
+        return self._is_exclusive and not (self._log.is_new(inode) or inode in self.parked)
 
     def volume_of_new(self, inode: int) -> int:
         """The volume of an unsent new inode; the root volume for any other inode."""
@@ -346,6 +367,7 @@ class Reintegrator:
             and self._begun_in == self._meta.session
             and self._batches.last_error is None
             and self._is_exclusive
+            and not self.parked
             and self._log.count < WRITE_BACK_LOG_MAX_CHANGES
             and self._log.bytes < WRITE_BACK_LOG_MAX_BYTES
             and self._meta.is_linked
@@ -441,6 +463,12 @@ class Reintegrator:
             self.is_scoped = True
             self._is_free_space_wrong = self._free_bytes < WRITE_BACK_FREE_MIN_BYTES
 
+    def unpark(self, inode: int) -> None:
+        """Record that the parked data of a file is stored or dropped."""
+        self._log.unpark(inode)
+        self._is_free_space_wrong = True
+        self._more.set()
+
     def hurry(self) -> None:
         """Send the log now."""
         self._is_urgent = True
@@ -514,7 +542,7 @@ class Reintegrator:
         self._check_prediction(batch, reply)
         if not self._log.count:
             self._is_exclusive = True
-        incomplete = {batch[at].after[0].inode for at in refused}
+        incomplete = {batch[at].after[0].inode for at in refused} | self.parked.keys()
         self.closes.end_batch(incomplete, is_last=not self._log.count)
 
     async def _reply_to(
@@ -557,14 +585,22 @@ class Reintegrator:
         ended, other clients may have written since."""
         changes = []
         for at, record in enumerate(batch):
-            if record.request is not None:
+            if record.is_void:
+                changes.append(record.refusable())
+            elif record.request is not None:
                 changes.append(record.made(record.request, is_exclusive=self._is_exclusive))
             elif at in staged:  # no other client has changed the file
                 changes.append(record.made(staged[at].request, is_exclusive=True))
+            elif (after := record.after[0]).inode in self.parked:
+                touch = SetAttributes(after.inode, mtime_ns=after.mtime_ns)
+                changes.append(record.made(touch, is_exclusive=True))
             else:
                 changes.append(record.refusable())
-        payload = [record.payload for record in batch if record.payload]
-        request = self._sender.request(changes, overwritten, self.closes.for_request())
+        if not self._only_whole_files:  # mode coda has its own inode numbers and versions
+            _state_ancestors(batch, changes, is_exclusive=self._is_exclusive)
+        payload = [record.payload for record in batch if record.payload and not record.is_void]
+        closes = [one for one in self.closes.for_request() if one.inode not in self.parked]
+        request = self._sender.request(changes, overwritten, closes)
         began_ns = self._clock.wall_ns()
         self._sent = max(self._sent, len(batch))
         reply = await self._meta.call(request, payload, session=session)
@@ -685,7 +721,7 @@ class Reintegrator:
             if (predicted[inode].change, predicted[inode].data_version) != (change, data_version)
         ]
         if differ:
-            if not reply.refused and self._is_exclusive:
+            if not reply.refused and self._is_exclusive and set(differ) - self.parked.keys():
                 log_bug(log, f"inodes {differ} are not as predicted")
             self._lost(differ, None)
         if self.accepted is not None:
@@ -696,6 +732,10 @@ class Reintegrator:
             )
 
     def _refused(self, record: Record, refused: Refused) -> None:
+        if record.is_void:
+            log.warning("lost: %s", fenced(record).detail)
+            self._lost([attributes.inode for attributes in record.after], fenced(record))
+            return
         if refused.code == Code.STALE_HANDLE and not record.after[0].links:
             return  # it was deleted and closed since
         log.warning("%s, which was already applied locally, is refused: %s", record, refused.detail)
@@ -709,6 +749,21 @@ def _is_partial(request: Change[Any]) -> bool:
     """Whether a request changes part of a file's data."""
     is_truncation = isinstance(request, SetAttributes) and request.size is not None
     return is_truncation or isinstance(request, Commit)
+
+
+def _state_ancestors(
+    batch: Sequence[Record], changes: list[BatchedChange], *, is_exclusive: bool
+) -> None:
+    """Add the ancestors to the deletions: their leases end with the connection. The lease on a
+    deleted inode ends only with the session."""
+    stated: dict[int, Ancestor] = {}
+    for at, record in enumerate(batch):
+        seen = record.ancestors
+        if seen and not is_exclusive:
+            seen += (record.deleted,)
+        if news := [one for one in seen if stated.get(one.inode) != one]:
+            stated.update((one.inode, one) for one in news)
+            changes[at] = replace(changes[at], ancestors=tuple(news))
 
 
 def _give_up_staged(staged: Mapping[int, Staged]) -> None:

@@ -4,6 +4,7 @@ Each component is given the components that it calls, so they are constructed in
 File data is cached differently in each mode, by a layer on top (`file_contents.py`).
 """
 
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -20,7 +21,8 @@ from ..file_io.read import Reader
 from ..file_io.writeback import Writer
 from ..file_io.writeback_errors import WritebackErrors
 from ..leases import LeaseTable
-from ..modes import Mode
+from ..locks.processes import LockingProcesses
+from ..modes import Mode, ValidityBasis
 from ..modlog.log import WriteBackLog
 from ..modlog.predict import ExclusiveView
 from ..modlog.reintegrate import Reintegrator
@@ -39,11 +41,13 @@ from .metadata import FileCache, Metadata
 from .mount_xattrs import MountXattrs
 from .names import Names
 from .open_files import HandleTables, OpenFiles
+from .parked_data import ParkedData
 from .prefetch.contents import ContentPrefetch
 from .prefetch.listings import Prefetch
 from .prefetch.tree_walks import TreeWalks
 from .privileges import Privileges
 from .recalls import Recalls
+from .revalidation import Revalidation
 from .session_locks import SessionLocks
 from .snapshot_xattrs import SnapshotXattrs
 from .tree_size_xattrs import TreeSizeXattrs
@@ -94,7 +98,8 @@ class Core:
         self.host = environment.host
         self.fsync_publishes = environment.fsync_publishes
         self.local = environment.local
-        changes = WriteBackLog()
+        processes = self.locking_processes = LockingProcesses(self._is_open)
+        changes = WriteBackLog(processes.bound)
         handles = HandleTables()
         lease_table = LeaseTable(self._is_in_use)
         self.kernel = Kernel(leases=mode.leases)
@@ -114,7 +119,9 @@ class Core:
             self.kernel,
             file_cache,
         )
-        self.open_files = OpenFiles(meta, self.files, self.metadata, handles, leases=mode.leases)
+        self.open_files = OpenFiles(
+            meta, self.files, self.metadata, handles, processes, leases=mode.leases
+        )
         exclusive = ExclusiveView(
             self.metadata.attributes, self.metadata.names, self.files.is_inline
         )
@@ -149,11 +156,15 @@ class Core:
             self.reintegrator,
             buffers=not (mode.write_through or mode.sessions),
             offline_timeout_ms=None if environment.local is None else CHUNKS_TIMEOUT_MS,
+            bound=processes.bound,
         )
         self.leases = Leases(meta, self.metadata, self.reintegrator, file_cache, exist=mode.leases)
         self.reader = Reader(self.backend)
         self.writer = Writer(self.backend, self.files, self.leases.reacquire_write_lease)
         self.deferred_writes = DeferredWrites(self.backend, self.writer, lease_table)
+        self.deferred_writes.park = partial(
+            ParkedData, self.backend, self.metadata, self.leases, self.writer
+        )
         self.reintegrator.stage = self.deferred_writes.stage
         self.write_leases = WriteLeases(
             meta, clock, nursery, self.metadata, self.leases, self.reintegrator
@@ -169,6 +180,7 @@ class Core:
             self.writer,
             self.deferred_writes,
             file_cache,
+            self.kernel,
         )
         self.recalls = Recalls(
             nursery,
@@ -248,6 +260,12 @@ class Core:
             self.prefetch,
             exclusive,
         )
+        self.revalidation = None
+        if mode.attributes.basis is ValidityBasis.UNTIL:
+            self.revalidation = Revalidation(clock, nursery, self.metadata, self.names)
+
+    def _is_open(self, inode: int) -> bool:
+        return self.open_files.is_open(inode)
 
     def _is_in_use(self, inode: int) -> bool:
         """Whether an inode has changes or lock releases that the servers have not applied."""

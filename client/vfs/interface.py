@@ -23,8 +23,10 @@ from ...fs.codec import Buffer
 from ...fs.errors import TideError
 from ...fs.messages.meta import DirectoryEntry, Space
 from ...fs.permissions import User
+from ..locks.processes import LockingProcesses
 from ..servers.counters import Counters
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..takeover_record import Sent
 
 
 class Caller(NamedTuple):
@@ -120,7 +122,7 @@ class NewAttributes(NamedTuple):
 
 class LockRange(NamedTuple):
     """A lock of fcntl(2) or flock(2) on the bytes ``start`` to ``end - 1``. An ``end`` of LOCK_END
-    is unbounded. ``pid`` is only for display."""
+    is unbounded. ``pid``: the calling process."""
 
     exclusive: bool
     start: int
@@ -133,8 +135,19 @@ class FileSystem(Protocol):
 
     counters: Counters
     """A driver counts the kernel's requests here, by the opcode's name in lower case."""
+    locking_processes: LockingProcesses | None
+    """A driver reports the changing calls of these processes. None: no lock can be lost."""
+    revalidation: "Revalidating | None"
+    """None: nothing is cached for a time to live."""
 
     def lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]: ...
+    def lookup_pinned(
+        self, parent: int, name: bytes, pinned: Callable[[Callable[[], None]], None]
+    ) -> MaybeAwaitable[Known]:
+        """Look up a name on the servers. Its inode stays usable, even without a name, until the
+        function that ``pinned`` receives is called."""
+        ...
+
     def forget(self, inodes: Iterable[tuple[int, int]]) -> None: ...
     def getattr(self, inode: int, handle: int | None) -> MaybeAwaitable[Known]: ...
     def setattr(
@@ -314,6 +327,15 @@ class KernelCaches(Protocol):
         lock must not read earlier cached data. If this is cancelled, the outcome is unknown."""
         ...
 
+    async def invalidate_unlocked_pages(self, inode: int) -> None:
+        """Invalidate attributes and pages, without waiting for pages of unanswered requests."""
+        ...
+
+    async def extend(self, inode: int, size: int) -> None:
+        """Raise the kernel's size of a file, beyond which a mapping raises SIGBUS, to at least
+        ``size``."""
+        ...
+
 
 MIXED = -1
 """In place of a data version: the data is of several versions, or of an unknown one."""
@@ -344,6 +366,14 @@ class LeasedCaches(Protocol):
         """Wait until the pages of a file are invalidated."""
         ...
 
+    def has_grown(self, inode: int) -> None:
+        """Report that another mount may have extended a file."""
+        ...
+
+    def has_new_permissions(self, inode: int) -> None:
+        """Report that another mount may have changed the mode or owner of a file."""
+        ...
+
     def invalidate_listing(self, directory: int) -> None:
         """Invalidate a listing that may be wrong although the directory's version is unchanged."""
         ...
@@ -353,8 +383,8 @@ class LeasedCaches(Protocol):
         are open if the kernel opens them without a request."""
         ...
 
-    def may_cache_names(self, directory: int, *, listed: bool = False) -> bool:
-        """Whether the kernel may now cache names in a directory. ``listed``: they are the names of
+    def name_ttl_ms(self, directory: int, *, listed: bool = False) -> int:
+        """How long the kernel may now cache names in a directory. ``listed``: they are the names of
         a listing, which the kernel would look up next."""
         ...
 
@@ -363,9 +393,9 @@ class LeasedCaches(Protocol):
         returned, the invalidation is complete only after it has been awaited."""
         ...
 
-    def forget_all(self) -> None:
+    def forget_all(self, opened: Iterable[int]) -> None:
         """Invalidate the caches of all inodes, without waiting for replies in flight to the
-        kernel."""
+        kernel. The ``opened`` files may be mapped."""
         ...
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
@@ -380,6 +410,32 @@ class LeasedCaches(Protocol):
     def names_changed(self, directory: int) -> None:
         """Report that a namespace change has changed the attributes of a directory."""
         ...
+
+
+InodeOf = Callable[[int, bytes], Awaitable[int | None]]
+"""Returns the current inode of a name in a directory, if any."""
+
+
+class TimedCaches(Protocol):
+    """The names and attributes that the kernel caches for a time to live."""
+
+    async def wait_answered(self) -> None:
+        """Wait for the requests in progress that may cache names or attributes."""
+        ...
+
+    async def expire(self, inode_of: InodeOf) -> None:
+        """A kernel that cannot expire names (before Linux 6.2) drops those that have changed."""
+        ...
+
+    def expire_attributes(self) -> None: ...
+    def export(self) -> Sent: ...
+    def add(self, sent: Sent) -> None: ...
+
+
+class Revalidating(Protocol):
+    """Expires the caches of a vfs, and the ``kernel`` caches that a driver has set."""
+
+    kernel: TimedCaches | None
 
 
 class Driver(Protocol):

@@ -133,7 +133,16 @@ class Names:
 
         return self._metadata.send(parent, GetAttributes(parent), learn)
 
-    def _lookup(self, parent: int, name: bytes) -> MaybeAwaitable[Known]:
+    def lookup_pinned(
+        self, parent: int, name: bytes, pinned: Callable[[Callable[[], None]], None]
+    ) -> MaybeAwaitable[Known]:
+        def pin(known: Known) -> Known:
+            pinned(self._open_files.pin(known.attributes.inode))
+            return msgspec.structs.replace(known, entry_ttl_ms=0)
+
+        return then(self._lookup(parent, name, pin=True), pin)
+
+    def _lookup(self, parent: int, name: bytes, *, pin: bool = False) -> MaybeAwaitable[Known]:
         version = self._names.version(parent)
 
         def learn(reply: Entry) -> Known:
@@ -148,7 +157,7 @@ class Names:
             elif error.code is not Code.NO_ENTRY:
                 self._metadata.failed_in(parent, error)
 
-        return then(self._meta.start(Lookup(parent, name)), learn, failed)
+        return then(self._meta.start(Lookup(parent, name, pin)), learn, failed)
 
     def _enter(self, parent: int, name: bytes, reply: Entry) -> int | None:
         """Cache a name and its inode. Returns ``parent`` if the name is still current, so that the
@@ -266,7 +275,7 @@ class Names:
     # --- remove
 
     def unlink(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
-        announcing = self._open_files.before_removal(parent, name)
+        announcing = self._before_removal(parent, name)
         if announcing is None:
             return self._remove(Unlink(parent, name), process)
         return then(announcing, lambda _: self._remove(Unlink(parent, name), process))
@@ -274,7 +283,13 @@ class Names:
     def rmdir(self, parent: int, name: bytes, process: int = 0) -> MaybeAwaitable[None]:
         if self._has_entries(parent, name):
             raise TideError(Code.NOT_EMPTY, f"{name!r} in directory {parent}")
-        return self._remove(RemoveDirectory(parent, name), process)
+        leasing = self._local_changes.before_deletion(parent)
+        return then(leasing, lambda _: self._remove(RemoveDirectory(parent, name), process))
+
+    def _before_removal(self, parent: int, name: bytes) -> MaybeAwaitable[None]:
+        is_absent = self._names.get(parent, name) is ABSENT
+        leasing = None if is_absent else self._local_changes.before_deletion(parent)
+        return then(leasing, lambda _: self._open_files.before_removal(parent, name))
 
     def _has_entries(self, parent: int, name: bytes) -> bool:
         """Whether a directory is certainly not empty, which is known if it and its parent are under
@@ -306,7 +321,7 @@ class Names:
     ) -> MaybeAwaitable[None]:
         _check_name(new_name)
         request = Rename(parent, name, new_parent, new_name, flags)
-        announcing = self._open_files.before_removal(new_parent, new_name)
+        announcing = self._before_removal(new_parent, new_name)
         if announcing is None:
             return self._rename(request)
         return then(announcing, lambda _: self._rename(request))

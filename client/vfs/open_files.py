@@ -8,7 +8,8 @@ removes the name.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Collection, Iterable, Mapping
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from typing import Generic, TypeVar
 
 from ...fs.attributes import Attributes
@@ -17,6 +18,7 @@ from ...fs.messages.meta import Content, Open
 from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.readahead import ReadAhead
+from ..locks.processes import LockingProcesses
 from ..servers.future import settled, then
 from ..servers.interface import MetaServers
 from ..servers.maybe_awaitable import MaybeAwaitable
@@ -169,12 +171,14 @@ class OpenFiles:
         files: FileTable,
         metadata: Metadata,
         tables: HandleTables,
+        processes: LockingProcesses,
         *,
         leases: bool,
     ) -> None:
         """``leases``: files may be opened under a lease."""
         self.handles = tables.files
         self.directories = tables.directories
+        self.processes = processes
         self.unannounced: set[int] = set()
         """Inodes that are open under a lease, without the knowledge of the metaservers."""
         self.closing = InProgress()
@@ -183,6 +187,7 @@ class OpenFiles:
         closes a file and locks it again must not conflict with its own old lock, so new locks wait
         for these closes."""
         self._announcing = InProgress()
+        self._pinned: Counter[int] = Counter()
         self._meta = meta
         self._files = files
         self._metadata = metadata
@@ -220,13 +225,24 @@ class OpenFiles:
         self._meta.opened(inode)
         self.unannounced.discard(inode)
         self._metadata.absorb(attributes, leased=reply.leased)
-        if attributes.links == 0 and not self._is_open(inode):
+        if attributes.links == 0 and not self.is_open(inode) and inode not in self._pinned:
             # Another client has removed the last name: the kernel looks the path up again.
             self._meta.released(inode)
             gone = TideError(Code.STALE_HANDLE, f"inode {inode} has no name any more")
             self._metadata.failed(inode, gone)
             raise gone
         return self._opened(attributes)
+
+    def pin(self, inode: int) -> Callable[[], None]:
+        """Record that a lookup has opened an inode on the leader, until the result is called."""
+        self._meta.opened(inode)
+        self._pinned[inode] += 1
+
+        def unpin() -> None:
+            self._pinned -= Counter([inode])
+            self._meta.released(inode)
+
+        return unpin
 
     def open_created(self, attributes: Attributes, *, is_local: bool = False) -> File:
         """Open a file that the same call has created. ``is_local``: no server knows it yet."""
@@ -237,7 +253,7 @@ class OpenFiles:
             self.unannounced.discard(attributes.inode)
         return self._opened(attributes)
 
-    def _is_open(self, inode: int) -> bool:
+    def is_open(self, inode: int) -> bool:
         file = self._files.peek(inode)
         return file is not None and file.openings > 0
 
@@ -252,6 +268,8 @@ class OpenFiles:
         self._meta.released(file.inode, known=file.inode not in self.unannounced)
         if not file.openings:
             self.unannounced.discard(file.inode)
+            if file.inode in self.processes.bound:
+                self.processes.file_closed(file.inode)
         self._metadata.closed(file)
 
     def renumber(self, numbers: Mapping[int, int]) -> None:

@@ -11,7 +11,6 @@ from contextlib import contextmanager
 
 import trio
 
-from ...fs.attributes import Kind
 from ...fs.errors import TideError
 from ...fs.limits import WRITE_BACK_MS
 from ...fs.messages.quotas import BUDGETS
@@ -62,7 +61,6 @@ class Recalls:
         began under them has finished; None means that it already has."""
         busy = []
         has_unsent = BUDGETS in inodes and self._reintegrator.give_up_budgets()
-        has_unsent = has_unsent or self._may_lead_to_deletions(inodes)
         for inode in inodes:
             self._table.recalled(inode, generation)
             self._write_leases.recalled(inode)
@@ -83,22 +81,12 @@ class Recalls:
     def _has_unsent(self, inode: int) -> bool:
         return (
             self._table.is_returning(inode)
-            or self._reintegrator.touches(inode)
+            or self._reintegrator.relies_on(inode)
             or self._locks.cached.has_unreported(inode)
         )
 
     def _invalidate_kernel(self, inodes: list[int]) -> Awaitable[None] | None:
-        self._kernel.suspect_pages(inodes)
         return self._kernel.invalidate(inodes)
-
-    def _may_lead_to_deletions(self, inodes: list[int]) -> bool:
-        """Whether one of the inodes may be a directory above a deletion in the write-back log. The
-        trash records the names and permissions that those directories have when the deletion
-        arrives, so it must arrive before another client changes them."""
-        return self._reintegrator.has_deletions() and any(
-            known is None or known.attributes.kind is Kind.DIRECTORY
-            for known in map(self._attributes.peek, inodes)
-        )
 
     async def _return_leases(
         self,
@@ -118,6 +106,8 @@ class Recalls:
             file = self._files.peek(inode)
             if file is not None and file.modified:
                 await self._open_files.announce([inode])
+                if file.parked is not None:
+                    await file.parked.before_return()
                 with _logged_errors(inode):
                     await self._writer.write_back(file)
             self._table.returned(inode, generation, connection)

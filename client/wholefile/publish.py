@@ -19,6 +19,7 @@ from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
+from ..locks.processes import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, copy_into, exactly
 from .delta.bases import MountBases
@@ -128,6 +129,7 @@ class Publisher:
             is_checked = not base and tail is None and self.bases.is_checked(container)
             try:
                 with self._needs_servers(file):
+                    await self._writer.store_deferred(file, None if container.size else 0)
                     if is_checked:
                         base = await self.bases.current(container)
                     if tail is None:
@@ -308,9 +310,13 @@ class Publisher:
     async def _replace_now(
         self, file: File, container: Container, *, base: int, sync: bool
     ) -> tuple[Node, int | None]:
+        if not container.changed:  # it was abandoned during the wait for the append lock
+            raise fenced(f"a write to inode {file.inode}")
         ended = self._metadata.begin_change([file.inode])
         try:
-            return await self._transfers.publish(file, container, base=base, sync=sync)
+            published = await self._transfers.publish(file, container, base=base, sync=sync)
+            self._metadata.absorb(published[0].attributes, own=True)  # before the next prediction
+            return published
         finally:
             ended()
 

@@ -22,10 +22,12 @@ from ..sessions.arbiter import Arbiter
 from ..sessions.budget_recalls import BudgetRecalls
 from ..sessions.coherence import Coherence
 from ..sessions.connections import SessionConnections
+from ..sessions.failed_writers import FailedWriters
 from ..sessions.recalls import Recalls, RecallStatistics
 from ..sessions.session_manager import SessionManager
 from ..state.effects import (
     AccessChanged,
+    ChunksDoubted,
     ChunksDropped,
     ChunkserversChanged,
     Effect,
@@ -87,6 +89,7 @@ class Leader:
         )
         self.recalls = Recalls(state, self.sessions, arbiter, self.connections, clock, statistics)
         self.coherence = Coherence(state, leases, grace_period, arbiter, self.recalls)
+        self.writers = FailedWriters(state, driver, leases, self.coherence)
         self.chunks = ChunkManager(config, state, driver, clock, ports.randomness, term)
         self.windows = MaintenanceWindows(state, driver, clock, self.chunks)
         self.capabilities = Capabilities(
@@ -145,11 +148,12 @@ class Leader:
     async def run(self) -> None:
         """Run the background tasks until cancelled."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.sessions.run)
+            nursery.start_soon(self.sessions.run, self.writers.before_expiry)
+            nursery.start_soon(self.writers.run)
             nursery.start_soon(self.budgets.run)
             nursery.start_soon(self.chunks.run)
             nursery.start_soon(self.capabilities.run)
-            nursery.start_soon(self.maintenance.run)
+            nursery.start_soon(self.maintenance.run, self.writers.wake)
             nursery.start_soon(self.windows.run)
             nursery.start_soon(self.volume_remover.run)
             nursery.start_soon(self.snapshot_scheduler.run)
@@ -165,13 +169,16 @@ class Leader:
         self.chunks.resume(session, reserved)
         self.sessions.resume(session, open_inodes)
 
-    def follow(self, effects: Sequence[Effect]) -> None:
+    def follow(self, effects: Sequence[Effect]) -> None:  # noqa: C901 (one branch per effect)
         """Perform the effects of an applied entry, before its proposer gets the reply."""
         for effect in effects:
             if isinstance(effect, Orphaned):
                 self.sessions.orphans.orphaned(effect.inode)
             elif isinstance(effect, ChunksDropped):
                 self.chunks.delete(effect.handles)
+            elif isinstance(effect, ChunksDoubted):
+                self.chunks.doubted(effect.handles)
+                self.writers.wake()
             elif isinstance(effect, GrownPastTruncation):
                 self.chunks.truncations.examine(effect.handle, self.state.chunk(effect.handle))
             elif isinstance(effect, SessionStarted):
@@ -196,6 +203,7 @@ class Leader:
         recorder.record(NO_INODE, "session ended", session=session, expired=expired)
         if expired:
             log.info("session %d has expired", session)
+            self.writers.wake()
         self.chunks.end_session(session, expired=expired)
         self.sessions.end(session)
         self.connections.end(session)

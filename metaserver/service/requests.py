@@ -132,6 +132,7 @@ class Service:
             meta.DiscardUpload: self._discard_upload,
             meta.GetLayout: self._get_layout,
             meta.ReportFailure: self._report_failure,
+            meta.ReturnGrants: self._return_grants,
             meta.GetSpace: lambda request, caller: answer_space(leader, request),
             ListQuotas: lambda request, caller: Answer(list_quotas(self._state.tables, request)),
             meta.GetStatus: self._get_status,
@@ -187,6 +188,8 @@ class Service:
             ):
                 return self._reply_later(incoming, self._without_data(request, incoming.peer))
             request = self._admitted(request, Caller(incoming.peer, incoming.mutation))
+        if type(request) is meta.Lookup and request.pin:
+            return self._respond(incoming, self._pin(request, Caller(incoming.peer, None)))
         read = READS.get(type(request))
         if read is not None and self._coherence.is_state_current:
             self._reply(incoming, read(self._state, request))
@@ -196,7 +199,10 @@ class Service:
             if is_in_virtual_trash(request):
                 return self._change_in_own_trash(incoming, request, done)
             return self._mutations.submit(incoming.mutation, request, incoming.payload, done)
-        found = self._answer(request, Caller(incoming.peer, incoming.mutation))
+        caller = Caller(incoming.peer, incoming.mutation)
+        return self._respond(incoming, self._answer(request, caller))
+
+    def _respond(self, incoming: Incoming, found: Answered) -> Awaitable[None] | None:
         if isinstance(found, Answer):
             self._reply(incoming, found)
             return None
@@ -334,6 +340,21 @@ class Service:
             return opened(self._state, request)
         return self._read(request, caller, lambda: self._open_now(request, session))
 
+    def _pin(self, request: meta.Lookup, caller: Caller) -> Answered:
+        """Look up a name and open its inode in one step. As with a lease, the session then needs no
+        path to the inode, but still needs the inode's own permissions."""
+        session = self._session(caller)
+
+        def pin() -> Answer:
+            self._check_alive(session)  # the session may have ended during a recall
+            answer = READS[meta.Lookup](self._state, request)
+            assert isinstance(answer.message, meta.Entry)
+            if not is_in_snapshot(inode := answer.message.attributes.inode):
+                self._sessions.open_files.open(session, inode)
+            return answer
+
+        return self._read(request, caller, pin)
+
     def _open_now(self, request: meta.Open, session: int) -> Answer:
         self._check_alive(session)  # the session may have ended during a recall
         open_files = self._sessions.open_files
@@ -386,6 +407,12 @@ class Service:
         session = self._connections.session_on(caller.peer)
         limited = self._authorization.limits(caller.peer) is not None
         return self._layouts.report_failure(request, session, limited=limited)
+
+    async def _return_grants(self, request: meta.ReturnGrants, caller: Caller) -> Answer:
+        session = self._connections.session_on(caller.peer)
+        self._check_alive(session)
+        await self._leader.writers.returned(session, request.inodes, failed=request.failed)
+        return Answer(Done())
 
     def _get_status(self, request: meta.GetStatus, caller: Caller) -> Answer:
         limited = self._authorization.limits(caller.peer) is not None
@@ -493,6 +520,7 @@ class Service:
         return self._alive()
 
     async def _close_session(self, request: meta.CloseSession, caller: Caller) -> Answer:
+        await self._leader.writers.before_close(request.session)
         await self._driver.perform(EndSession(request.session, expired=False))
         return Answer(Done())
 

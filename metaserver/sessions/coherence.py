@@ -30,6 +30,7 @@ from ...fs.messages.snapshots import CreateSnapshot, RemoveSnapshot
 from ...fs.messages.volumes import CreateVolume, MountVolume, RemoveVolume, SetVolume
 from ..state.machine import State
 from ..state.read_requests import Answer
+from .append_holders import AppendHolders
 from .arbiter import Arbiter, Obstacle
 from .counted_marks import NO_SESSION, CountedMarks
 from .grace_period import GracePeriod
@@ -42,6 +43,7 @@ from .read_write_sets import (
     reply_set,
     resolves_names,
     snapshot_inodes,
+    trash_path,
     write_set,
 )
 from .recalls import Recalls
@@ -101,6 +103,7 @@ class Coherence:
         self._grace_period = grace_period
         self._arbiter = arbiter
         self._recalls = recalls
+        self._appends = AppendHolders(state, leases)
         self._changing_names = CountedMarks[tuple[int, bytes]]()
         """The directory entries that are affected by logged changes that are not applied yet."""
         self._write_lease_queues: dict[int, list[object]] = {}
@@ -115,6 +118,7 @@ class Coherence:
 
     def session_reclaimed(self) -> None:
         """Wake the waiting requests, because a missing session may have resumed or ended."""
+        self._one_finished()  # the append locks of an ended session are free
         if self._grace_period.lease_holders < 2 or self._grace_period.log_owners < 2:
             self._reclaimed.set()
             self._reclaimed = trio.Event()
@@ -167,8 +171,10 @@ class Coherence:
         change = pending.change
         if self._changing_names and self._resolves_changing_names(change):
             return Obstacle.REQUESTS
+        if self._appends.delays(pending, pending.session, change):
+            return Obstacle.REQUESTS
         reads_matter = self._leases.has_exclusive or self._grace_period.is_active
-        read = read_set(self._state, change) if reads_matter else ()
+        read = self._read_set(change) if reads_matter else ()
         of_all = isinstance(change, _OF_VOLUMES)  # a write-back needs the quota and the mode
         return self._arbiter.for_change(pending.session, pending.inodes, read, of_all=of_all)
 
@@ -180,7 +186,7 @@ class Coherence:
             obstacle = self._obstacle(pending)
             if obstacle is None:
                 return
-            read = read_set(self._state, pending.change)
+            read = self._read_set(pending.change)
             ahead = self._removed_next(pending) if obstacle is Obstacle.LEASES else ()
             await self._wait(obstacle, pending.session, pending.inodes, read, ahead)
 
@@ -206,11 +212,13 @@ class Coherence:
         """Record that the change is logged, or will be logged before any later proposal."""
         pending.names = changed_names(pending.change)
         self._changing_names.add(NO_SESSION, pending.names)
+        self._appends.proposed(pending, pending.session, pending.change)
 
     def end(self, pending: PendingChange) -> None:
         """Unmark a change whose outcome is known."""
         self._leases.changing.remove(pending.marked_for, pending.inodes)
         self._changing_names.remove(NO_SESSION, pending.names)
+        self._appends.end(pending)
         if isinstance(pending.change, _OF_SCOPES):
             self._scope_changes -= 1
             self._arbiter.barriers -= 1
@@ -261,6 +269,13 @@ class Coherence:
         found_next = [entry.inode for entry in islice(listed, RECALLED_AHEAD)]
         elsewhere = self._leases.is_exclusive_elsewhere
         return [inode for inode in found_next if not elsewhere(pending.session, (inode,))]
+
+    def _read_set(self, change: Change[Any]) -> Inodes:
+        """The read set of a change, with the ancestors of a deletion. A session that deletes under
+        a write lease reads these itself: it may delay a recall until its change is answered."""
+        path = trash_path(self._state, change)
+        is_leased = self._leases.is_exclusive_elsewhere(NO_SESSION, path[:1])
+        return (*read_set(self._state, change), *(() if is_leased else path))
 
     def _write_set(self, change: Change[Any]) -> Inodes:
         """The write set of a change. For a new quota, a volume removal or a snapshot, it includes
@@ -368,7 +383,7 @@ class Coherence:
             with trio.move_on_after(WRITE_LEASE_TIMEOUT_MS / 1000):
                 while queue[0] is not ticket:
                     await self._wait_next_finished()
-                while obstacle := self._arbiter.for_write_lease(session, inode):
+                while obstacle := self._for_write_lease(ticket, session, inode):
                     await self._wait(obstacle, session, inodes, ())
                 if is_connected() and self._recalls.make_space(1):
                     self._leases.grant_write_lease(session, inode)
@@ -376,10 +391,16 @@ class Coherence:
         finally:
             self._leases.awaiting_write_lease.remove(session, inodes)
             queue.remove(ticket)
+            self._appends.end(ticket)
             if not queue:
                 del self._write_lease_queues[inode]
             self._one_finished()
         return False
+
+    def _for_write_lease(self, ticket: object, session: int, inode: int) -> Obstacle | None:
+        is_appended = self._appends.excludes(ticket, session, inode)
+        obstacle = self._arbiter.for_write_lease(session, inode)
+        return obstacle or (Obstacle.REQUESTS if is_appended else None)
 
     def grant_free_write_leases(
         self, session: int, inodes: Sequence[int], *, scoped: bool = False
@@ -399,6 +420,7 @@ class Coherence:
             or self._leases.awaiting_write_lease.by_others(session, inode)
             or self._state.is_limited(inode, scoped=scoped)
             or self._is_appended_by_others(session, inode)
+            or self._appends.is_requested(inode)
         )
 
     def _is_appended_by_others(self, session: int, inode: int) -> bool:

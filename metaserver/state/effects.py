@@ -1,10 +1,11 @@
 """The context that an operation receives, and the effects that it has outside the state."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, TypeAlias
 
 from ...fs.errors import TideError
 from ...fs.messages.base import Message
+from ...fs.messages.modlog import Ancestor
 
 DROPPED_AT_ONCE = 10_000
 
@@ -25,6 +26,12 @@ class GrownPastTruncation(NamedTuple):
     """A file has grown past the pending truncation of this chunk."""
 
     handle: int
+
+
+class ChunksDoubted(NamedTuple):
+    """These chunks must be settled."""
+
+    handles: list[int]
 
 
 class Orphaned(NamedTuple):
@@ -74,6 +81,7 @@ class FeedsChanged(NamedTuple):
 Effect: TypeAlias = (
     ChunksDropped
     | GrownPastTruncation
+    | ChunksDoubted
     | Orphaned
     | SessionStarted
     | SessionEnded
@@ -109,3 +117,5 @@ class Context(NamedTuple):
     """The cluster's wall-clock time. In a batch, ``time_ns`` is the client's."""
     session: int = 0
     """The session that has sent the entry; 0: the leader."""
+    ancestors: Mapping[int, Ancestor] = {}
+    """In a batch, the directories as its client saw them at a deletion, by inode."""

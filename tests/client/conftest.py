@@ -65,6 +65,9 @@ START_NS = 1_700_000_000_000_000_000
 class TrioClock:
     """The clock port, on trio's time."""
 
+    def asleep_ns(self):
+        return 0
+
     def monotonic_ns(self):
         return int(trio.current_time() * 1e9)
 
@@ -382,7 +385,7 @@ class FakeMeta:
             cluster.reap()
             return reply, b""
         simple = {
-            meta.Lookup: state.lookup,
+            meta.Lookup: lambda parent, name, pin: state.lookup(parent, name),
             meta.GetAttributes: lambda inode: meta.Node(state.attributes(inode)),
             Claim: lambda inode, _: Claimed(state.attributes(inode)),
             meta.ReadLink: lambda inode: meta.Target(state.read_link(inode)),
@@ -397,6 +400,7 @@ class FakeMeta:
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
             meta.ReportFailure: self.report_failure,
+            meta.ReturnGrants: lambda *_: Done(),
             ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,
             ClaimFree: self.free,
@@ -495,6 +499,7 @@ class Kernel:
 
     def __init__(self):
         self.told = []
+        self.sizes = {}
 
     def invalidate_inode(self, inode, *, attributes_only):
         self.told.append((inode, attributes_only))
@@ -507,6 +512,11 @@ class Kernel:
 
     async def invalidate_inode_and_wait(self, inode):
         self.told.append((inode, "now"))
+
+    invalidate_unlocked_pages = invalidate_inode_and_wait
+
+    async def extend(self, inode, size):
+        self.sizes[inode] = size
 
 
 async def settled(answer):

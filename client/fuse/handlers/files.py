@@ -36,6 +36,8 @@ class FileHandlers:
         self._served = served
         self._vfs = served.vfs
         self._coherence = served.coherence
+        self._pages = None if served.sessions else served.coherence
+        """The coherence state, if the pages of open files follow all writes."""
         self._mappings = served.mappings
         self._passthrough = served.passthrough
 
@@ -55,6 +57,7 @@ class FileHandlers:
                 opened = self._passthrough.opened(header, opened)
             except TideError as error:
                 return after(self._vfs.release(opened.handle), _raise, error)
+        self._served.openers[opened.handle] = header[NODEID], header[PID]
         if flags & os.O_ACCMODE == os.O_RDWR:
             return self._mappings.opened(header[NODEID], opened, flags, header[PID])
         return opened
@@ -82,6 +85,7 @@ class FileHandlers:
     ) -> tuple[Known, Opened]:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
+        self._served.openers[opened.handle] = known.attributes.inode, thread
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
@@ -117,18 +121,26 @@ class FileHandlers:
     def read(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Buffer]:
         handle, offset, length, flags = arguments[:4]
         inode = header[NODEID]
-        if inode in self._mappings.files and not flags & o.READ_LOCKOWNER:
-            return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
+        if not flags & o.READ_LOCKOWNER:
+            if self._pages is not None:
+                self._pages.cached.inodes[inode].has_pages = True
+            if inode in self._mappings.files:
+                return self._mappings.read_pages(inode, self._vfs.read, handle, offset, length)
         return self._vfs.read(handle, offset, length)
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
-        if header[NODEID] in self._mappings.files:
-            return self._mappings.write(header[NODEID], self._write, arguments)
-        return self._write(arguments)
+        inode = header[NODEID]
+        if inode in self._mappings.files:
+            written = self._mappings.write(inode, self._write, arguments)
+        else:
+            written = self._write(arguments)
+        if self._pages is None or not arguments[3] & o.WRITE_LOCKOWNER:
+            return written
+        return after(written, self._pages.written, inode)
 
     def _write(self, arguments: Arguments) -> MaybeAwaitable[int]:
         handle, offset, _, flags, owner, open_flags, data = arguments
-        return self._vfs.write(
+        written = self._vfs.write(
             handle,
             offset,
             data,
@@ -136,6 +148,16 @@ class FileHandlers:
             append=open_flags & os.O_APPEND != 0 and not flags & o.WRITE_CACHE,
             owner=owner if flags & o.WRITE_LOCKOWNER else None,
         )
+        if open_flags & os.O_DSYNC and flags & o.WRITE_LOCKOWNER:
+            return self._synced(written, handle, data_only=open_flags & os.O_SYNC != os.O_SYNC)
+        return written
+
+    async def _synced(self, written: MaybeAwaitable[int], handle: int, *, data_only: bool) -> int:
+        """Linux sends no FSYNC after a direct write with O_DSYNC or O_SYNC, and only passes these
+        flags (fs/fuse/file.c, ``fuse_direct_write_iter`` and ``fuse_write_flags``)."""
+        count = await settled(written)
+        await settled(self._vfs.fsync(handle, data_only))
+        return count
 
     # --- flush, fsync and release
 
@@ -163,6 +185,7 @@ class FileHandlers:
         handle, _, flags, owner = arguments
         if handle == NO_HANDLE:  # opened by the replayer (`client/notify/gate.py`)
             return None
+        self._served.openers.pop(handle, None)
         if self._mappings.files:
             self._mappings.released(handle)
         if self._passthrough is not None:

@@ -51,7 +51,7 @@ NOT_CACHED = Excuse(
 )
 FAILED_READ = Excuse(
     "failed-sqlite-read",
-    "SQLite reports damage in the transaction that loses its lock, because a read has failed",
+    "SQLite reports damage because a read has failed with EIO, and the database is intact",
     "reference/locks.md#failures",
 )
 FAILED_PROGRAM = Excuse(
@@ -66,13 +66,8 @@ REMOVED_FILE = Excuse(
 )
 OLD_SIZE = Excuse(
     "old-size-in-kernel",
-    "a mapping misses a change of another mount until stat(2) updates the kernel",
+    "a mapping of an open file lacks a part that another mount added, until stat(2)",
     "reference/posix.md#known-exceptions",
-)
-OLD_PAGES = Excuse(
-    "old-pages-in-kernel",
-    "a mapping shows old data until the kernel has dropped its pages",
-    "reference/modes.md#mode-strict",
 )
 HELD_QUOTA = Excuse(
     "held-quota",
@@ -83,64 +78,4 @@ PURGED = Excuse(
     "purged-trash",
     "a file that was deleted before a disk filled up is not in the trash",
     "guides/full-disk.md#a-chunkservers-disk",
-)
-
-# --- bugs of TideFS ------------------------------------------------------------------------------
-
-_REPLICAS = "tests/known_bugs/test_replicas.py::"
-_NAMES = "tests/known_bugs/test_names.py::"
-
-FAILED_WRITER = Excuse(
-    "replicas-of-failed-writer",
-    "the replicas differ after a client has failed within a write",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_replicas_agree_after_their_writer_has_failed",
-)
-FAILED_WRITE = Excuse(
-    "replicas-on-full-disks",
-    "the replicas differ after a write has met full disks",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_replicas_agree_after_a_write_to_full_disks",
-)
-CACHED_LOSS = Excuse(
-    "cache-of-lost-data",
-    "a mount returns cached data that the servers have lost with their power",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_mounts_agree_after_a_power_loss",
-)
-FILLED_HOLE = Excuse(
-    "data-in-hole",
-    "the data of a failed write appears in a later hole",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_a_hole_has_no_data_of_a_failed_client",
-)
-NO_SPACE = Excuse(
-    "unreserved-space",
-    "data that a strict mount has accepted is lost when the disks fill up",
-    "reference/posix.md#known-exceptions",
-    _REPLICAS + "test_closed_data_survives_when_the_disks_fill_up",
-)
-RESENT = Excuse(
-    "resent-write",
-    "a write that the client has sent again applies twice",
-    "reference/posix.md#known-exceptions",
-    "tests/known_bugs/test_late_changes.py::test_a_resent_write_applies_once",
-)
-REPLACED_NAME = Excuse(
-    "stale-replaced-name",
-    "a call fails with ESTALE while another mount replaces the name by a rename",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_name_that_always_exists_can_be_opened",
-)
-UNFENCED_JOURNAL = Excuse(
-    "unfenced-journal",
-    "a client that has lost its lock damages a database through the next holder's journal",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_a_former_holder_of_a_lock_cannot_remove_the_next_journal",
-)
-MISSED_JOURNAL = Excuse(
-    "missed-journal",
-    "in nfs, a database is damaged because a lock holder misses the journal of a failed writer",
-    "reference/posix.md#known-exceptions",
-    _NAMES + "test_the_next_holder_of_a_lock_finds_the_journal",
 )

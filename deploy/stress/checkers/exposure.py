@@ -91,31 +91,17 @@ class Exposure:
             or (in_chunks and self.storage_faults(change))
         )
 
-    def cause_of_loss(self, change: Change, step: Step) -> Excuse:
-        """Why an uncertain change, which ``step`` has made, can be missing or late."""
-        if self.may_be_offline(change) and not change.failed:
-            return excused.OFFLINE
+    def is_retained(self, change: Change, step: Step) -> bool:
+        """Whether a ``strict`` mount has accepted the change, and only full disks have hit it."""
         faults = self.client_faults(change) + self.storage_faults(change)
         was_accepted = change.mount.mode == "strict" and not (step.error or change.failed)
-        if was_accepted and faults and all(fault.fills_disk for fault in faults):
-            return excused.NO_SPACE
-        return excused.LOST_CHANGE
+        return was_accepted and bool(faults) and all(fault.fills_disk for fault in faults)
+
+    def cause_of_loss(self, change: Change) -> Excuse:
+        """Why an uncertain change can be missing or late."""
+        is_offline = self.may_be_offline(change) and not change.failed
+        return excused.OFFLINE if is_offline else excused.LOST_CHANGE
 
     def excuse_loss(self, file: str, change: Change, step: Step) -> None:
         """Record that an uncertain change, which ``step`` has made, is missing or late."""
-        self.ledger.use(self.cause_of_loss(change, step), step.scope(file))
-
-    def divergences(self, change: Change) -> dict[Fault, Excuse]:
-        """The faults after which replicas or caches can differ in the data of a change."""
-        return {
-            fault: excused.CACHED_LOSS if fault.loses_power else excused.FAILED_WRITE
-            for fault in self.storage_faults(change)
-        } | {
-            fault: excused.FAILED_WRITER
-            for fault in self.client_faults(change)
-            if change.mount.mode != "strict" or self._leader_fails_before_expiry(fault)
-        }
-
-    def _leader_fails_before_expiry(self, fault: Fault) -> bool:
-        period = fault.began_s, fault.began_s + SESSION_EXPIRY_S
-        return any(other.hits_leader and overlaps(other, *period) for other in self.faults)
+        self.ledger.use(self.cause_of_loss(change), step.scope(file))
