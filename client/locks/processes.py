@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable
 from typing import NamedTuple
 
-from ...fs.errors import Code, TideError
 from ...fs.messages.locks import LockKind
 from ..takeover_record import LocksRecord, ProcessRecord
 from .table import Holder, holder_of
@@ -157,8 +156,3 @@ class LockingProcesses:
             process.files.update(record.files)
             self.bound.update(record.files)
             self._changed(process)
-
-
-def fenced(what: object) -> TideError:
-    """The error for a change that is refused or dropped."""
-    return TideError(Code.FENCED, f"{what}: its process has lost a lock with this mount's session")

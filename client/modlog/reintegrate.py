@@ -75,7 +75,7 @@ from ...fs.messages.meta import (
 from ...fs.messages.modlog import BeginLog, Refused, Reintegrate, Reintegrated
 from ...fs.ports.clock import Clock
 from ...fs.snapshot_inodes import TRASH_NAMES, is_in_trash
-from ..locks.processes import fenced
+from ..servers.fenced import fenced
 from ..servers.future import Future
 from ..servers.interface import MetaServers
 from ..servers.retry import NS_PER_MS

@@ -150,9 +150,9 @@ class PagedFiles:
                 if file.paged:
                     self._kernel_pages.invalidate(file)
                 return len(data)
-            return self._write_through(file, offset, data)
+            return self._write_through(opened, offset, data)
         if file.writes.failure is not None or file.lost or not self._writer.has_space(len(data)):
-            return self._write_later(file, offset, data)
+            return self._write_later(opened, offset, data)
         return self._write_now(file, offset, data)
 
     def _write_now(self, file: File, offset: int, data: Buffer) -> int:
@@ -160,20 +160,24 @@ class PagedFiles:
         self._writer.written(file, offset)
         return len(data)
 
-    async def _write_later(self, file: File, offset: int, data: Buffer) -> int:
+    async def _write_later(self, opened: OpenFile, offset: int, data: Buffer) -> int:
+        file = opened.file
         if file.lost is not None:
             await file.lost.over.wait()
         if file.writes.failure is not None:
             await self._writer.flush(file)  # raises the error if it persists
         await self._writer.wait_space(len(data))
+        opened.check_not_lost()
         return self._write_now(file, offset, data)
 
-    async def _write_through(self, file: File, offset: int, data: Buffer) -> int:
+    async def _write_through(self, opened: OpenFile, offset: int, data: Buffer) -> int:
         """Write, and wait until the data is committed or, under a write lease, in the write-back
         log."""
+        file = opened.file
         await self._writer.wait_space(len(data))
         async with file.writes.appending:  # one at a time: a failure drops all changes
             await self._leases.ready_to_write(file)
+            opened.check_not_lost()  # the lease may be of a later session than the lock
             if self._deferred_writes.write(file, offset, data, holds_append_lock=True):
                 if file.paged:
                     self._kernel_pages.invalidate(file)
@@ -318,6 +322,7 @@ class PagedFiles:
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
         file = opened.file
         await self._leases.acquire_write_lease(file)
+        opened.check_not_lost()
         try:
             await self._holes.zero(file, start, end, size)
         except TideError as error:
@@ -359,13 +364,14 @@ class PagedFiles:
             or min(length, source.file.size - source_offset) < CLONE_MIN_BYTES
         ):
             raise TideError(Code.NOT_SUPPORTED, "cloning a part of a chunk")
-        return self._clone(source.file, source_offset, target.file, target_offset, length)
+        return self._clone(source.file, source_offset, target, target_offset, length)
 
     async def _clone(
-        self, source: File, source_offset: int, target: File, target_offset: int, length: int
+        self, source: File, source_offset: int, target: OpenFile, target_offset: int, length: int
     ) -> int:
-        await self._leases.acquire_write_lease(target)
-        return await self._cloner.clone(source, source_offset, target, target_offset, length)
+        await self._leases.acquire_write_lease(target.file)
+        target.check_not_lost()
+        return await self._cloner.clone(source, source_offset, target.file, target_offset, length)
 
     # --- locks
 

@@ -20,8 +20,8 @@ from ..file_io.file import File
 from ..file_io.file_table import FileTable
 from ..file_io.writeback import Writer
 from ..locks.manager import LockManager
-from ..locks.processes import fenced
 from ..modes import Mode
+from ..servers.fenced import fenced
 from .append import Appender
 from .kernel import Kernel
 from .leases import Leases

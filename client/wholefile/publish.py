@@ -19,7 +19,7 @@ from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
 from ..coda.disconnected.records import Origin
 from ..file_io.file import File
-from ..locks.processes import fenced
+from ..servers.fenced import fenced
 from ..vfs.core import Core
 from .container import Container, checksum_of_all, copy_into, exactly
 from .delta.bases import MountBases
