@@ -57,13 +57,13 @@ class Guarded:
         return [
             chunk.WriteChunk(CHUNK, 1, 0, True, 0, [], capability=shown),
             chunk.SyncChunk(CHUNK, 1, capability=shown),
-            chunk.GetReceipts(CHUNK, 1, shown),
             chunk.ReadChunk(CHUNK, 1, 0, 5, shown),
             chunk.CloneChunk(CLONE, 1, CHUNK, 1, 5, places, clone, shown),
             chunk.LocateChunk(CHUNK, 1, shown),
             chunk.GetFingerprints(CHUNK, 1, 0, 5, 0, shown),
             chunk.GetChunkRanges(CHUNK, 1, shown),
             chunk.AssembleChunk(CLONE, 1, [source], [], 0, new_digest(0).digest(), clone),
+            chunk.GetReceipts(CHUNK, 1, shown),
         ]
 
 
@@ -104,11 +104,16 @@ async def test_the_documented_access_table_matches_the_server(guarded, column):
 
 
 async def test_a_capability_is_for_one_chunk_and_one_right(guarded):
-    assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 8
+    assert [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)] == ["done"] * 9
     for request in guarded.requests(KEY, OTHER):
         assert await guarded.ask(LAPTOP, request) is Code.NO_CAPABILITY
     to_read = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY, right=Right.READ)]
-    assert to_read == [*[Code.NO_CAPABILITY, "done", "done"] * 2, "done", Code.NO_CAPABILITY]
+    assert to_read == [
+        *[Code.NO_CAPABILITY, "done", "done"] * 2,
+        "done",
+        Code.NO_CAPABILITY,
+        "done",
+    ]
 
 
 async def test_a_capability_is_valid_until_the_keys_are_changed_twice(guarded):
@@ -126,13 +131,13 @@ async def test_a_capability_of_a_retired_key_allows_no_write(guarded):
     assert await guarded.ask(LAPTOP, guarded.requests(KEY)[0]) == "done"
     await leader.call(chunk.SetKeys(chunk.Keys([NEW_KEY], []), (KEY,)))
     found = [await guarded.ask(LAPTOP, one) for one in guarded.requests(KEY)]
-    assert found == [*[Code.STALE_VERSION, "done", "done"] * 2, "done", Code.STALE_VERSION]
+    assert found == [*[Code.STALE_VERSION, "done", "done"] * 2, "done", Code.STALE_VERSION, "done"]
 
 
 async def test_a_write_only_capability_allows_no_read(guarded):
     requests = guarded.requests(KEY, right=Right.WRITE_ONLY)
     found = [await guarded.ask(LAPTOP, one) for one in requests]
-    assert found == ["done", "done", *[Code.NO_CAPABILITY] * 6]
+    assert found == ["done", "done", *[Code.NO_CAPABILITY] * 6, "done"]
 
 
 def test_requests_are_refused_after_a_session_lease_without_the_leader():

@@ -247,9 +247,9 @@ def test_reads_agree_once_the_cluster_has_recovered_from_a_power_loss():
     history = History("strict", in_chunks=True)
     history.write("a", 2, 1)
     history.fault(3, 4, loses_power=True)
-    history.read("b", 1, 100)
+    history.read("b", 2, 100)
     assert not history.violation()
-    history.read("a", 2, 101)
+    history.read("a", 1, 101)
     assert history.violation()
 
 

@@ -10,6 +10,7 @@ from tidefs.metaserver.state.entries import (
     GrantChunk,
     ReserveHandles,
 )
+from tidefs.tests.metaserver.conftest import Cluster
 from tidefs.tests.metaserver.state.test_commit import chunks, truncate, version_of
 
 
@@ -23,8 +24,8 @@ def written(cluster):
     return session, file
 
 
-def test_version_3_records_nothing(cluster):
-    old = type(cluster)(version=3)
+def test_version_3_records_nothing():
+    old = Cluster(version=3)
     written(old)
     assert not list(old.state.writers.sessions())
 
@@ -56,7 +57,8 @@ def test_only_a_failure_invalidates_the_file(cluster, failed):
 
 
 @pytest.mark.parametrize("lost", [keys.WRITER, keys.WRITTEN, None])
-def test_the_state_check_repairs_the_records(cluster, lost):
+def test_the_state_check_repairs_the_records(lost):
+    cluster = Cluster()
     (session, file), tables = written(cluster), cluster.state.tables
     if lost is None:
         tables.writers.add(99, session, file)
