@@ -341,7 +341,12 @@ class Grants:
                 raise self._too_few(handle, 0)  # a server that does not reply may have the chunk
             await self.replicas.delete(handle, version_min - 1, outdated)
             return self.place_fresh(reservation)
+        had_enough = len(accepted) >= self.minimum(handle)
         request, accepted = await self._reconcile(request, accepted)
+        if had_enough and 0 < len(accepted) < self.minimum(handle):  # a replica refuses its copy
+            taken = VersionOutcome(accepted, absent, outdated)
+            accepted += await self._copy_elsewhere(request, taken, candidates)
+            request, accepted = await self._reconcile(request, accepted)
         version = ChunkVersion(request.version)
         self.check_enough(handle, len(accepted))
         rotation = handle % len(accepted)

@@ -7,6 +7,8 @@ from itertools import permutations
 
 import pytest
 import trio
+from tidefs.client.file_io.backend import Backend
+from tidefs.client.servers.retry import Retry
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import GIB, GRANTS_RETURNED_AFTER_MS, KIB
 from tidefs.tests.sim.stage import play
@@ -99,6 +101,38 @@ def test_replicas_agree_after_a_write_to_full_disks():
     for full in range(2):
         play(partial(scene, full=full), chunkservers=2, replicas=2)
     assert found == [1, 1]
+
+
+def test_replicas_agree_after_a_soft_mount_has_given_up(monkeypatch):
+    monkeypatch.setattr(Backend, "retry", lambda backend: Retry(backend.clock, 3_000))
+
+    async def scene(stage):
+        _, file = await synced_file(stage, "uncached")
+        servers = stage.cluster.chunkservers
+        with ExitStack() as cuts:
+            for sender, receiver in permutations(servers, 2):
+                cuts.enter_context(stage.kept_back(sender.host, receiver.host))
+            with pytest.raises(TideError, match="soft mount"):
+                await file.write(0, NEW)
+            for server in servers:
+                stage.restart(server)
+        await trio.sleep(SETTLED_S)
+        assert len(replicas(stage)) == 1
+
+    play(scene, chunkservers=2, replicas=2)
+
+
+def test_a_replica_that_cannot_be_reconciled_is_replaced():
+    async def scene(stage):
+        _, file = await synced_file(stage, "uncached")
+        one, other = (one.host for one in stage.cluster.chunkservers if one._chunk_paths())
+        with stage.kept_back(one, other), stage.kept_back(other, one):
+            await killed_while(stage, file.write, 0, NEW)
+            stage.restart(stage.leader())
+            await store(await (await stage.mount("c1", "uncached")).open(PATH), SIZE, OLD)
+            assert await read_on_new_mount(stage) == NEW + OLD
+
+    play(scene, chunkservers=3, replicas=2)
 
 
 def test_mounts_agree_after_a_power_loss():

@@ -9,6 +9,7 @@ from tidefs.fs.limits import CHUNK_BYTES, KIB, MIB
 from tidefs.fs.messages.chunk import (
     CopyChunk,
     DeleteChunks,
+    GetReceipts,
     ReadChunk,
     SetVersion,
     SyncChunk,
@@ -374,3 +375,16 @@ async def test_a_new_grant_resets_tokens_but_old_versions_stay_fenced(open_house
         await client.call(write(house, version=V + 1, fence=8), payload=[b"two"])
         for server in house.servers:
             assert await read(house, server, 0, 3, version=V + 1) == b"two"
+
+
+async def test_a_copy_has_only_the_receipts_of_its_source(open_house):
+    async with open_house(2) as house:
+        for session, server in enumerate(house.servers, 1):
+            client = await house.client(server)
+            request = replace(write(house, chain=[]), identity=9)
+            assert (await refused(client.call(request, payload=[b"x"]))).code is Code.INVALID
+            await client.call(request, payload=[b"x"], mutation=Mutation(session, 0, 1))
+        source, target = (house.metaserver.peers[one.server] for one in house.servers)
+        await source.call(SetVersion(7, V, V + 1, -1))
+        await target.call(CopyChunk(7, V + 1, [house.servers[0].place]))
+        assert (await client.call(GetReceipts(7))).receipts == [(V, 1, 1, 9)]

@@ -36,6 +36,7 @@ from tidefs.metaserver.state.entries import (
     CorrectCounts,
     CorrectRecords,
     CorrectUsage,
+    DropWriter,
     RaiseNumbers,
     Reconnect,
     ReserveHandles,
@@ -171,6 +172,7 @@ BUILDERS = {
     access.RemoveAccess: st.just(access.RemoveAccess("laptop")),
     # There is nothing to correct here. `tests/metaserver/state/test_check.py` covers damage.
     CorrectRecords: st.just(CorrectRecords([])),
+    DropWriter: st.builds(DropWriter, st.just(0), st.lists(st.integers(1, 9)), st.booleans()),
     Reconnect: st.builds(Reconnect, INODES, st.just(b""), st.just(0), st.just(b"")),
     CorrectCounts: st.just(CorrectCounts(0, 0, 0, 0, 0, [])),
     CorrectUsage: st.just(CorrectUsage(1, [], [])),
