@@ -7,6 +7,8 @@ fills it with newer data, and a WRITE makes it the newest data. So further notif
 ranges between those pages.
 """
 
+from __future__ import annotations
+
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from mmap import PAGESIZE
