@@ -3,6 +3,7 @@
 from enum import IntEnum
 
 from .messages.base import Message
+from .replicated_limits import WRITE_AGE_MAX_MS
 
 MODE_XATTR = b"user.tidefs.mode"
 """The extended attribute that sets the consistency mode of a directory tree. It is transmitted in
@@ -53,6 +54,21 @@ def occupied_bytes(size: int, stored_bytes: int) -> int:
     """The space that st_blocks shows, in whole sectors. ``stored_bytes`` is an upper bound that
     counts whole chunks."""
     return -(-min(stored_bytes, size) // SECTOR_BYTES) * SECTOR_BYTES
+
+
+def ctime_after_write(before_ns: int, written_ns: int | None, now_ns: int) -> int:
+    """The ctime of a file when a write from ``written_ns`` is committed at ``now_ns``.
+
+    With correct clocks the result is the time of the write, as on a local disk. A write in the
+    future or in the distant past counts as made now. The ctime always advances, since an equal
+    ctime proves equal data; only a ctime in the distant future is set back.
+    """
+    if written_ns is None:
+        return now_ns
+    limit_ns = WRITE_AGE_MAX_MS * 10**6
+    if not now_ns - limit_ns <= written_ns <= now_ns:
+        written_ns = now_ns
+    return written_ns if before_ns > now_ns + limit_ns else max(written_ns, before_ns + 1)
 
 
 def was_only_invalidated(before: Attributes, now: Attributes) -> bool:

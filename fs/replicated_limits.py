@@ -18,6 +18,8 @@ ATIME_UPDATES_MAX = 1_024
 
 # --- Files and directories ---
 
+WRITE_AGE_MAX_MS = 60_000
+"""If a write is older than this at its commit, the file's ctime is the time of the commit."""
 NAME_MAX_BYTES = 255
 """The maximum length of a file name."""
 SYMLINK_MAX_BYTES = 4_095

@@ -27,7 +27,6 @@ class _Attempt(msgspec.Struct):
     written: dict[int, Written]
     fresh: list[int]
     ranges: IntervalSet
-    mtime_ns: int | None
     base: int
 
 
@@ -72,8 +71,11 @@ class Committer:
             file.writes.changes.take(start, end)
             file.writes.changes.arrived(start, end)
         attempt = _begin(file)
-        size = attempt.ranges.end
-        return attempt, Commit(file.inode, size, attempt.mtime_ns, patches, [], 0, False), payload
+        size, writes = attempt.ranges.end, file.writes
+        request = Commit(
+            file.inode, size, writes.mtime_ns, patches, [], 0, False, written_ns=writes.written_ns
+        )
+        return attempt, request, payload
 
     def _not_patched(self, file: File) -> None:
         """Mark the data dirty again after a failed Commit, since no chunkserver has it."""
@@ -103,7 +105,8 @@ class Committer:
         """Build the Commit for the pushed data of a file under a write lease, for the write-back
         log."""
         attempt, request = self._chunks(file)
-        request = replace(request, inline_base=inline_base, data_changed=True)
+        # The record in the log has the time of the write.
+        request = replace(request, inline_base=inline_base, data_changed=True, written_ns=None)
 
         def done(attributes: Attributes | None) -> None:
             if attributes is None:
@@ -130,11 +133,12 @@ class Committer:
         return attempt, Commit(
             file.inode,
             attempt.ranges.end,
-            attempt.mtime_ns,
+            file.writes.mtime_ns,
             [],
             chunks,
             file.writes.inline_base or 0,
             overwritten,
+            written_ns=_written_ns(file),
         )
 
     def _stored(self, file: File, attempt: _Attempt, request: Commit, reply: Node) -> None:
@@ -234,9 +238,16 @@ class Committer:
             file.settle(start, end)
 
 
+def _written_ns(file: File) -> int | None:
+    """The time of the data in a Commit. Each Commit must advance the ctime, and only the last may
+    reach the time of the last write, so 1 ns is deducted for each byte that is still to come."""
+    written_ns, changes = file.writes.written_ns, file.writes.changes
+    return written_ns and written_ns - changes.dirty.bytes - changes.pushing.bytes
+
+
 def _begin(file: File) -> _Attempt:
     written = file.writes.begin_commit()
     fresh = [index for index in written if index in file.writes.reserved]
     ranges = IntervalSet(file.writes.changes.committing)
     recorder.record(file.inode, "commit began", base=file.version, size=file.size)
-    return _Attempt(written, fresh, ranges, file.writes.mtime_ns, file.version)
+    return _Attempt(written, fresh, ranges, file.version)

@@ -8,7 +8,7 @@ creates the file is sent; ``stage`` builds its Commit.
 import logging
 from collections.abc import Awaitable, Callable
 
-from ...fs.attributes import Attributes, was_only_invalidated
+from ...fs.attributes import Attributes, ctime_after_write, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import INLINE_MAX_BYTES
@@ -49,12 +49,13 @@ class DeferredWrites:
         offset: int,
         data: Buffer,
         mtime_ns: int | None = None,
+        written_ns: int | None = None,
         *,
         holds_append_lock: bool = False,
     ) -> bool:
         """Defer a write if possible, and return whether it was deferred.
 
-        ``mtime_ns`` is the time of a write that needs chunks, if not the current time.
+        ``mtime_ns`` and ``written_ns`` are the times of a write that needs chunks, if not now.
         ``holds_append_lock`` means that the caller holds ``file.writes.appending``. Otherwise that
         lock must be free, because an append is committed or discarded together with all other
         changes.
@@ -65,14 +66,14 @@ class DeferredWrites:
         is_small = max(end, file.size) <= INLINE_MAX_BYTES
         if is_small and self._write_inline(file, offset, data):
             return True
-        return self._write_to_chunks(file, offset, data, mtime_ns)
+        return self._write_to_chunks(file, offset, data, mtime_ns, written_ns)
 
     def _write_inline(self, file: File, offset: int, data: Buffer) -> bool:
         """Put a write to a small file into the write-back log, as a Commit with its data."""
         if file.has_deferred or file.has_changes or file.locks.session is not None:
             return False
-        now_ns, length = self._backend.clock.wall_ns(), len(data)
-        request = Commit(file.inode, offset + length, now_ns, [Patch(offset, length)], [], 0, False)
+        length = len(data)
+        request = Commit(file.inode, offset + length, None, [Patch(offset, length)], [], 0, False)
         reply = self._reintegrator.do(request, (data,))
         if reply is None:
             return False
@@ -80,7 +81,9 @@ class DeferredWrites:
         self._backend.absorb(reply.attributes, own=1)
         return True
 
-    def _write_to_chunks(self, file: File, offset: int, data: Buffer, mtime_ns: int | None) -> bool:
+    def _write_to_chunks(
+        self, file: File, offset: int, data: Buffer, mtime_ns: int | None, written_ns: int | None
+    ) -> bool:
         """Defer a write to a file that is too large for its inode and so needs chunks."""
         reintegrator, now_ns = self._reintegrator, self._backend.clock.wall_ns()
         is_new = reintegrator.is_new(file.inode)
@@ -99,6 +102,8 @@ class DeferredWrites:
         elif not was_deferred:
             file.writes.hold_in(self._backend.meta.session)
         is_sequential = not is_new and file.writes.changes.dirty.intersects(offset - 1, offset)
+        if written_ns is not None:
+            now_ns = ctime_after_write(known.ctime_ns, written_ns, now_ns)
         file.write(offset, data, now_ns)
         cost_bytes = len(data) if is_new else 0 if is_sequential else SCATTERED_COST_BYTES
         written = reintegrator.wrote(file, known, cost_bytes, now_ns, mtime_ns)

@@ -197,7 +197,7 @@ class File:
             attributes,
             size=self.size,
             mtime_ns=mtime_ns,
-            ctime_ns=max(attributes.ctime_ns, mtime_ns),
+            ctime_ns=max(attributes.ctime_ns + 1, writes.written_ns or 0),  # ``ctime_after_write``
             stored_bytes=max(attributes.stored_bytes, min(self.size, writes.changes.bytes)),
         )
 

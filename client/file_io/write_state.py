@@ -19,6 +19,8 @@ class WriteState:
     """Only this class assigns to its fields. ``changes`` and ``unsynced`` have methods."""
 
     mtime_ns: int | None = None
+    """The mtime that the next Commit carries."""
+    written_ns: int | None = None
     """The time of the last write, while there are uncommitted changes."""
     inline_base: int | None = None
     """The data version at which the inline data was moved to chunk 0, if it was."""
@@ -61,7 +63,7 @@ class WriteState:
         self.changes.write(start, end)
         if self.promoted.bytes:
             self.promoted.remove(start, end)
-        self.mtime_ns = now_ns
+        self.mtime_ns = self.written_ns = now_ns
         self.error_reported = False
 
     def set_mtime(self, mtime_ns: int) -> None:
@@ -72,7 +74,7 @@ class WriteState:
         """Record that the Commit in flight was applied."""
         self.changes.commit_done()
         if not self.changes:
-            self.mtime_ns = None
+            self.mtime_ns = self.written_ns = None
 
     def truncate(self, size: int) -> None:
         """Stop tracking everything from ``size`` on."""
@@ -80,7 +82,7 @@ class WriteState:
         self.unsynced.drop(size, END_OF_FILE_MAX)
         self.promoted.remove(size, END_OF_FILE_MAX)
         if not self.changes:
-            self.mtime_ns = None
+            self.mtime_ns = self.written_ns = None
 
     def drop(self, start: int) -> None:
         """Drop unwritable changes from ``start`` on."""
@@ -88,7 +90,7 @@ class WriteState:
         if not self.changes:
             self.end_promotion()
             self.written.clear()
-            self.mtime_ns = None
+            self.mtime_ns = self.written_ns = None
 
     def promote(self, ranges: list[Range], version: int) -> None:
         """Record that these changed ranges are the inline data of this data version."""

@@ -356,8 +356,9 @@ class Writer:
                 if request.size == 0:
                     file.inline = True
             elif file.modified and (request.mtime_ns is not None or request.mtime_now):
-                # A later Commit of earlier writes must not change the mtime again.
-                file.writes.set_mtime(reply.attributes.mtime_ns)
+                # A later Commit of earlier writes must not change the mtime again. That Commit
+                # adds 1 ns to the ctime, which an mtime of "now" must equal.
+                file.writes.set_mtime(reply.attributes.mtime_ns + request.mtime_now)
         self._space.unpark_all()
         return reply
 

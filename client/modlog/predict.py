@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ...fs import acl
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes, Kind, ctime_after_write
 from ...fs.limits import INLINE_MAX_BYTES, LINKS_MAX
 from ...fs.messages.base import Message
 from ...fs.messages.leases import Scope
@@ -294,7 +294,7 @@ def _commit(view: ExclusiveView, request: Commit, now_ns: int, number: int) -> P
         mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
     )
-    return _of_inode(inode, after, now_ns)
+    return _of_inode(inode, after, ctime_after_write(inode.ctime_ns, request.written_ns, now_ns))
 
 
 def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) -> Prediction | None:
@@ -309,7 +309,7 @@ def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) ->
         mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
     )
-    return _of_inode(inode, after, now_ns)
+    return _of_inode(inode, after, ctime_after_write(inode.ctime_ns, request.written_ns, now_ns))
 
 
 PREDICTORS: dict[type[Change[Any]], Predictor] = {

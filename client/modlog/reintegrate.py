@@ -65,6 +65,7 @@ from ...fs.messages.meta import (
     GetSpace,
     Lookup,
     Node,
+    Publish,
     RemoveDirectory,
     Rename,
     ReportFailure,
@@ -196,6 +197,8 @@ class Reintegrator:
         logged: Change[Any] = request
         if type(logged) is Create:  # the open is reported when the lease ends
             logged = replace(logged, open=False, exclusive=True)
+        elif isinstance(logged, Commit | Publish):  # gives this ctime at every cluster version
+            now_ns = predicted.after[0].ctime_ns
         record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)

@@ -73,6 +73,7 @@ class Container:
             "openings",
             "path",
             "size",
+            "written_ns",
             "write_lock",
             "verified",
             "version",
@@ -99,6 +100,8 @@ class Container:
         """The container has unpublished changes."""
         self.mtime_ns: int | None = None
         """The time of the last change, as far as it is known."""
+        self.written_ns: int | None = None
+        """Like ``mtime_ns``, but never from utimensat(2)."""
         self.kept = False
         """The container has a name under which it survives a restart, with its changes."""
         self.verified = True
@@ -228,7 +231,7 @@ class Container:
         self._change(now_ns)
 
     def _change(self, now_ns: int) -> None:
-        self.mtime_ns = now_ns
+        self.mtime_ns = self.written_ns = now_ns
         if not self.changed:
             self.changed = True
             self._space.mark_dirty(self)
@@ -243,7 +246,7 @@ class Container:
             size=self.size,
             stored_bytes=self.data.bytes,
             mtime_ns=mtime_ns,
-            ctime_ns=max(attributes.ctime_ns, mtime_ns),
+            ctime_ns=max(attributes.ctime_ns + 1, self.written_ns or 0),
         )
 
     def as_opened(self, attributes: Attributes) -> Attributes:

@@ -36,6 +36,7 @@ class Frozen(Container):
         """The ranges of the original that have changed since."""
         self.version_size, self.checksum = original.version_size, original.checksum
         self.changed, self.mtime_ns = original.changed, original.mtime_ns
+        self.written_ns = original.written_ns
         self.data = IntervalSet(original.data)
         self._saved = saved
         self._detached = IntervalSet()

@@ -78,10 +78,14 @@ class Publisher:
             return False
         if container.size > INLINE_MAX_BYTES:
             is_new = not file.size and not file.has_deferred
-            if not is_new or not self._deferred_writes.write(file, 0, content, container.mtime_ns):
+            if not is_new or not self._deferred_writes.write(
+                file, 0, content, container.mtime_ns, container.written_ns
+            ):
                 return False
         else:
-            request = Publish(file.inode, 0, container.size, container.mtime_ns, 0)
+            request = Publish(
+                file.inode, 0, container.size, container.mtime_ns, 0, container.written_ns
+            )
             reply = self._reintegrator.do(request, [content])
             if reply is None:
                 return False

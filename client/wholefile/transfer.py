@@ -123,7 +123,9 @@ class Transfers:
         while True:
             session = self._backend.meta.session
             try:
-                request = Publish(file.inode, 0, container.size, container.mtime_ns, base)
+                request = Publish(
+                    file.inode, 0, container.size, container.mtime_ns, base, container.written_ns
+                )
                 if container.data.end <= INLINE_MAX_BYTES:
                     return await self._publish_inline(request, container, locked_in)
                 return await self._publish_chunks(request, container, locked_in, sync)

@@ -240,7 +240,8 @@ class WholeFiles:
             if cached is None:
                 return known
             for container in self._containers.changed(inode):
-                container.mtime_ns = cached.attributes.mtime_ns
+                # The Publish adds 1 ns to the ctime, which an mtime of "now" must equal.
+                container.mtime_ns = cached.attributes.mtime_ns + new.mtime_now
             return self._metadata.known(cached.attributes)
 
         return then(done, note)

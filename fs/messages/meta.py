@@ -645,6 +645,8 @@ class Commit(Change[Node]):
     chunks: list[NewChunk]
     inline_base: int
     data_changed: bool  # bytes of existing chunks were overwritten
+    written_ns: Since2[int | None] = None
+    """The time of the last write, for the ctime. Unlike ``mtime_ns``, never from utimensat(2)."""
 
 
 @method(0x014B)
@@ -713,3 +715,5 @@ class Publish(Change[Node]):
     size: int
     mtime_ns: int | None
     base: int
+    written_ns: Since2[int | None] = None
+    """As in ``Commit``."""

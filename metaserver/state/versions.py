@@ -64,3 +64,5 @@ CHANGE_FEEDS = 3
 PROTOCOL_2_FIELDS = 4
 """Entries and cached replies keep the message fields that are marked ``Since2``. Below this version
 the leader logs a request without these fields, so that every member applies their defaults."""
+WRITE_TIMES = 4
+"""``Commit`` and ``Publish`` set the ctime to the time of the write, which they state."""

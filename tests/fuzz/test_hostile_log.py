@@ -7,11 +7,11 @@ import pytest
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages import meta, modlog, snapshots
-from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.base import to_version_1, to_wire
 from tidefs.metaserver.state.entries import Entry, Noop
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import OPERATIONS
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
 from tidefs.tests.depth import deep
 from tidefs.tests.fuzz.cluster import LimitedKeys, running
 from tidefs.tests.fuzz.hostile import EXTREMES, kinds
@@ -60,7 +60,8 @@ class Log:
 
     def append(self, request, payload=b""):
         last, session = self.entries[-1], self.scene.client.session
-        index, fields = last.index + 1, unpack(pack(to_wire(request)))
+        as_logged = to_version_1 if self.state.totals.version < PROTOCOL_2_FIELDS else to_wire
+        index, fields = last.index + 1, unpack(pack(as_logged(request)))
         times = {"time_ns": last.time_ns + 10**6, "wall_ns": self.state.totals.wall_ns + 10**6}
         origin = {"session": session, "slot": 9, "sequence": index}
         entry = Entry(
@@ -132,11 +133,12 @@ def test_the_newest_version_stays_consistent(access, seed, tmp_path):
 
 @pytest.mark.parametrize("seed", range(deep(1)))
 @pytest.mark.parametrize("access", ["unlimited", "user"])
-def test_version_2_is_applied_as_by_release_0_2(access, seed, tmp_path):
-    log = Log(access, 2, seed)
+@pytest.mark.parametrize(("version", "number"), [(2, "0.2"), (3, "0.3")])
+def test_an_earlier_version_is_applied_as_by_its_release(version, number, access, seed, tmp_path):
+    log = Log(access, version, seed)
     log.append_hostile()
     check_twin(log.state, log.entries, tmp_path / "twin")
-    release = source.unpack("0.2", tmp_path / "release")
+    release = source.unpack(number, tmp_path / "release")
     done = subprocess.run(
         [sys.executable, "-c", REPLAY_BY_RELEASE, release],
         input=pack([(entry.packed(), noop(entry).packed()) for entry in log.entries]),

@@ -32,14 +32,6 @@ def sites(_clean_machine):
         yield opened
 
 
-@bug("mtime is the time of the write, and ctime that of its commit")
-@pytest.mark.parametrize("mode", MODES)
-def test_a_write_sets_mtime_and_ctime_to_one_instant(sites, mode):
-    text = """p0 put a A*3; p0 open f a O_WRONLY|O_APPEND; p0 fsync f; p0 write f B*70000;
-        p0 close f; p0 get a; p0 times a"""
-    sites.check(mode, repeated(text))
-
-
 @bug("nothing invalidates the pages of a mount without leases")
 def test_an_uncached_mapping_follows_the_writes_of_another_mount(sites):
     text = """p0 put a A*7; p0 open f a O_RDWR; p0 map f m MAP_SHARED PROT_READ; p0 load m;
@@ -114,5 +106,3 @@ def test_all_sequences_of_four_calls(sites, site):
 @pytest.mark.parametrize("mode", [mode for mode in MODES if mode not in LIKE_A_LOCAL_DISK])
 def test_random_programs(sites, mode):
     sites.check(mode, random_programs(500))
-    if mode in ("strict", "uncached"):
-        sites.check(f"{mode}+{mode}", random_programs(500))

@@ -1,4 +1,4 @@
-"""Metaservers of the first release and of this one in one group, upgraded one after the other."""
+"""Metaservers of an earlier release and of this one in one group, upgraded one after the other."""
 
 import contextlib
 import os
@@ -12,7 +12,7 @@ from tidefs.fs.messages import meta, raft
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.metaserver.live import until
 from tidefs.tests.metaserver.test_group_process import SERVERS, Caller, Processes
-from tidefs.tests.released.source import FIRST_RELEASE, unpack
+from tidefs.tests.released.source import FIRST_RELEASE, LAST_RELEASE, unpack
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -25,11 +25,11 @@ server.metaserver()
 
 
 class Mixed(Processes):
-    """A group of which some members run the first release."""
+    """A group of which some members run an earlier release."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, release):
         super().__init__(directory)
-        self.released = unpack(FIRST_RELEASE, directory)
+        self.released = unpack(release, directory)
         self.old = set(SERVERS)
 
     def configure(self, server):
@@ -65,9 +65,9 @@ class Mixed(Processes):
         return words in (self.directory / f"log-{server}").read_text()
 
 
-@pytest.fixture
-def group(tmp_path):
-    made = Mixed(tmp_path)
+@pytest.fixture(params=[FIRST_RELEASE, LAST_RELEASE])
+def group(request, tmp_path):
+    made = Mixed(tmp_path, request.param)
     yield made
     for process in made.running.values():
         process.kill()
@@ -84,14 +84,20 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
     async def work(name):
         await caller.create(name)
         await caller.change(meta.Unlink(1, name.encode()))
-        await caller.create(name)
+        inode = await caller.create(name)
+        written_ns = (await caller.call(meta.GetAttributes(inode))).attributes.ctime_ns + 1
+        commit = meta.Commit(inode, 1, written_ns, [], [], 0, False, written_ns=written_ns)
+        written = (await caller.change(commit)).attributes
+        assert (written.ctime_ns == written_ns) == (not group.old)
+        alive = await caller.call(meta.KeepAlive(caller.session))
+        assert (alive.cluster_version == NEWEST) == (not group.old)
         await group.digests_agree()
 
     for upgraded in SERVERS:
         for leader in SERVERS:
             await group.lead(leader)
             await work(f"{upgraded}-{leader}")
-        assert not any(group.says(server, "is at version") for server in SERVERS)
+        assert not any(group.says(server, f"is at version {NEWEST}") for server in SERVERS)
         group.kill(upgraded)
         group.old.discard(upgraded)
         await group.start(upgraded)
@@ -102,5 +108,5 @@ async def test_members_agree_in_any_mix_with_any_leader(group, nursery):
 
     group.kill(1)
     group.old.add(1)
-    with pytest.raises(AssertionError, match=r"Totals|MALFORMED"):
+    with pytest.raises(AssertionError, match=r"Totals|MALFORMED|start the release"):
         await group.start(1)

@@ -2,6 +2,7 @@
 the calls that do not."""
 
 import pytest
+from tidefs.client.modes import MODES
 from tidefs.deploy.stress.workloads.reference.syntax import EVENTS
 from tidefs.tests.deploy.stress.reference_sites import (
     all_sequences,
@@ -22,9 +23,27 @@ def sites(_clean_machine):
 
 
 @pytest.mark.parametrize("site", ["strict", "strict+strict", "nfs", full("uncached")])
-def test_random_programs_without_relations_of_timestamps(sites, site):
-    programs = random_programs(deep(60))
-    sites.check(site, [tuple(line for line in one if "times " not in line) for one in programs])
+def test_random_programs(sites, site):
+    sites.check(site, random_programs(deep(60)))
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_write_sets_mtime_and_ctime_to_one_instant(sites, mode):
+    text = """p0 put a A*3; p0 open f a O_WRONLY|O_APPEND; p0 fsync f; p0 write f B*70000;
+        p0 close f; p0 get a; p0 times a"""
+    sites.check(mode, [program(text)] * 5)
+
+
+@pytest.mark.parametrize("site", ["strict", "strict+strict", "nfs", full("uncached"), "afs"])
+def test_a_commit_does_not_change_the_times(sites, site):
+    texts = [
+        f"""p0 open f a O_RDWR|O_CREAT; p0 {before}; p0 write f A*{size}; p0 times a; p0 {after};
+        p0 times a; p0 close f; p0 times a; p1 get a; p1 times a"""
+        for before in ("fstat f", "fsync f", "flock f LOCK_EX")
+        for size in (3, 70_000)
+        for after in ("fsync f", "fchmod f 0o600", "touch a", "futime f 5", "link a b")
+    ]
+    sites.check(site, [program(text) for text in texts])
 
 
 @pytest.mark.slow

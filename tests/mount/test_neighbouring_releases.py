@@ -4,6 +4,7 @@ import fcntl
 import os
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
@@ -15,6 +16,7 @@ pytestmark = [pytest.mark.mount, needs_fuse]
 
 MODES = ["strict", "nfs", "afs", "uncached"]
 LARGE = bytes(range(256)) * 4096
+INCREMENTS = 30
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -46,6 +48,33 @@ def test_mounts_of_both_releases_share_files(releases, mode):
         work_together(here / directory, there / directory)
     for one, mount in zip(releases, mounts, strict=True):
         one.umount(mount)
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
+def test_mounts_of_both_releases_count_under_flock(releases, mode):
+    """One counter is in the inode, and one is in a chunk, where writes are fenced."""
+    mounts = [one.mount(f"count-{mode}-{at}", "--mode", mode) for at, one in enumerate(releases)]
+    for size in (8, len(LARGE)):
+        paths = [mount / f"counter-{mode}-{size}" for mount in mounts]
+        paths[0].write_bytes(bytes(size))
+        assert read(paths[1]) == bytes(size)
+        with ThreadPoolExecutor() as pool:
+            first, second = pool.map(take_numbers, paths)
+        assert sorted(first + second) == list(range(2 * INCREMENTS))
+    for one, mount in zip(releases, mounts, strict=True):
+        one.umount(mount)
+
+
+def take_numbers(path):
+    """Increment a counter repeatedly, and return the values that were read."""
+    numbers = []
+    with path.open("r+b", buffering=0) as file:
+        for _ in range(INCREMENTS):
+            fcntl.flock(file, fcntl.LOCK_EX)
+            numbers.append(int.from_bytes(os.pread(file.fileno(), 8, 0)))
+            os.pwrite(file.fileno(), (numbers[-1] + 1).to_bytes(8), 0)
+            fcntl.flock(file, fcntl.LOCK_UN)
+    return numbers
 
 
 def work_together(here, there):

@@ -11,6 +11,7 @@ from tidefs.deploy.local_cluster.cluster_file import read
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.fs.messages.hello import METASERVER
 from tidefs.fs.replicated_limits import MIGRATED_AT_ONCE
+from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.deploy.machines import fails
 from tidefs.tests.mount import busy
@@ -107,6 +108,8 @@ def test_servers_and_clients_are_replaced_one_by_one(release, programs, stage, w
     snapshot = ("snapshot", "create", early.point / "work", "upgraded")
     wait_until(lambda: new.call(*snapshot, check=False).returncode == 0)
     wait_until(lambda: not any("migrated" in note for note in new.status()["notes"]))
+    work_on()
+    wait_until(lambda: any(f"is at version {NEWEST}" in one.read_text() for one in logs(new)))
     work_on()
     has_migrated = any("migration to cluster version 3 is" in one.read_text() for one in logs(new))
     assert has_migrated == (release != "0.3")

@@ -22,7 +22,7 @@ from ....fs.limits import (
     OFFLINE_REMOVALS_PARTS,
     OFFLINE_WARNING_PERCENT,
 )
-from ....fs.messages.base import to_wire
+from ....fs.messages.base import to_version_1
 from ....fs.messages.meta import Change, RemoveDirectory, Unlink
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
@@ -206,7 +206,7 @@ class OfflineLog:
         """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
-        fields = list(to_wire(request))
+        fields = list(to_version_1(request))  # release 0.3 can read the journal
         change = LoggedChange(
             request.METHOD, fields, time_ns, made, target, displaced, is_in_doubt=is_in_doubt
         )

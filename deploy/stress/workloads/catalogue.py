@@ -16,7 +16,7 @@ MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
 WATCHERS = "watchers"
 REFERENCE = "reference"
-LIKE_A_LOCAL_DISK: tuple[str, ...] = ()
+LIKE_A_LOCAL_DISK = ("strict", "nfs", "uncached")
 """The modes in which REFERENCE passes (`tests/known_bugs/test_local_disk.py` has the others)."""
 
 
@@ -69,9 +69,16 @@ def obstacle(name: str, plan: Plan) -> str:
 
 def exclusion(name: str, plan: Plan) -> str:
     """Why the workload runs only if the user names it; empty if it is among ``all``."""
-    if name != REFERENCE or plan.mode in LIKE_A_LOCAL_DISK:
+    if name != REFERENCE:
         return ""
-    reason = "other file systems can differ" if plan.paths else f"bugs make mode {plan.mode} differ"
+    if plan.paths:
+        reason = "other file systems can differ"
+    elif plan.mode not in LIKE_A_LOCAL_DISK:
+        reason = f"bugs make mode {plan.mode} differ"
+    elif not plan.is_temporary:
+        reason = "the clocks of several machines can make timestamps differ"
+    else:
+        return ""
     return f"{reason} from a local disk; --workload {name} shows how"
 
 

@@ -1,14 +1,16 @@
 """Commit: written data becomes part of the file."""
 
+from ....fs.attributes import ctime_after_write
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.meta import Commit, NewChunk, Node, Patch
+from ....fs.messages.meta import Commit, NewChunk, Node, Patch, Publish
 from ....fs.replicated_limits import CHUNK_BYTES, INLINE_MAX_BYTES
 from ..effects import Context
 from ..tables.catalog import Tables
 from ..tables.chunks import INDEX_END
 from ..tables.inode import Inode
+from ..versions import WRITE_TIMES
 from .checks import check_size, check_time
 from .registry import Perform, operation
 from .resize import check_growth, resize
@@ -38,7 +40,7 @@ def _commit_inline(
     def perform(context: Context) -> Message:
         inode.size = size
         tables.inline.set(inode, content)
-        return _finish(tables, inode, request, True, context)
+        return finish_write(tables, inode, request, True, context)
 
     return perform
 
@@ -56,18 +58,20 @@ def _commit_chunks(tables: Tables, inode: Inode, request: Commit, size: int) -> 
             tables.chunks.add(inode, chunk.index, chunk.handle, chunk.version)
         resize(tables, inode, size, context, {chunk.index for chunk in request.chunks})
         changed = bool(grows or request.chunks or request.data_changed)
-        return _finish(tables, inode, request, changed, context)
+        return finish_write(tables, inode, request, changed, context)
 
     return perform
 
 
-def _finish(
-    tables: Tables, inode: Inode, request: Commit, data_changed: bool, context: Context
+def finish_write(
+    tables: Tables, inode: Inode, request: Commit | Publish, data_changed: bool, context: Context
 ) -> Message:
+    """Set the versions and times of a written file, and store the inode."""
     if data_changed:
         inode.data_version += 1
     inode.mtime_ns = context.time_ns if request.mtime_ns is None else request.mtime_ns
-    inode.changed(context.time_ns)
+    written_ns = request.written_ns if tables.totals.version >= WRITE_TIMES else None
+    inode.changed(ctime_after_write(inode.ctime_ns, written_ns, context.time_ns))
     tables.inodes.put(inode)
     return Node(inode.attributes())
 

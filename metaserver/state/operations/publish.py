@@ -3,7 +3,7 @@
 from ....fs.codec import Buffer
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message
-from ....fs.messages.meta import Node, Publish
+from ....fs.messages.meta import Publish
 from ....fs.messages.quotas import Used
 from ....fs.replicated_limits import INLINE_MAX_BYTES
 from ..effects import ChunksDropped, Context
@@ -11,6 +11,7 @@ from ..tables.catalog import Tables
 from ..tables.inode import Inode
 from ..tables.quotas import Credit
 from .checks import check_same_volume, check_size, check_time
+from .commit import finish_write
 from .registry import Perform, operation
 from .resize import resize, stored_bytes_at
 
@@ -39,11 +40,7 @@ def publish(tables: Tables, request: Publish, payload: Buffer) -> Perform:
         else:
             _move(tables, source, inode, context)
             resize(tables, inode, request.size, context)
-        inode.data_changed(context.time_ns)
-        if request.mtime_ns is not None:
-            inode.mtime_ns = request.mtime_ns
-        tables.inodes.put(inode)
-        return Node(inode.attributes())
+        return finish_write(tables, inode, request, True, context)
 
     return perform
 

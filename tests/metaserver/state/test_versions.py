@@ -163,6 +163,7 @@ def test_replicated_limits_do_not_change():
     assert agreed == {
         "SESSION_SLOTS": 64,
         "ATIME_UPDATES_MAX": 1_024,
+        "WRITE_AGE_MAX_MS": 60_000,
         "NAME_MAX_BYTES": 255,
         "SYMLINK_MAX_BYTES": 4_095,
         "XATTR_NAME_MAX_BYTES": 255,
