@@ -10,7 +10,7 @@ import pytest
 from tidefs.deploy.local_cluster.processes import STOP_TIMEOUT_MS, wait_for_end
 from tidefs.tests.conftest import LiveCluster, Stage
 from tidefs.tests.mount.drivers import needs_fuse
-from tidefs.tests.released.source import RELEASES, unpack
+from tidefs.tests.released.source import LAST_RELEASE, RELEASES, unpack
 
 pytestmark = [pytest.mark.mount, needs_fuse]
 
@@ -50,6 +50,7 @@ def test_mounts_of_both_releases_share_files(releases, mode):
         one.umount(mount)
 
 
+@pytest.mark.parametrize("last_release", [LAST_RELEASE], indirect=True)
 @pytest.mark.parametrize("mode", ["strict", "nfs", "uncached"])
 def test_mounts_of_both_releases_count_under_flock(releases, mode):
     """One counter is in the inode, and one is in a chunk, where writes are fenced."""

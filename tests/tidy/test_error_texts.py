@@ -12,7 +12,6 @@ READERS = re.compile(
     r"|(full)?match|search|findall|finditer"
 )
 ALLOWED = {
-    "deploy/stress/workloads/transfers.py": "an error of SQLite, not of TideFS",
     "metaserver/storage/kv_lmdb.py": "the errors of the LMDB binding have no errno",
     "client/servers/leader_link.py": "layout of a message: an address is not printed twice",
     "deploy/admin/cluster_report.py": "layout of a message: a remedy is not printed twice",
@@ -35,7 +34,9 @@ def parses_a_text(module):
     aliases = {
         ast.unparse(node.targets[0])
         for node in ast.walk(module)
-        if isinstance(node, ast.Assign) and TEXT.fullmatch(ast.unparse(node.value))
+        if isinstance(node, ast.Assign)
+        and isinstance(node.targets[0], ast.Name)
+        and TEXT.fullmatch(ast.unparse(node.value))
     }
     found = (ast.unparse(one) for node in ast.walk(module) for one in examined(node))
     return any(one in aliases or TEXT.fullmatch(one) for one in found)

@@ -7,12 +7,14 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
+from tidefs.deploy.stress.workloads.catalogue import REFERENCE, exclusion
 from tidefs.deploy.stress.workloads.reference.calls import Calls
 from tidefs.deploy.stress.workloads.reference.comparison import Comparer, Site, View
 from tidefs.deploy.stress.workloads.reference.descriptions import Times, describe_times
 from tidefs.deploy.stress.workloads.reference.omissions import Omission
 from tidefs.deploy.stress.workloads.reference.shrinking import shrink
 from tidefs.deploy.stress.workloads.reference.syntax import events_of, parse
+from tidefs.tests.deploy.stress.outcomes import empty
 from tidefs.tests.deploy.stress.reference_sites import program, random_programs
 from tidefs.tests.deploy.stress.runs import stress, violations
 from tidefs.tests.depth import deep
@@ -126,3 +128,11 @@ def test_a_program_without_a_difference_passes(stage, options, event):
         stage, "--mounts", "2", *options.split(), *(f"--call={one}" for one in calls)
     )
     assert (code, violations(result)) == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("plan", "is_default"),
+    [({}, True), ({"mode": "afs"}, False), ({"source": "c"}, False), ({"paths": ["p"]}, False)],
+)
+def test_the_workload_is_a_default_only_where_it_must_pass(plan, is_default):
+    assert (not exclusion(REFERENCE, empty(**plan).plan)) == is_default
