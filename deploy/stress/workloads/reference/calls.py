@@ -227,6 +227,10 @@ class Calls:
 
     def setxattr(self, name: Name, data: bytes, flags: int) -> None:
         os.setxattr(self._top / name, "user.note", data, flags)
+        # Omission.SAME_XATTR: see ext4_xattr_value_same in fs/ext4/xattr.c of Linux.
+        if self._place.is_foreign:
+            self.removexattr(name)
+            os.setxattr(self._top / name, "user.note", data)
 
     def removexattr(self, name: Name) -> None:
         os.removexattr(self._top / name, "user.note")

@@ -15,6 +15,7 @@ class Omission(Enum):
     DIRECT = "Only a TideFS mount gets O_DIRECT, because a local disk requires alignment"
     SET_GROUP_ID = "No file gets set-group-id without group execute permission"
     TIMES_OF_STORES = "A program that stores through a mapping compares no timestamps"
+    SAME_XATTR = "Setting an extended attribute to its current value counts as a change, as on tmpfs but not on ext4"  # noqa: E501
     BEYOND_THE_END = "A mapping is not accessed while it is longer than its file"
     UNSYNCED_STORE = "On two mounts, msync(2) follows each store"
     OLD_SIZE = "On two mounts, fstat(2) precedes an access to a mapping that would raise SIGBUS"
