@@ -228,7 +228,7 @@ class Calls:
     def setxattr(self, name: Name, data: bytes, flags: int) -> None:
         os.setxattr(self._top / name, "user.note", data, flags)
         # Omission.SAME_XATTR: see ext4_xattr_value_same in fs/ext4/xattr.c of Linux.
-        if self._place.is_foreign:
+        if self._is_foreign:
             self.removexattr(name)
             os.setxattr(self._top / name, "user.note", data)
 
