@@ -676,6 +676,8 @@ class Commit(Change[Node]):
     data_changed: bool  # bytes of existing chunks were overwritten
     size_min: Since2[int] = 0
     """With ``chunks``: LAYOUT_CHANGED if the file is shorter."""
+    written_ns: Since2[int | None] = None
+    """The time of the last write, for the ctime. Unlike ``mtime_ns``, never from utimensat(2)."""
 
 
 @method(0x014B)
@@ -744,3 +746,5 @@ class Publish(Change[Node]):
     size: int
     mtime_ns: int | None
     base: int
+    written_ns: Since2[int | None] = None
+    """As in ``Commit``."""

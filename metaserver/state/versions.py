@@ -71,3 +71,5 @@ STATED_ANCESTORS = 4
 APPENDS_CONFLICT = 4
 """A buffered change of a file's size that has outlived its write lease is refused while another
 session holds the append lock."""
+WRITE_TIMES = 4
+"""``Commit`` and ``Publish`` set the ctime to the time of the write, which they state."""

@@ -21,7 +21,8 @@ OF_MESSAGES = ("late-reply", "overtaking", "repetition")
 
 CONFIGURATIONS = {
     "small": Bounds((WRITER, (ANY, 1)), 1, 1),
-    "any-calls": Bounds(((ANY, 2), (ANY, 1)), 1, 1),
+    "any-calls": Bounds(((ANY, 2), (ANY, 1))),
+    "cached-lock": Bounds((("claim lock", 2), LOCKER), 1, 1),
     "two-faults": Bounds((WRITER, (ANY, 1)), 1, 2),
     "reconnections": Bounds(((ANY, 1), (ANY, 1)), 1, 2, ("disconnection",) * 2),
     "messages": Bounds((("read claim", 2), READER, CHANGER), 1, 2, OF_MESSAGES),
@@ -108,7 +109,8 @@ DEFECTS = {
 
 @pytest.mark.parametrize("name", DEFECTS)
 def test_a_seeded_defect_is_found(name):
-    """The configurations above include these bounds, and so are the control runs."""
+    """The run without the defect is the control."""
     defect, bounds, violation = DEFECTS[name]
+    explore(bounds)
     with defect(), pytest.raises(ViolationError, match=f"^{violation}, after"):
         explore(bounds)
