@@ -50,7 +50,10 @@ _SAMPLES: dict[type, Callable[[Any], Any]] = {
     msgspec.inspect.VarTupleType: lambda info: (_sample(info.item_type),),
     msgspec.inspect.TupleType: lambda info: tuple(_sample(item) for item in info.item_types),
     msgspec.inspect.DictType: lambda info: {_sample(info.key_type): _sample(info.value_type)},
-    msgspec.inspect.UnionType: lambda info: _sample(info.types[0]),
+    # A ``Grant`` of True is valid in every protocol version.
+    msgspec.inspect.UnionType: lambda info: (
+        msgspec.inspect.BoolType() in info.types or _sample(info.types[0])
+    ),
     msgspec.inspect.EnumType: lambda info: next(iter(info.cls)),
     msgspec.inspect.BytesType: lambda info: b"bytes",
     msgspec.inspect.StrType: lambda info: "text",
