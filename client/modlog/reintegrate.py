@@ -92,7 +92,7 @@ from .budgets import IDLE_MS, Budgets, Charges, charges_of
 from .closes import LoggedCloses
 from .in_place_sync import InPlaceSyncs
 from .log import BufferedFile, Record, SentBatch, Stage, Staged, WriteBackLog
-from .predict import PREDICTORS, ExclusiveView
+from .predict import PREDICTORS, ExclusiveView, Prediction
 from .sender import BatchSender
 from .single_flight import SingleFlight, end_if_stopped
 from .stage import Staging
@@ -203,12 +203,7 @@ class Reintegrator:
         predicted = predictor(self._view, request, now_ns, self._sender.next_inode)
         if predicted is None:
             return None
-        logged: Change[Any] = request
-        if type(logged) is Create:  # the open is reported when the lease ends
-            logged = replace(logged, open=False, exclusive=True)
-        elif isinstance(logged, Commit | Publish):  # gives this ctime at every cluster version
-            now_ns = predicted.after[0].ctime_ns
-        record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
+        record = _record_of(request, payload, now_ns, predicted)
         if directory := record.deletes_in:
             record.ancestors, unleased = self._view.ancestors(directory)
             if unleased:
@@ -220,7 +215,9 @@ class Reintegrator:
             if not self._is_covered(charges):
                 return None
             self._spend(charges)
-        elif type(logged) is SetAttributes and (merged := self._log.merge(logged, record.after[0])):
+        elif type(request) is SetAttributes and (
+            merged := self._log.merge(request, record.after[0])
+        ):
             return Node(merged)  # type: ignore[return-value]
         if creates:
             self._sender.take_inodes(1)
@@ -746,6 +743,16 @@ class Reintegrator:
         inodes = [attributes.inode for attributes in record.after]
         # Buffered data is still in the cache and is written again, or was reported as lost.
         self._lost(inodes, None if record.request is None else error)
+
+
+def _record_of(
+    request: Change[Any], payload: Sequence[Buffer], now_ns: int, predicted: Prediction
+) -> Record:
+    if type(request) is Create:  # the open is reported when the lease ends
+        request = replace(request, open=False, exclusive=True)
+    elif isinstance(request, Commit | Publish):  # gives this ctime at every cluster version
+        now_ns = predicted.after[0].ctime_ns
+    return Record(request, b"".join(payload), now_ns, predicted.before, predicted.after)
 
 
 def _is_partial(request: Change[Any]) -> bool:
