@@ -25,7 +25,7 @@ from ..file_io.backend import Backend
 from ..file_io.file import File
 from ..file_io.write_state import Quiesced
 from ..file_io.writeback import HANDLED_BY_FLUSH, Writer
-from ..locks.processes import fenced
+from ..servers.fenced import fenced
 from .leases import Leases
 from .metadata import Metadata
 
