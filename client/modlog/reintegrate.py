@@ -209,10 +209,10 @@ class Reintegrator:
         elif isinstance(logged, Commit | Publish):  # gives this ctime at every cluster version
             now_ns = predicted.after[0].ctime_ns
         record = Record(logged, b"".join(payload), now_ns, predicted.before, predicted.after)
-        if directory := record.deletes_in:
-            record.ancestors, unleased = self._view.ancestors(directory)
-            if unleased:
-                return None
+        directory = record.deletes_in
+        record.ancestors, unleased = self._view.ancestors(directory) if directory else ((), 0)
+        if unleased:
+            return None
         creates = record.before is None
         scope = self._view.scope(record.after[1 if creates else 0].inode)
         if scope.quotas:

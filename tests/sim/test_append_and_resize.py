@@ -5,6 +5,7 @@ import os
 import pytest
 import trio
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.tests.tiers import full
 
 from .stage import Stage, play
 
@@ -49,7 +50,7 @@ async def contents(stage: Stage) -> bytes:
     "resize", [write_and_empty, shrink_to_the_known_size, extend, write_past_the_end]
 )
 @pytest.mark.parametrize("resizing", MODES)
-@pytest.mark.parametrize("appending", MODES)
+@pytest.mark.parametrize("appending", [one if one == "nfs" else full(one) for one in MODES])
 def test_the_next_append_goes_to_the_new_end(appending, resizing, resize):
     async def scene(stage: Stage) -> None:
         log, there, file = await log_on_two_mounts(stage, appending, resizing)

@@ -7,6 +7,7 @@ import trio
 from tidefs.client.vfs.interface import LockRange, NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import GIB, KIB, LOCK_END, MIB, PARKED_LEASE_MS
+from tidefs.tests.tiers import full
 
 from .stage import Stage, play
 from .test_full_replicas import fill
@@ -64,7 +65,7 @@ async def fails(code: Code, call) -> None:
     assert caught.value.code is code
 
 
-@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("replicas", [1, full(2)])
 @pytest.mark.parametrize(("mode", "kind"), KINDS)
 def test_closed_data_survives_when_the_disks_fill_up(mode, kind, replicas):
     async def scene(stage: Stage) -> None:
