@@ -55,6 +55,8 @@ class ExclusiveView:
         self.attributes = attributes.predictable
         self._attributes = attributes
         self._names = names
+        self._path: dict[int, tuple[Attributes, Ancestor]] = {}
+        """The last ancestor at each height, which the next deletion probably shares."""
 
     def lookup(self, parent: int, name: bytes) -> int | Absence | None:
         """The inode of a name in a directory under a write lease. None if it is not cached, or may
@@ -71,14 +73,20 @@ class ExclusiveView:
         """The path from a directory up to the root of its volume, as far as leases guarantee it,
         and the next directory on the path; 0: the path is complete."""
         volume = self.scope(directory).volume
+        peek, leased = self._attributes.peek, self._attributes.leases.readable
         found: list[Ancestor] = []
         while directory and len(found) < BUFFERED_DELETION_DEPTH_MAX:
-            known = self._attributes.get_valid(directory)
-            parent = 0 if directory == volume else self._names.get(directory, b"..")
-            if known is None or not isinstance(parent, int):
+            known, last = peek(directory), self._path.get(len(found))
+            if known is None or known.changing or directory not in leased:
                 break
-            found.append(Ancestor.of(known.attributes, parent))
-            directory = parent
+            if last is None or last[0] is not known.attributes:  # a move changes them too
+                parent = 0 if directory == volume else self._names.get(directory, b"..")
+                if not isinstance(parent, int):
+                    break
+                last = known.attributes, Ancestor.of(known.attributes, parent)
+                self._path[len(found)] = last
+            found.append(last[1])
+            directory = last[1].parent
         return tuple(found), directory
 
     def in_one_volume(self, inode: int, other: int) -> bool:
