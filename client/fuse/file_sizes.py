@@ -51,15 +51,23 @@ class FileSizes:
         self._replies.sent(thread)
         return True
 
-    def is_new(self, attributes: Attributes, *, is_for_io: bool) -> bool:
-        """Whether the kernel may have another size for a file. A call that ``is_for_io`` also needs
-        the size after this mount's own changes, whose replies may still be unprocessed."""
+    def may_extend(self, inode: int, thread: int) -> None:
+        """Record a request that holds the file's lock if it extends the file."""
+        self._cached.inodes[inode].resizer = thread
+
+    def flushed(self, inode: int, thread: int) -> None:
+        """Record a close(2), before which its thread has processed all replies."""
+        if thread and self._cached.inodes.get(inode, NOTHING).resizer == thread:
+            self._cached.inodes[inode].resizer = None
+
+    def is_new(self, attributes: Attributes, thread: int, *, is_for_io: bool) -> bool:
+        """Whether the kernel may have another size for a file than a thread is about to receive."""
         if self._cached.is_immutable or attributes.kind is not Kind.FILE:
             return False
         record = self._cached.inodes.get(attributes.inode, NOTHING)
-        return record.growths > record.sent_growths or (
-            is_for_io and record.sent_size != (attributes.data_version, attributes.size)
-        )
+        by_another = record.resizer is not None and (record.resizer != thread or not thread)
+        is_unsent = record.sent_size != (attributes.data_version, attributes.size)
+        return record.growths > record.sent_growths or (is_unsent and (is_for_io or by_another))
 
     async def send(self, known: Known) -> Known:
         """Return the reply to a GETATTR once the kernel's size is at least the size in the reply.

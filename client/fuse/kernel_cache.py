@@ -58,6 +58,9 @@ class KernelInode(msgspec.Struct):
     growths: int = 0
     sent_growths: int = 0
     """How often other mounts have extended the file, and how many of these sizes were sent."""
+    resizer: int | None = None
+    """The last thread that may have extended the file. The kernel has the new size once that thread
+    has processed its reply."""
     has_new_permissions: bool = False
     permissions_thread: int = 0
     """Whether the kernel may have an old mode or owner, and the thread that got the new ones."""

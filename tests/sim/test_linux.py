@@ -10,10 +10,11 @@ from tidefs.client.fuse import page_locks
 from tidefs.client.fuse.file_sizes import FileSizes
 from tidefs.client.fuse.invalidation import KernelCoherence
 from tidefs.client.fuse.late_replies import Replies
+from tidefs.client.fuse.protocol.notify import invalidate_pages
 from tidefs.tests.depth import deep
 from tidefs.tests.sim.conditions import ViolationError
 from tidefs.tests.sim.linux_connection import Sight
-from tidefs.tests.sim.linux_programs import DATA, SUBJECTS, mount_kernels, share_directory
+from tidefs.tests.sim.linux_programs import DATA, LOG, SUBJECTS, mount_kernels, share_directory
 from tidefs.tests.sim.mutation import nothing, nothing_soon, patching
 from tidefs.tests.sim.stage import play
 
@@ -68,6 +69,26 @@ def test_a_session_resumes_only_after_the_pages_are_dropped():
         stage.break_connections("k0", stage.leader().host)
         await write()
         assert await load() == NEW
+
+    play(scene)
+
+
+def test_the_size_from_stat_can_be_mapped_before_the_writer_has_processed_its_reply():
+    async def scene(stage):
+        async def write():
+            linux.connection.become_thread()
+            await linux.write(written, 0, NEW)
+
+        (linux,) = await mount_kernels(stage, 1, {"k0": Sight.STACKS})
+        mapped, written = [await linux.open(LOG, flags) for flags in (os.O_RDONLY, os.O_WRONLY)]
+        await linux.fstat(mapped.inode)
+        linux.connection.step = partial(trio.sleep, 0.4)
+        stage.nursery.start_soon(write)
+        await trio.sleep(0.6)
+        linux.connection.step = partial(trio.sleep, 0.01)
+        stage.nursery.start_soon(linux.connection.notify, invalidate_pages(mapped.inode.node))
+        assert (await linux.fstat(mapped.inode)).size == PAGESIZE
+        assert await linux.load(mapped, 0) == NEW
 
     play(scene)
 

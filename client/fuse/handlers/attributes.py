@@ -44,6 +44,7 @@ class AttributeHandlers:
         self._vfs = served.vfs
         self._directories = served.directories
         self._coherence = served.coherence
+        self._pages = None if served.sessions else served.coherence
         self._passthrough = served.passthrough
 
     # --- getattr
@@ -84,7 +85,7 @@ class AttributeHandlers:
         if coherence.is_closed(header[NODEID], header[PID]):
             return self._getattr_at_barrier(coherence, header, arguments)
         is_for_io = arguments[0] & o.GETATTR_FH != 0
-        has_new_size = coherence.sizes.is_new(known.attributes, is_for_io=is_for_io)
+        has_new_size = coherence.sizes.is_new(known.attributes, header[PID], is_for_io=is_for_io)
         if has_new_size:
             known = _uncached(known)
         is_admitted = coherence.admit_attributes(header[NODEID], known)
@@ -134,6 +135,8 @@ class AttributeHandlers:
             mtime_now=mtime_now,
             kill_privileges=bool(valid & _KILL),
         )
+        if new.size and self._pages is not None:
+            self._pages.sizes.may_extend(header[NODEID], header[PID])
         changed = self._vfs.setattr(header[NODEID], new, handle if valid & _FH else None)
         return changed if self._coherence is None else after(changed, _uncached)
 

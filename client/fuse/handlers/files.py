@@ -130,6 +130,8 @@ class FileHandlers:
 
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         inode = header[NODEID]
+        if self._pages is not None and not arguments[3] & o.WRITE_CACHE:
+            self._pages.sizes.may_extend(inode, header[PID])
         if inode in self._mappings.files:
             written = self._mappings.write(inode, self._write, arguments)
         else:
@@ -164,6 +166,8 @@ class FileHandlers:
     def flush(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, owner = arguments
         thread = header[PID]
+        if self._pages is not None:
+            self._pages.sizes.flushed(header[NODEID], thread)
         inherited = self._served.sessions and has_inherited(thread, self._mappings.opener(handle))
         flushing = self._vfs.flush(handle, owner, inherited=inherited)
         return None if flushing is None else self._flushed(thread, handle, flushing)
@@ -196,6 +200,8 @@ class FileHandlers:
 
     def fallocate(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         handle, offset, length, mode = arguments
+        if self._pages is not None:
+            self._pages.sizes.may_extend(header[NODEID], header[PID])
         return self._vfs.fallocate(handle, mode, offset, length)
 
     def lseek(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
@@ -203,7 +209,9 @@ class FileHandlers:
 
     def copy_file_range(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         source, source_offset, node, target, target_offset, length, flags = arguments
-        self._served.second_inode(node)
+        inode = self._served.second_inode(node)
+        if self._pages is not None:
+            self._pages.sizes.may_extend(inode, header[PID])
         if flags:
             raise TideError(Code.INVALID, f"copy_file_range with flags {flags:#x}")
         if header[OPCODE] == Opcode.COPY_FILE_RANGE:
