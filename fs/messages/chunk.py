@@ -76,7 +76,7 @@ class WriteChunk(Request[Written]):
     sync: bool = False
     also: tuple[tuple[int, int], ...] = ()
     capability: bytes = b""
-    identity: int = 0
+    identity: Since2[int] = 0
     """Unless 0, each replica retains a receipt, and refuses reads of the data (OUT_OF_ORDER) until
     the rest of the chain has it."""
 
@@ -305,7 +305,7 @@ class ChunkDigest(Message):
     """A checksum of a chunk: equal for equal data, and almost never equal for different data."""
 
     digest: int
-    newest_write: tuple[int, int] = (0, 0)
+    newest_write: Since2[tuple[int, int]] = (0, 0)
     """The version and the serial number of the newest receipt."""
 
 

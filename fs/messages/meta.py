@@ -228,7 +228,7 @@ class Lookup(Request[Entry]):
 
     parent: int
     name: bytes
-    pin: bool = False
+    pin: Since2[bool] = False
 
 
 @method(0x0102)
@@ -351,7 +351,7 @@ class GetLayout(Request[Layout]):
     write: bool
     volume: int = ROOT
     """The volume of a file that is not reported yet, which decides the number of replicas."""
-    grows_to: int = 0
+    grows_to: Since2[int] = 0
     """With ``write``: if the file is shorter than this size, the grant discards the data that other
     sessions have written past the end of the file. The Commit could expose that data."""
 

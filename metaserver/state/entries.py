@@ -5,7 +5,7 @@ import msgspec
 from ...fs.codec import pack
 from ...fs.messages.access import Access
 from ...fs.messages.authority import KeyRecord, Phase
-from ...fs.messages.base import Done, Message, Request, method, to_wire
+from ...fs.messages.base import Done, Message, Request, Since2, method, to_wire
 from ...fs.messages.meta import Change, SessionOpened
 from ...fs.messages.raft import Configuration
 
@@ -111,7 +111,7 @@ class GrantChunk(Request[Done]):
     handle: int
     version: int
     cut: int
-    writer: int = 0
+    writer: Since2[int] = 0
     """The session that gets the grant, as for AddWriter. 0: none, or cluster version 3."""
 
 
