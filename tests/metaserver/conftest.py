@@ -4,14 +4,14 @@ import pytest
 from tidefs.fs.attributes import Kind
 from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import TideError
-from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.base import to_version_1, to_wire
 from tidefs.fs.messages.meta import Create, MakeDirectory
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.metaserver.state.entries import Entry, FormatCluster, RaiseVersion, StartSession
 from tidefs.metaserver.state.kv_memory import MemoryKeyValue
 from tidefs.metaserver.state.machine import State
 from tidefs.metaserver.state.operations.registry import logged_request
-from tidefs.metaserver.state.versions import NEWEST
+from tidefs.metaserver.state.versions import NEWEST, PROTOCOL_2_FIELDS
 
 SECOND = 1_000_000_000
 
@@ -41,7 +41,8 @@ class Cluster:
     def apply(self, request, payload=b"", *, session=0, slot=0, sequence=0):
         """Apply a request as the next entry and return the reply, which may be an error."""
         self.index += 1
-        fields = unpack(pack(to_wire(request)))
+        as_logged = to_version_1 if self.state.totals.version < PROTOCOL_2_FIELDS else to_wire
+        fields = unpack(pack(as_logged(request)))
         return self.apply_entry(
             Entry(
                 self.index,
