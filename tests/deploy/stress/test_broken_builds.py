@@ -39,8 +39,8 @@ BUGS = {
         *("durability", "kill-client", "synced data survives"),
     ),
     "a recall is skipped": Bug(
-        "metaserver/sessions/coherence.py",
-        "            or leases.conflicts(session, pending.inodes)\n",
+        "metaserver/sessions/arbiter.py",
+        "leases.conflicts(session, written) or ",
         "",
         *("registers", "none", "the latest write|are up to date"),
     ),
