@@ -37,6 +37,9 @@ class File:
     """One file. ``size`` is what applications on this mount see; ``server_size`` is committed."""
 
     parked: Parked | None = None
+    is_longer_in_kernel = False
+    """Whether another mount has truncated the file, and no append has shown since that the kernel
+    has the new size."""
 
     def __init__(
         self,
@@ -238,6 +241,7 @@ class File:
             size = max(size, self._writes.changes.end)
         if size < self.size:
             self.data.forget(size)
+            self.is_longer_in_kernel = True
         self.size = size
 
     def _retain_unsynced(self, *, is_valid: bool) -> None:

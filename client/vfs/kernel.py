@@ -51,6 +51,7 @@ class Kernel:
         next read. It ignores the reply if an invalidation comes between that request and its reply.
         So the invalidation is completed before the write is answered.
         """
+        file.is_longer_in_kernel = offset < assumed_end
         if offset == assumed_end or self.caches is None:
             return length
         return self._appended_elsewhere(file, length)

@@ -13,7 +13,7 @@ import trio
 
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
-from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES, SESSION_KEEPALIVE_MS
+from ...fs.limits import CHUNK_BYTES, CLONE_MIN_BYTES, MIB, SESSION_KEEPALIVE_MS
 from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, SetAttributes, Space
 from ..file_io.clone import Cloner
@@ -99,11 +99,12 @@ class PagedFiles:
         file.kernel_version = file.version
         append, no_atime = bool(flags & os.O_APPEND), bool(flags & os.O_NOATIME)
         past_pages = os.O_ACCMODE | os.O_APPEND | os.O_DIRECT
-        paged = self._kernel.leased is not None and not flags & past_pages
+        shows_zeros = _pages_show_zeros(file) and not flags & os.O_ACCMODE
+        paged = self._kernel.leased is not None and not (flags & past_pages or shows_zeros)
         if paged:
             keep_cache = self._kernel_pages.are_current(file)
         # Other clients may append as well, so the kernel does not know the size.
-        direct = (mode.direct_io and not paged) or append
+        direct = (mode.direct_io and not paged) or append or shows_zeros
         mappable = flags & os.O_ACCMODE == os.O_RDWR and not direct
         opened = OpenFile(
             file,
@@ -357,7 +358,9 @@ class PagedFiles:
         target_offset: int,
         length: int,
     ) -> MaybeAwaitable[int]:
-        """Clone whole chunks."""
+        """Clone whole chunks. The kernel copies other ranges, through its page cache."""
+        if _pages_show_zeros(source.file):
+            return self._copy_piece(source, source_offset, target, target_offset, length)
         if (
             source_offset % CHUNK_BYTES
             or target_offset % CHUNK_BYTES
@@ -365,6 +368,18 @@ class PagedFiles:
         ):
             raise TideError(Code.NOT_SUPPORTED, "cloning a part of a chunk")
         return self._clone(source.file, source_offset, target, target_offset, length)
+
+    async def _copy_piece(
+        self,
+        source: OpenFile,
+        source_offset: int,
+        target: OpenFile,
+        target_offset: int,
+        length: int,
+    ) -> int:
+        data = bytes(await settled(self.read(source, source_offset, min(length, MIB))))
+        target.check_not_lost()
+        return await settled(self.write(target, target_offset, data, append=False)) if data else 0
 
     async def _clone(
         self, source: File, source_offset: int, target: OpenFile, target_offset: int, length: int
@@ -438,6 +453,12 @@ class PagedFiles:
             await attempt(self._writer.flush(file))
         await attempt(self._reintegrator.flush())
         return failures
+
+
+def _pages_show_zeros(file: File) -> bool:
+    """Whether the page cache may have zeros beyond the end of a file. Each write on this mount
+    makes the kernel discard the replies that would lower its size (`client/fuse/file_sizes.py`)."""
+    return file.is_longer_in_kernel and file.writers > 0
 
 
 def _is_synced(file: File) -> bool:

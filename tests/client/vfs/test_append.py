@@ -401,3 +401,20 @@ async def test_a_truncation_outlives_the_session(autojump_clock, cluster, on, mo
             mount.meta.expire_session()
             known = await mount.setattr(inode, NewAttributes(size=size), opened.handle)
             assert known.attributes.size == size == len(cluster.content(inode))
+
+
+@pytest.mark.parametrize("mode", ["strict", "nfs"])
+async def test_a_truncated_log_is_copied_without_the_page_cache(autojump_clock, on, mode):
+    """Until an append shows that the kernel has the new size, its pages end with zeros."""
+    async with on(mode) as mount:
+        known, log = await mount.create(1, b"log", 0o644, os.O_WRONLY | os.O_APPEND, ME)
+        _, copy = await mount.create(1, b"copy", 0o644, os.O_RDWR, ME)
+        await mount.write(log.handle, 30_000, b"line")
+        reading = await mount.open(known.attributes.inode, os.O_RDONLY)
+        assert reading.direct_io
+        assert await mount.copy_file_range(reading.handle, 0, copy.handle, 0, 30_004) == 4
+        assert await mount.copy_file_range(reading.handle, 4, copy.handle, 4, 30_000) == 0
+        assert bytes(await mount.read(copy.handle, 0, 100)) == b"line"
+        await mount.write(log.handle, 4, b"more")
+        with pytest.raises(TideError, match="not supported"):
+            await mount.copy_file_range(reading.handle, 4, copy.handle, 4, 4)
