@@ -112,7 +112,7 @@ TABLE: dict[Code, Row] = {
     Code.DEADLOCK: Row(errno.EDEADLK, False, "waiting would be a deadlock"),
     Code.INTERRUPTED: Row(errno.EINTR, False, "interrupted by a signal"),
     Code.NO_SUCH_POSITION: Row(errno.ENXIO, False, "there is no data after that offset"),
-    Code.FENCED: Row(errno.EIO, False, "another session has acquired the lock"),
+    Code.FENCED: Row(errno.EIO, False, "the lock was lost"),
     Code.NO_LOCKS: Row(errno.ENOLCK, False, "there are too many locks"),
     Code.OVER_QUOTA: Row(errno.EDQUOT, False, "the quota is exceeded"),
     Code.IN_USE: Row(errno.EBUSY, False, "the resource is in use"),

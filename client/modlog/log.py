@@ -78,6 +78,8 @@ class Record(msgspec.Struct, eq=False):
     """Whether the change was made under a lock, and may be applied only in that session."""
     is_void: bool = False
     """Whether the change must not be applied any more."""
+    is_reported: bool = False
+    """Whether the loss of a void change was reported to the open file."""
     ancestors: tuple[Ancestor, ...] = ()
     """The directories above a deleted name, whose names and permissions the trash records."""
 
@@ -267,8 +269,8 @@ class WriteBackLog:
         for attributes in record.after:
             self._touched[attributes.inode] = self._touched.get(attributes.inode, 0) + 1
             self._written.pop(attributes.inode, None)
-            record.is_bound |= attributes.inode in self._bound
         inode = record.after[0].inode
+        record.is_bound = getattr(record.request, "parent", inode) in self._bound
         if record.request is None:
             self._written[inode] = record
             self.kept[inode] = self.kept.get(inode, 0) + 1
@@ -321,18 +323,18 @@ class WriteBackLog:
         record.after, record.time_ns = (after,), time_ns
         record.is_bound |= after.inode in self._bound
 
-    def void_bound(self) -> list[Any]:
+    def void_bound(self) -> list[Record]:
         """At the end of a session, void its bound changes, and the later changes of the same
-        inodes, which may rely on them. Returns the files whose buffered data must be dropped."""
+        inodes, which may rely on them. Returns the changes that are void."""
         inodes = set()
         for record in self._records:
             if record.is_bound or record.after[0].inode in inodes:
                 record.is_void = True
                 inodes.add(record.after[0].inode)
-        files = {one.file: None for one in self._records if one.is_void and one.request is None}
+        files = {one.file for one in self._records if one.is_void and one.request is None}
         for record in self._records:  # all records of a file share its data
             record.is_void |= record.file in files
-        return list(files)
+        return [record for record in self._records if record.is_void]
 
     def park(self, inode: int) -> list[Record]:
         """Let the buffered data of a file outlive its records, and return these."""

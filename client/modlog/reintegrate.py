@@ -734,7 +734,8 @@ class Reintegrator:
     def _refused(self, record: Record, refused: Refused) -> None:
         if record.is_void:
             log.warning("lost: %s", fenced(record).detail)
-            self._lost([attributes.inode for attributes in record.after], fenced(record))
+            loss = None if record.is_reported else fenced(record)
+            self._lost([attributes.inode for attributes in record.after], loss)
             return
         if refused.code == Code.STALE_HANDLE and not record.after[0].links:
             return  # it was deleted and closed since

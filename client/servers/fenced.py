@@ -5,4 +5,4 @@ from ...fs.errors import Code, TideError
 
 def fenced(what: object) -> TideError:
     """The error for a change that is refused or dropped."""
-    return TideError(Code.FENCED, f"{what}: its process has lost a lock with this mount's session")
+    return TideError(Code.FENCED, f"{what}: its process held a lock when the session expired")

@@ -217,6 +217,7 @@ class FileOperations:
         if opened.lost:
             if owner is not None:
                 self._open_files.processes.closed(handle, owner)
+            self._errors.raise_unreported(opened.file.inode, opened, closes=True)
             raise opened.loss()
         holders = self._file_locks.at_close(opened.file, owner)
         if holders:

@@ -111,8 +111,14 @@ class SessionLocks:
 
     def expired(self, session: int) -> None:
         """Handle the expiry of the session, with all its locks."""
-        for file in self._reintegrator.void_bound():  # their records report the loss
-            self._writer.lose(file, fenced(f"inode {file.inode}"), reported=True)
+        for record in self._reintegrator.void_bound():
+            file = self._files.peek(record.after[0].inode)
+            if file is not None and record.request is None:
+                self._writer.lose(file, fenced(record), reported=True)
+            if file is not None and file.openings and len(record.after) == 1:
+                # Later, the error would fail the process that opens the file for its recovery.
+                file.report_loss(fenced(record))
+                record.is_reported = True
         if self._mode.write_through:
             self._lose_writes(session)
         self.manager.expired(session)

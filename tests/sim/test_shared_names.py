@@ -406,3 +406,43 @@ def test_a_mount_without_locks_tracks_nothing():
         assert (table.by_pid, table.bound) == ({}, {})
 
     play(scene)
+
+
+def test_a_reported_loss_does_not_fail_the_next_process():
+    async def scene(stage):
+        holder, successor, database, _ = await holding(stage, "strict", b"data" * 10_000)
+        files = [database, await holder.open(b"db-journal")]
+        for file in files:
+            await holder.write(file, b"mine")
+            await holder.fsync(file)
+        with stage.kept_back("c0", "m1"):
+            for file in files:
+                await holder.write(file, b"lost")
+            await trio.sleep(2 * SESSION_LEASE_MS / 1000)
+        await stage.seen("c0>m1", "OpenSession#")
+        for file in files:
+            with fails_with(errno.EIO):
+                await holder.close(file)
+        await trio.sleep(5)
+        for name in (b"db", b"db-journal"):
+            await successor.write(await successor.open(name), b"next")
+
+    play(scene)
+
+
+def test_another_process_can_rename_a_file_that_the_holder_has_written():
+    async def scene(stage):
+        holder, bystander, _, second = await holding(stage, "strict")
+        for names in [(b"other", b"new"), (b"new", b"other")] * 2:  # acquires the write lease
+            await bystander.rename(*names)
+            await trio.sleep(0.1)
+        file = await holder.open(b"old")
+        await holder.write(file, b"mine")
+        await holder.fsync(file)
+        with stage.kept_back("c0", "m1"):
+            await bystander.rename(b"old", b"new")
+            await trio.sleep(2 * SESSION_LEASE_MS / 1000)
+        await trio.sleep(10)
+        assert (await second.read_all((b"new",)))[1] == b"mine"
+
+    play(scene)
