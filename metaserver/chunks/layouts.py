@@ -158,7 +158,10 @@ class Layouts:
         size = attributes_of(self._state, request.inode).size
         for chunk in chunks_of(self._state, request.inode, request.first, request.count):
             has_old_bytes = chunk.cut != NO_CUT and size > chunk.index * CHUNK_BYTES + chunk.cut
-            if has_old_bytes or chunk.in_doubt:
+            is_interrupted = is_in_snapshot(request.inode) and self._chunks.grants.is_interrupted(
+                chunk.handle, chunk.version
+            )
+            if has_old_bytes or chunk.in_doubt or is_interrupted:
                 # Truncated or in-doubt data must not be read before a grant has settled it.
                 unready.append(chunk.handle)
                 locations.append(_location(chunk, chunk.version, []))

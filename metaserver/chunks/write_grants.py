@@ -508,7 +508,22 @@ class Grants:
 
     def is_unsettled(self, handle: int, chunk: ChunkRecord) -> bool:
         """Whether the replicas may differ, and no writer will make them identical."""
-        return chunk.in_doubt or self._is_unclean(handle, chunk.version)
+        return (
+            chunk.in_doubt
+            or self._is_unclean(handle, chunk.version)
+            or self.is_interrupted(handle, chunk.version)
+        )
+
+    def is_interrupted(self, handle: int, version: int) -> bool:
+        """Whether the write floor of a snapshot may have stopped a write between two replicas. A
+        writer with leases has finished its writes before the snapshot."""
+        state = self._state
+        if version > state.tables.history.floor:
+            return False
+        writers = map(state.session, state.writers.of(handle))
+        return any(one is None or not one.leases for one in writers) and state.is_in_snapshot(
+            handle
+        )
 
     def _is_unclean(self, handle: int, version_min: int) -> bool:
         good = self._servers.good(handle, version_min)

@@ -1,6 +1,7 @@
 """Replicas and caches agree after a writer, a write or the power has failed."""
 
 import errno
+import os
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import permutations
@@ -10,7 +11,9 @@ import trio
 from tidefs.client.file_io.backend import Backend
 from tidefs.client.servers.retry import Retry
 from tidefs.fs.errors import TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import GIB, GRANTS_RETURNED_AFTER_MS, KIB
+from tidefs.fs.messages.snapshots import CreateSnapshot
 from tidefs.tests.sim.stage import play
 from tidefs.tests.sim.test_databases import lose_power
 from tidefs.tests.sim.test_full_replicas import fill
@@ -299,3 +302,22 @@ def test_a_write_to_a_block_that_is_damaged_on_all_replicas_fails(count, size):
         assert raised.value.errno == errno.EIO
 
     play(scene, chunkservers=count, replicas=count)
+
+
+def test_replicas_agree_when_a_snapshot_of_an_unfinished_write_is_read():
+    async def scene(stage):
+        _, file = await synced_file(stage, "nfs")
+        await store(file, 0, OLD)
+        other, servers = await stage.mount("c1"), stage.cluster.chunkservers
+        with ExitStack() as cuts:
+            for sender, receiver in permutations(servers, 2):
+                cuts.enter_context(stage.kept_back(sender.host, receiver.host))
+            await killed_while(stage, store, file, 0, NEW)
+            await other.vfs.core.meta.call(CreateSnapshot(ROOT, b"then"))
+        await trio.sleep(0.1)
+        assert replicas(stage) == {OLD, NEW}
+        preserved = await other.open((b".snapshots", b"then", *PATH), os.O_RDONLY)
+        data = await preserved.read(0, SIZE)
+        assert replicas(stage) == {data}
+
+    play(scene, chunkservers=2, replicas=2)

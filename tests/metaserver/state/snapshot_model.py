@@ -14,6 +14,7 @@ from tidefs.fs.codec import pack, unpack
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import CHUNK_BYTES
 from tidefs.fs.messages import meta
+from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.snapshot_usage import ListSnapshotUsage
 from tidefs.fs.messages.snapshots import CreateSnapshot, RemoveSnapshot, SetTrash
 from tidefs.fs.messages.trash import Restore
@@ -76,7 +77,7 @@ class Model:
     def do(self, request, payload=b""):
         """Apply a request and return its reply, or None if it is refused."""
         index = len(self.log) + 1
-        fields = unpack(pack(request))
+        fields = unpack(pack(to_wire(request)))
         self.log.append(Entry(index, 1, index * 10**9, 0, 0, 0, request.METHOD, fields, payload))
         applied = self.state.apply(self.log[-1])
         for effect in applied.effects:
