@@ -41,6 +41,8 @@ class Parked(Protocol):
     size: int
     """The size of the file with the data."""
     over: trio.Event
+    is_reported: bool
+    """Whether fsync(2) has failed for the data."""
 
     async def store(self, size: int | None = None) -> None:
         """Store the data, or raise TideError. ``size``: the file is about to be truncated to it."""

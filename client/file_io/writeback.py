@@ -202,6 +202,8 @@ class Writer:
                 await file.parked.store()
             await self._flush(file, sync=sync)
         except TideError:
+            if sync and file.parked is not None:
+                file.parked.is_reported = True
             if file.lost is None:
                 raise
             loss = file.lost

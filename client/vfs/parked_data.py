@@ -6,7 +6,8 @@ having deferred writes. Any call that needs them on the servers makes an attempt
 
 A recall waits for the data, but only for a limited time, because the other client may want to
 delete the file, or to list its directory. The data is then treated as after the expiry of a
-session: it is stored under a new write lease, unless another client has changed the file.
+session: it is stored under a new write lease, unless another client has changed the file. If
+fsync(2) has reported the error, the data is dropped instead, so that all mounts read the same.
 """
 
 from __future__ import annotations
@@ -58,6 +59,7 @@ class ParkedData:
         assert records[0].before is not None, "only existing files have such records"
         self.error, self.size = error, records[-1].after[0].size
         self.over = trio.Event()
+        self.is_reported = False
         self._base = records[0].before
         """The last attributes under the write lease."""
         self._bound_to = backend.meta.session if any(one.is_bound for one in records) else None
@@ -75,9 +77,16 @@ class ParkedData:
     async def before_return(self) -> None:
         with trio.move_on_at(self._return_at):
             await self.over.wait()
-        async with self._file.writes.lock:  # an attempt needs the lease to its end
-            if not self.over.is_set():
-                self._file.writes.hold_in(_RETURNED)
+        file = self._file
+        async with file.writes.lock:  # an attempt needs the lease to its end
+            if self.over.is_set():
+                return
+            file.writes.hold_in(_RETURNED)
+            overwrites = not file.inline and file.pinned_ranges().intersects(0, self._base.size)
+        if self.is_reported:
+            await self._drop(self.error)
+        if overwrites:  # a failed attempt may have changed data that other clients have cached
+            await self._writer.committer.invalidate_others(file)
 
     async def store(self, size: int | None = None) -> None:
         file, retry = self._file, self._backend.retry()

@@ -199,8 +199,10 @@ def test_the_flush_for_a_recall_is_blocked_for_a_long_time(caplog):
     assert caplog.text.count("cannot commit its changes, so other clients wait") == 1
 
 
-def test_the_disk_becomes_full_halfway_through_a_write():
-    """All mounts then see the same partial write, whatever they had cached."""
+@pytest.mark.parametrize("syncs", [True, False])
+def test_the_disk_becomes_full_halfway_through_a_write(syncs):
+    """All mounts then see the same partial write, whatever they had cached. Only a writer that has
+    got no error retains its data."""
 
     async def scene(stage: Stage) -> None:
         pair = await Pair.meet(stage)
@@ -208,9 +210,10 @@ def test_the_disk_becomes_full_halfway_through_a_write():
 
         async def write() -> None:
             await pair.mine.write(AT, NEW)
-            with pytest.raises(TideError) as caught:
-                await pair.mine.fsync()
-            assert caught.value.code is Code.NO_SPACE
+            if syncs:
+                with pytest.raises(TideError) as caught:
+                    await pair.mine.fsync()
+                assert caught.value.code is Code.NO_SPACE
 
         with stage.kept_back("c0", "s1"):
             async with meanwhile(write):
@@ -221,8 +224,9 @@ def test_the_disk_becomes_full_halfway_through_a_write():
                 await trio.sleep(SPACE_CACHE_NS / 10**9)  # until the server sees it
                 stage.cluster.network.open("c0", "s1")
         late = await (await stage.mount("c2")).open(PATH)
-        found = {await file.read(AT, LENGTH) for file in (late, pair.mine, pair.theirs)}
-        assert len(found) == 1
+        found = await late.read(AT, LENGTH)
+        assert await pair.mine.read(AT, LENGTH) == (found if syncs else NEW)
+        assert await pair.theirs.read(AT, LENGTH) == found
 
     play(scene)
 
