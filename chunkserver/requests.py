@@ -47,6 +47,7 @@ from ..fs.messages.chunk import (
 )
 from ..fs.messages.disks import ApplyToDisk, GetDisks
 from ..fs.messages.hello import METASERVER
+from ..fs.messages.locations import ServerAddress
 from ..fs.metrics.request_meter import RequestMeter
 from ..fs.rpc.peer import Incoming
 from .capabilities import CapabilityCheck
@@ -337,7 +338,8 @@ class Service:
         self._recent_version(request.handle, request.version)
         # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
-            newest = max((one[:2] for one in self._store.receipts(request.handle)), default=(0, 0))
+            receipts = self._store.receipts(request.handle)
+            newest = max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
             incoming.reply(ChunkDigest(digest_of(chunk.sums), newest))
 
     async def _read_all(self, incoming: Incoming) -> None:
@@ -352,29 +354,37 @@ class Service:
             self._write_order.end(handle)
         incoming.reply(Done())
 
-    async def _common_receipts(self, request: CopyChunk) -> set[Receipt]:
-        """The receipts that hold for a copy from any of the sources."""
-        common: set[Receipt] = set()
+    async def _sources_of(self, request: CopyChunk) -> tuple[list[ServerAddress], set[Receipt]]:
+        """The sources that have answered, and the receipts for a copy from any of them."""
+        sources, found = [], []
         for source in request.sources:
             try:
                 reply, _ = await self._peers.exchange(source, GetReceipts(request.handle))
-            except TideError:  # the source is down, or runs release 0.3
-                return set()
-            common = common.intersection(reply.receipts) if common else set(reply.receipts)
-            if not common:
-                break
-        return common
+                found.append(set(reply.receipts))
+            except TideError as error:
+                if error.code is not Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
+                    if not sources and source is request.sources[-1]:
+                        raise
+                    continue
+            sources.append(source)
+        return sources, {
+            one if all(one in others for others in found) else one._replace(in_doubt=True)
+            for receipts in found
+            for one in receipts
+        }
 
     async def _copy(self, incoming: Incoming) -> None:
         request = incoming.request
         assert isinstance(request, CopyChunk)
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         async with self._copies:
-            receipts = await self._common_receipts(request)
+            sources, receipts = await self._sources_of(request)
             for disk in self._store.disks:
                 await disk.store.receipts.erase(handle)
-            if not await self._ahead.complete(handle, version, request.sources):
-                await copy_chunk(self._store, self._peers, handle, version, request.sources)
+                for receipt in sorted(receipts):
+                    disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
+            if not await self._ahead.complete(handle, version, sources):
+                await copy_chunk(self._store, self._peers, handle, version, sources)
         self._add_receipts(handle, receipts)
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)

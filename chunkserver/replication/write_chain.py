@@ -264,15 +264,24 @@ class WriteChain:
             return False
         if store is not write.store:  # a move has synced the earlier extents
             write.store, write.needed = store, 0
+        if not request.identity:
+            return self._write_extents(write, store)
+        receipt = Receipt(request.version, write.serial, write.session, request.identity)
+        store.write_nowait(request.handle, request.version, 0, EMPTY)  # a refusal leaves no doubt
+        replaced = store.receipts.begin(request.handle, receipt)
+        is_written = self._write_extents(write, store)
+        if is_written or not write.done:
+            store.receipts.add(request.handle, receipt if is_written else replaced)
+        return is_written
+
+    def _write_extents(self, write: _Write, store: Store) -> bool:
+        request = write.request
         for offset, data in extents(request, write.data)[write.done :]:
             needed = store.write_nowait(request.handle, request.version, offset, data)
             if needed is None:
                 return False
             write.needed = max(write.needed, needed)
             write.done += 1
-        if request.identity:
-            receipt = Receipt(request.version, write.serial, write.session, request.identity)
-            store.receipts.add(request.handle, receipt)
         return True
 
     def _fail_local_write(self, write: _Write, error: TideError) -> None:

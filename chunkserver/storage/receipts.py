@@ -2,7 +2,8 @@
 
 A client whose write has failed asks for its receipt before it resends the write
 (`client/file_io/write_once.py`). The file has a slot for each receipt. Like the data, a receipt is
-written to the page cache, so both survive a kill of the process.
+written to the page cache, so both survive a kill of the process. The two cannot be written
+atomically, so a receipt that is *in doubt* precedes the data.
 """
 
 from collections import OrderedDict
@@ -17,7 +18,7 @@ from ...fs.ports.disk import Disk
 RECEIPTS = "receipts"
 RECEIPTS_MAX = 1 << 16
 
-_FIELDS = Struct("<5Q")
+_FIELDS = Struct("<5Q?7x")
 """The handle of the chunk, and the fields of ``Receipt``."""
 _SLOT = Struct(f"<{_FIELDS.size}sQ")
 """The fields and their checksum."""
@@ -52,8 +53,24 @@ class Receipts:
         """The receipts of a chunk, which may have been deleted."""
         return list(self._by_chunk.get(handle, {}).values())
 
+    def begin(self, handle: int, receipt: Receipt) -> Receipt:
+        """Store the receipt in doubt. Return the receipt to ``add`` if no data is written after
+        all. After an error, no data may be written."""
+        none = Receipt(0, 0, receipt.session, 0)
+        replaced = self._by_chunk.get(handle, {}).get(receipt.session, none)
+        try:
+            self._store(handle, receipt._replace(in_doubt=True))
+        except TideError:
+            self.add(handle, replaced)
+            raise
+        return replaced
+
     def add(self, handle: int, receipt: Receipt) -> None:
-        """Replace the session's receipt. On a full disk, it is retained only in memory."""
+        """Replace the session's receipt. If the disk fails, it is retained only in memory."""
+        with suppress(TideError):
+            self._store(handle, receipt)
+
+    def _store(self, handle: int, receipt: Receipt) -> None:
         slot = self._slots.pop((handle, receipt.session), None)
         if slot is None:
             if len(self._slots) == RECEIPTS_MAX:
@@ -61,7 +78,7 @@ class Receipts:
             slot = self._free.pop() if self._free else len(self._slots)
         self._enter(handle, receipt, slot)
         packed = _FIELDS.pack(handle, *receipt)
-        with suppress(TideError), closing(self._disk.open(RECEIPTS, create=True)) as file:
+        with closing(self._disk.open(RECEIPTS, create=True)) as file:
             file.write(slot * _SLOT.size, [_SLOT.pack(packed, checksum(packed))])
 
     async def erase(self, handle: int) -> None:

@@ -6,7 +6,7 @@ sent again. A truncation that the client notices is concurrent with the write, a
 after it. Data past that size is invisible until its Commit, and is resent as in any other mode.
 
 If a request fails, the next grant makes the replicas identical. Their receipts then state whether
-they have the data.
+they have the data. If all receipts are in doubt, the write fails.
 """
 
 from collections import defaultdict
@@ -78,4 +78,8 @@ class WriteOnce:
             with suppress(TideError):
                 if all(await self._chunks.have_applied(before, last.identity)):
                     return True
-        return any(await self._chunks.have_applied(location, last.identity))
+        answers = await self._chunks.have_applied(location, last.identity)
+        if set(answers) == {None}:
+            detail = f"a write to chunk {location.handle:x} was interrupted on every replica"
+            raise TideError(Code.DEVICE_ERROR, detail)
+        return any(answers)

@@ -465,15 +465,16 @@ class ChunkClient:
         finally:
             self._local.changing(location.handle)
 
-    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool]:
-        """Whether each replica has the receipt of a write."""
+    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool | None]:
+        """Whether each replica has applied a write; None: in doubt."""
         capability = self._capability(location.handle, write=True)
         request = GetReceipts(location.handle, self._metaservers.session, capability)
-        found = []
+        found: list[bool | None] = []
         for replica in location.replicas:
             try:
                 reply, _ = await self._exchange(replica, request, timeout_ms=CALL_TIMEOUT_MS)
-                found.append(any(one.identity == identity for one in reply.receipts))
+                doubts = {one.in_doubt for one in reply.receipts if one.identity == identity}
+                found.append(None if doubts == {True} else bool(doubts))
             except TideError as error:
                 if error.code is not Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
                     self._refuse_if_final(location, error)

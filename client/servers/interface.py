@@ -283,8 +283,8 @@ class ChunkServers(Protocol):
         """The packed segments of a range, from any replica: see GetFingerprints."""
         ...
 
-    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool]:
-        """Whether each replica has the receipt of a write. Fails as ``write`` does."""
+    async def have_applied(self, location: ChunkLocation, identity: int) -> list[bool | None]:
+        """Whether each replica has applied a write; None: in doubt. Fails as ``write`` does."""
         ...
 
     async def stored_ranges(self, location: ChunkLocation) -> list[tuple[int, int]]:

@@ -82,12 +82,14 @@ class WriteChunk(Request[Written]):
 
 
 class Receipt(NamedTuple):
-    """A replica has applied the write with this ``identity``."""
+    """A replica has applied the write with this ``identity``. If ``in_doubt``, the replica may
+    have none, some or all of the data."""
 
     version: int
     serial: int
     session: int
     identity: int
+    in_doubt: bool = False
 
 
 class ChunkReceipts(Message):

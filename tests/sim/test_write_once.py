@@ -2,7 +2,10 @@
 
 import pytest
 import trio
-from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES
+from tidefs.chunkserver.storage.receipts import Receipts
+from tidefs.fs.errors import TideError
+from tidefs.fs.limits import CHECKSUM_BLOCK_BYTES, SESSION_LEASE_MS
+from tidefs.tests.sim.mutation import nothing, patching
 from tidefs.tests.sim.stage import play
 from tidefs.tests.sim.test_failed_writers import (
     NEW,
@@ -91,5 +94,47 @@ def test_a_write_after_a_truncation_is_complete(change):
         await change(stage, await (await stage.mount("c1", "uncached")).open(PATH))
         await ours.write(0, 2 * NEW)
         assert await read_on_new_mount(stage) == 2 * NEW
+
+    play(scene)
+
+
+async def failing_write(file, cause):
+    with pytest.raises(TideError, match=cause):
+        await file.write(0, NEW)
+
+
+def test_a_write_fails_if_its_only_replica_dies_between_the_data_and_the_receipt():
+    async def scene(stage):
+        _, ours = await synced_file(stage, "uncached")
+        theirs = await (await stage.mount("c1", "uncached")).open(PATH)
+        async with trio.open_nursery() as nursery:
+            stage.cluster.network.block("s1", "c0", hold=False)
+            with patching(Receipts, "add", nothing)():
+                nursery.start_soon(failing_write, ours, "interrupted on every replica")
+                await stage.seen("s1>c0 lost", "reply#")
+            with stage.kept_back("c0", "m1"):
+                stage.restart(stage.cluster.chunkservers[0])
+                assert await theirs.read(0, 1) == b"b"
+                await theirs.write(0, b"c" * SIZE)
+            stage.cluster.network.open("s1", "c0")
+        assert await theirs.read(0, 1) == b"c"
+
+    play(scene)
+
+
+def test_a_write_is_not_resent_after_the_expiry_of_its_session():
+    async def scene(stage):
+        _, ours = await synced_file(stage, "uncached")
+        theirs = await (await stage.mount("c1", "uncached")).open(PATH)
+        async with trio.open_nursery() as nursery:
+            stage.cluster.network.block("s1", "c0", hold=False)
+            nursery.start_soon(failing_write, ours, "ended while it was being written")
+            await stage.seen("s1>c0 lost", "reply#")
+            with stage.kept_back("c0", "m1"):
+                assert await theirs.read(0, 1) == b"b"
+                await theirs.write(0, b"c" * SIZE)
+                await trio.sleep(3 * SESSION_LEASE_MS / 1000)
+            stage.cluster.network.open("s1", "c0")
+        assert await theirs.read(0, 1) == b"c"
 
     play(scene)

@@ -387,4 +387,4 @@ async def test_a_copy_has_only_the_receipts_of_its_source(open_house):
         source, target = (house.metaserver.peers[one.server] for one in house.servers)
         await source.call(SetVersion(7, V, V + 1, -1))
         await target.call(CopyChunk(7, V + 1, [house.servers[0].place]))
-        assert (await client.call(GetReceipts(7))).receipts == [(V, 1, 1, 9)]
+        assert (await client.call(GetReceipts(7))).receipts == [(V, 1, 1, 9, False)]
