@@ -66,6 +66,7 @@ class LocalServers(Protocol):
         always: bool = False,
         was_sent: bool = False,
         tail: Extent | None = None,
+        is_append: bool = False,
     ) -> Node | None:
         """Log that a file's contents are those of its newest container, until the servers have
         them.

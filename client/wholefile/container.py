@@ -81,6 +81,7 @@ class Container:
             "on_deleted",
         ),
         "_watchers",
+        "is_append",
     )
 
     def __init__(self, space: Space, inode: int, version: int, size: int, path: str) -> None:
@@ -98,6 +99,8 @@ class Container:
         self.openings = 0
         self.changed = False
         """The container has unpublished changes."""
+        self.is_append = False
+        """All of those changes are writes with O_APPEND."""
         self.mtime_ns: int | None = None
         """The time of the last change, as far as it is known."""
         self.written_ns: int | None = None
@@ -160,11 +163,11 @@ class Container:
         self._space.account(self.data.add(offset, end))
         self.size = max(self.size, end)
 
-    def write(self, offset: int, data: Buffer, now_ns: int) -> None:
+    def write(self, offset: int, data: Buffer, now_ns: int, *, append: bool = False) -> None:
         """Write on behalf of an application. May raise NO_SPACE."""
         self._space.admit(self, len(data))
         self.put(offset, [data])
-        self._change(now_ns)
+        self._change(now_ns, append=append)
 
     def truncate(self, size: int, now_ns: int) -> None:
         """Change the size on behalf of an application."""
@@ -230,7 +233,8 @@ class Container:
         self._space.account(-self.data.remove(start, end))
         self._change(now_ns)
 
-    def _change(self, now_ns: int) -> None:
+    def _change(self, now_ns: int, *, append: bool = False) -> None:
+        self.is_append = append and (self.is_append or not self.changed)
         self.mtime_ns = self.written_ns = now_ns
         if not self.changed:
             self.changed = True

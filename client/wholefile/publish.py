@@ -235,6 +235,7 @@ class Publisher:
             always=always,
             was_sent=was_sent,
             tail=None if tail is None else tail.sent,
+            is_append=container.is_append,
         )
         if reply is None:
             return False

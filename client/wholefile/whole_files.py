@@ -357,7 +357,7 @@ class WholeFiles:
             self.appended.set()
         else:
             self._tails.forget(opened.container)
-        opened.container.write(offset, data, self._clock.wall_ns())
+        opened.container.write(offset, data, self._clock.wall_ns(), append=append)
         self._changed_through(opened)
         return self._kernel.appended(opened.file, requested, offset, len(data))
 

@@ -79,6 +79,7 @@ class Tails:
 
     def inherit(self, container: Container, start: int, checksum: str) -> None:
         """Adopt one tail of a predecessor."""
+        container.is_append = True
         self._of[container] = Tail(start, int(checksum, 16) if checksum else None)
 
     async def checksum(self, container: Container) -> int:

@@ -381,6 +381,7 @@ class Emulator:
         is_in_doubt: bool = False,
         may_be_sent: bool = False,
         tail: Extent | None = None,
+        is_append: bool = False,
     ) -> Node:
         """Make the newest container the contents of a file, as Publish does on the servers.
         ``base``: the version from which the container derives, if it differs from the cached
@@ -391,7 +392,9 @@ class Emulator:
         self._storage.reserve(accepted=True)
         now_ns = self._clock.wall_ns()
         reply = self._store(
-            number, size, stored_bytes, mtime_ns, base, now_ns, is_in_doubt=is_in_doubt
+            *(number, size, stored_bytes, mtime_ns, base, now_ns),
+            is_in_doubt=is_in_doubt,
+            is_append=is_append,
         )
         if tail is None and may_be_sent and (before := self.log.base(number)):
             tail = Extent(before.attributes.size, size - before.attributes.size)
@@ -411,6 +414,7 @@ class Emulator:
         *,
         is_in_doubt: bool = False,
         is_sent: bool = False,
+        is_append: bool = False,
     ) -> Node:
         inode = self._tables.inodes.get(number)
         if inode is None:
@@ -427,7 +431,9 @@ class Emulator:
         self._tables.inodes.put(inode)
         if inode.links:
             request = Publish(number, 0, size, inode.mtime_ns, 0)
-            self.log.add(request, now_ns, is_in_doubt=is_in_doubt, is_sent=is_sent)
+            self.log.add(
+                request, now_ns, is_in_doubt=is_in_doubt, is_sent=is_sent, is_append=is_append
+            )
         return Node(inode.attributes(), leased=True)
 
     # --- taking over the write-back log

@@ -202,13 +202,16 @@ class OfflineLog:
         displaced: int = 0,
         is_in_doubt: bool = False,
         is_sent: bool = False,
+        is_append: bool = False,
     ) -> None:
         """Add a change that was just applied locally. ``is_in_doubt``: see ``LoggedChange``.
         ``is_sent``: the change is in a batch that was sent. Neither kind is optimised, because a
         later change that undoes it must reach the servers too."""
         fields = list(to_version_1(request))  # release 0.3 can read the journal
         change = LoggedChange(
-            request.METHOD, fields, time_ns, made, target, displaced, is_in_doubt=is_in_doubt
+            *(request.METHOD, fields, time_ns, made, target, displaced),
+            is_in_doubt=is_in_doubt,
+            is_append=is_append,
         )
         if is_sent:
             self.append(change)

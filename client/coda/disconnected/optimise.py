@@ -141,6 +141,11 @@ class Log(Protocol):
 
     trails: Trails
 
+    @property
+    def end(self) -> int:
+        """The number that the next change gets."""
+        ...
+
     def change(self, number: int) -> LoggedChange:
         """The change with this number."""
         ...
@@ -211,7 +216,8 @@ def _store(log: Log, change: LoggedChange, request: Publish) -> None:
         return
     at = _open_store(log, request.inode)
     if at:
-        _merged(log, at, change, request)
+        is_append = change.is_append and log.change(at).is_append
+        _merged(log, at, replace(change, is_append=is_append, until=log.end), request)
     else:
         log.append(change)
 
@@ -222,7 +228,8 @@ def _set_attributes(log: Log, change: LoggedChange, request: SetAttributes) -> N
     request = _with_fixed_times(request, change.time_ns)
     at = _open_store(log, request.inode)
     if at and request.mtime_ns is not None:  # the mtime of the newest data
-        _merged(log, at, change, replace(request_of(log.change(at)), mtime_ns=request.mtime_ns))
+        store = replace(log.change(at), time_ns=change.time_ns)
+        _merged(log, at, store, replace(request_of(store), mtime_ns=request.mtime_ns))
         request = replace(request, mtime_ns=None)
         if _is_empty(request):
             return

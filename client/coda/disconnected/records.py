@@ -193,6 +193,10 @@ class LoggedChange(msgspec.Struct, array_like=True, frozen=True):
     """The change was sent and its reply was lost: the servers may have applied it."""
     sent_as: NewFile | None = None
     """The remote file that the in-doubt request may have linked under this name."""
+    is_append: bool = False
+    """All writes of this Publish were made with O_APPEND."""
+    until: int = 0
+    """The end of the log when a later Publish was last merged into this one."""
 
 
 class SentGroup(msgspec.Struct, array_like=True, frozen=True):

@@ -632,6 +632,7 @@ class DisconnectableServers:
         always: bool = False,
         was_sent: bool = False,
         tail: Extent | None = None,
+        is_append: bool = False,
     ) -> Node | None:
         """Log the newest container as the contents of a file. ``base``: the version from which it
         derives. Return None if the mount is connected and the caller must publish. ``always``:
@@ -644,7 +645,10 @@ class DisconnectableServers:
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
         return self._emulator.store(
-            inode, size, stored_bytes, mtime_ns, base, is_in_doubt=was_sent, tail=tail
+            *(inode, size, stored_bytes, mtime_ns, base),
+            is_in_doubt=was_sent,
+            tail=tail,
+            is_append=is_append,
         )
 
     def _sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
