@@ -2,7 +2,7 @@
 
 from enum import IntEnum
 
-from .messages.base import Message
+from .messages.base import Message, Since2
 from .replicated_limits import WRITE_AGE_MAX_MS
 
 MODE_XATTR = b"user.tidefs.mode"
@@ -48,6 +48,9 @@ class Attributes(Message):
     data_version: int
     has_xattrs: bool = True  # False: it has neither extended attributes nor an access control list
     caching: str = ""  # the consistency mode that was set for this directory
+    content_version: Since2[int] = 0
+    """Of a file: the data version of the last change of its contents. Later data versions only
+    invalidate caches. 0: not stated, as for changes before cluster version 4."""
 
 
 def occupied_bytes(size: int, stored_bytes: int) -> int:
@@ -75,9 +78,11 @@ def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     """Whether a file has a new version although it was not changed.
 
     When a session ends that held a write lease on a file, the metaservers increment the file's
-    versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). A real change
-    would also have changed the ctime.
+    versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). Before cluster
+    version 4, only the unchanged ctime shows this.
     """
+    if now.content_version:
+        return now.content_version <= before.data_version < now.data_version
     marks = now.change - before.change
     return (
         now.kind is Kind.FILE

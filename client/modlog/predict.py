@@ -276,6 +276,9 @@ def _set_attributes(
             size=request.size,
             stored_bytes=min(inode.stored_bytes, request.size),
             data_version=inode.data_version + (request.size != inode.size),
+            content_version=(
+                inode.content_version if request.size == inode.size else inode.data_version + 1
+            ),
             mtime_ns=now_ns,
         )
     mode = inode.mode
@@ -316,6 +319,7 @@ def _commit(view: ExclusiveView, request: Commit, now_ns: int, number: int) -> P
         stored_bytes=max(inode.stored_bytes, end),
         mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
+        content_version=inode.data_version + 1,
     )
     return _of_inode(inode, after, ctime_after_write(inode.ctime_ns, request.written_ns, now_ns))
 
@@ -331,6 +335,7 @@ def _publish(view: ExclusiveView, request: Publish, now_ns: int, number: int) ->
         stored_bytes=request.size,
         mtime_ns=now_ns if request.mtime_ns is None else request.mtime_ns,
         data_version=inode.data_version + 1,
+        content_version=inode.data_version + 1,
     )
     return _of_inode(inode, after, ctime_after_write(inode.ctime_ns, request.written_ns, now_ns))
 

@@ -323,6 +323,7 @@ class Reintegrator:
             ctime_ns=now_ns,
             change=known.change + (record is None),
             data_version=known.data_version + (record is None),
+            content_version=known.data_version + (record is None),
         )
         scope = self._view.scope(inode)
         if scope.quotas:

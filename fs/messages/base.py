@@ -91,6 +91,38 @@ def in_version_1(message: Message, fields: Sequence[object]) -> list[Any]:
     return list(_trimmed(type(message), unpack(pack(fields)), _version_1_types, embedded=True))
 
 
+def for_version_1(value: Any) -> Any:
+    """Prepare any record for encoding, so that release 0.3 can decode it: each message in it that
+    has ``Since2`` fields becomes a tuple of its other fields."""
+    if isinstance(value, list | tuple):
+        return [for_version_1(one) for one in value]
+    if isinstance(value, dict):
+        return {key: for_version_1(one) for key, one in value.items()}
+    if not isinstance(value, msgspec.Struct):
+        return value
+    kind: Any = type(value)
+    names = _fields_with_new(kind)
+    if not names:
+        return value
+    changed = {name: for_version_1(getattr(value, name)) for name in names}
+    value = msgspec.structs.replace(value, **changed)
+    if isinstance(value, Message):
+        return msgspec.structs.astuple(value)[: len(_version_1_types(kind))]
+    return value
+
+
+@cache
+def _fields_with_new(kind: Any) -> list[str]:
+    """The fields of a record that are marked ``Since2``, or contain such fields."""
+
+    def has_new(inner: Any) -> bool:
+        if isinstance(inner, msgspec.StructMeta):
+            return bool(_fields_with_new(inner))
+        return inner == _SINCE_2 or any(map(has_new, get_args(inner)))
+
+    return [field.name for field in msgspec.structs.fields(kind) if has_new(field.type)]
+
+
 def _trimmed(kind: Any, value: Any, known: Callable[[Any], Sequence[Any]], embedded: bool) -> Any:
     """Cut each message in a plain value of type ``kind`` to the fields whose types are ``known``.
     ``embedded``: also cut one level of embedded requests. A value of the wrong shape is left for

@@ -47,7 +47,7 @@ _PRESERVED_KEY_AT = len(keys.numbered(keys.PRESERVED, 0))
 _VERSIONS = {
     prefix: [kind.__struct_fields__.index(name) for name in names]
     for prefix, kind, names in (
-        (keys.INODE, Inode, ("change", "data_version")),
+        (keys.INODE, Inode, ("change", "data_version", "content_version")),
         (keys.TRASH_INODE, Deleted, ("data_version",)),
         (keys.TRASH_DIRECTORY, TrashDirectory, ("source_change", "version")),
     )
@@ -144,7 +144,8 @@ def _raise_versions(state: State, jump: int, progress: Callable[[], None]) -> No
 def _raised(packed: bytes, positions: Sequence[int], jump: int) -> bytes:
     fields = unpack(packed)
     for position in positions:
-        fields[position] += jump
+        if position < len(fields):
+            fields[position] += jump
     return pack(fields)
 
 

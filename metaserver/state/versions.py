@@ -73,3 +73,5 @@ APPENDS_CONFLICT = 4
 session holds the append lock."""
 WRITE_TIMES = 4
 """``Commit`` and ``Publish`` set the ctime to the time of the write, which they state."""
+CONTENT_VERSIONS = 4
+"""A file records the data version of the last change of its contents."""

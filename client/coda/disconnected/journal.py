@@ -24,13 +24,15 @@ from typing import NamedTuple, Protocol, cast
 
 import trio
 
-from ....fs.codec import checksum
+from ....fs.codec import checksum, decode, pack
 from ....fs.errors import Code, TideError
 from ....fs.limits import KIB, MIB
+from ....fs.messages.base import for_version_1
 from ....fs.ports.disk import Disk
 from ....fs.ports.replace_file import replace_file, temporary_path
 from ....metaserver.state.kv_memory import MemoryKeyValue
 from . import records
+from .conflicts import Conflict
 from .frames import FIRST_LINE, START, FrameFile, Mark, Writes, chain
 from .salvage import QUARANTINE, quarantine_path, written_from
 
@@ -48,6 +50,8 @@ PAIRS_AT_ONCE = 1_000
 SYNC_MS = 5_000
 """A machine crash loses the unsynced changes of at most this interval. ext4 has the same commit
 interval (Documentation/admin-guide/ext4.rst)."""
+_WITH_ATTRIBUTES = {records.BASE: records.Base, records.CONFLICT: Conflict}
+"""The records that contain messages. Release 0.3 must be able to read them."""
 
 
 class Damage(NamedTuple):
@@ -138,6 +142,8 @@ class Journal:
         return self._pairs.get(key)
 
     def put(self, key: bytes, value: bytes) -> None:
+        if kind := _WITH_ATTRIBUTES.get(key[:1]):
+            value = pack(for_version_1(decode(kind, value)))
         before = self._pairs.get(key)
         if before != value:
             self._live_bytes += len(value) - (-len(key) if before is None else len(before))

@@ -276,7 +276,7 @@ class Tree:
         inode.mtime_ns = inode.mtime_ns if mtime_ns is None else mtime_ns
         self._seen.pop(number, None)
         inode.change -= 1  # so that the next reply counts as newer
-        inode.ctime_ns -= 1  # the servers never had this state: see ``was_only_invalidated``
+        inode.ctime_ns -= 1  # for clusters before version 4: see ``was_only_invalidated``
         self.tables.inodes.put(inode)
         return True
 

@@ -18,6 +18,7 @@ from msgspec import Struct
 
 from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
+from ....fs.messages.base import for_version_1
 from ...takeover_record import FORMAT, MountRecord
 
 _LENGTH = struct.Struct(">I")
@@ -118,7 +119,7 @@ class Channel:
 
     def send(self, message: Message, descriptors: Mapping[str, int], deadline_s: float) -> None:
         """Send a message by the deadline, on trio's clock. Raises ClosedError."""
-        raw = msgspec.Raw(msgspec.msgpack.encode(message))
+        raw = msgspec.Raw(msgspec.msgpack.encode(for_version_1(message)))
         body = msgspec.msgpack.encode(_Envelope(FORMAT, list(descriptors), raw))
         try:
             self._socket.settimeout(max(deadline_s - trio.current_time(), 0))

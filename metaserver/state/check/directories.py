@@ -70,7 +70,7 @@ class Name:
                 f"inode {inode.number}",
                 f"it has parent {inode.parent} and volume {inode.volume}, and a name in directory"
                 f" {directory.number} of volume {directory.volume}",
-                *(self._record, RecordChange(self._inode_key, self._packed, pack(expected))),
+                *(self._record, RecordChange(self._inode_key, self._packed, expected.packed())),
             )
 
 

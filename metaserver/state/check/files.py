@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from ....fs.attributes import Kind
-from ....fs.codec import pack, unpack
+from ....fs.codec import unpack
 from ....fs.limits import CHUNK_BYTES, INLINE_MAX_BYTES
 from ....fs.replicated_limits import CHUNKS_DROPPED_MAX
 from .. import keys
@@ -76,7 +76,7 @@ class Files:
                 if getattr(inode, field) != getattr(expected, field)
             ]
             expected.change += 1
-            change = RecordChange(keys.numbered(keys.INODE, number), packed, pack(expected))
+            change = RecordChange(keys.numbered(keys.INODE, number), packed, expected.packed())
             yield found(f"inode {number}", f"it has {', '.join(reasons)}", change)
 
     def _directory(self, expected: Inode) -> Iterator[Finding]:

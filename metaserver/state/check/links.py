@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from msgspec.structs import replace
 
 from ....fs.attributes import Kind
-from ....fs.codec import pack, unpack
+from ....fs.codec import unpack
 from ....fs.ids import ROOT
 from .. import keys
 from ..entries import CorrectRecords, Reconnect, RecordChange
@@ -52,7 +52,7 @@ def _check(tables: Tables, inode: Inode, packed: bytes, names: int) -> Iterator[
     if expected != inode:
         expected.change += 1
         changes.append(
-            RecordChange(keys.numbered(keys.INODE, inode.number), packed, pack(expected))
+            RecordChange(keys.numbered(keys.INODE, inode.number), packed, expected.packed())
         )
     if is_linked and orphan is not None:
         changes.append(RecordChange(orphan_key, orphan, None))

@@ -1,7 +1,6 @@
 """Recreates the missing record of an inode to which other records still refer."""
 
 from ....fs.attributes import Kind
-from ....fs.codec import pack
 from .. import keys
 from ..entries import RecordChange
 from ..tables.catalog import Tables
@@ -23,4 +22,4 @@ def restored(tables: Tables, number: int, kind: Kind, directory: Inode | None) -
     elif directory is not None:
         inode.volume = directory.volume
         inode.parent = directory.number if is_directory else 0
-    return RecordChange(keys.numbered(keys.INODE, number), None, pack(inode))
+    return RecordChange(keys.numbered(keys.INODE, number), None, inode.packed())

@@ -129,6 +129,8 @@ def _doubt(tables: Tables, handles: list[int]) -> None:
     files = {tables.chunks.mark_in_doubt(handle) for handle in handles}
     for number in sorted(files - {0}):
         inode = tables.inodes.require(number)
+        if not inode.content_version:
+            tables.inodes.note_content(inode)
         inode.data_version += 1
         inode.change += 1
         tables.inodes.put(inode)

@@ -71,6 +71,7 @@ def finish_write(
     """Set the versions and times of a written file, and store the inode."""
     if data_changed:
         inode.data_version += 1
+        tables.inodes.note_content(inode)
     inode.mtime_ns = context.time_ns if request.mtime_ns is None else request.mtime_ns
     written_ns = request.written_ns if tables.totals.version >= WRITE_TIMES else None
     inode.changed(ctime_after_write(inode.ctime_ns, written_ns, context.time_ns))

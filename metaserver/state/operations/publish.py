@@ -85,4 +85,5 @@ def _move(tables: Tables, source: Inode, target: Inode, context: Context) -> Non
         tables.inline.set(target, tables.inline.get(source.number))
         tables.inline.set(source, b"")
     source.data_changed(context.time_ns)
+    tables.inodes.note_content(source)
     tables.inodes.put(source)

@@ -31,6 +31,7 @@ def punch(tables: Tables, request: Punch, payload: Buffer) -> Perform:
         if request.size > inode.size:
             resize(tables, inode, request.size, context)
         inode.data_changed(context.time_ns)
+        tables.inodes.note_content(inode)
         tables.inodes.put(inode)
         return Node(inode.attributes())
 

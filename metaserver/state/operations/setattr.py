@@ -35,6 +35,7 @@ def set_attributes(tables: Tables, request: SetAttributes, payload: Buffer) -> P
             if request.size != inode.size:
                 resize(tables, inode, request.size, context)
                 inode.data_version += 1
+                tables.inodes.note_content(inode)
             inode.mtime_ns = context.time_ns
         _set_mode_and_owner(tables, inode, request)
         _set_times(inode, request, context.time_ns)

@@ -3,7 +3,7 @@
 import msgspec
 
 from ....fs.attributes import Attributes, Kind
-from ....fs.codec import unpack
+from ....fs.codec import pack, unpack
 from ....fs.ids import ROOT
 
 _KINDS = {int(kind): kind for kind in Kind}
@@ -35,6 +35,12 @@ class Inode(msgspec.Struct):
     xattrs: int = UNCOUNTED
     volume: int = ROOT  # the inode number of the volume's root
     caching: str = ""  # of a directory: the consistency mode that was set for it
+    content_version: int = 0
+
+    def packed(self) -> bytes:
+        """Encode the record. Before cluster version 4 it has no ``content_version``."""
+        fields = msgspec.structs.astuple(self)
+        return pack(fields if self.content_version else fields[:-1])
 
     def attributes(self) -> Attributes:
         """The attributes that clients see."""
@@ -55,6 +61,7 @@ class Inode(msgspec.Struct):
             self.data_version,
             self.xattrs != 0,
             self.caching,
+            self.content_version,
         )
 
     @property

@@ -6,7 +6,6 @@ An orphan is an inode without a name. It is retained, with ``links`` 0, until it
 from collections.abc import Iterator
 
 from ....fs.attributes import Kind
-from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.ids import ROOT
@@ -15,7 +14,7 @@ from .. import keys
 from ..effects import Context, Orphaned
 from ..kv import KeyValue
 from ..records import Totals
-from ..versions import BACK_REFERENCES
+from ..versions import BACK_REFERENCES, CONTENT_VERSIONS
 from .inode import Inode, decoded
 from .usage_counting import UsageCounting
 from .volumes import Volumes
@@ -106,7 +105,12 @@ class Inodes:
                 links=inode.links,
             )
         self._usage.inode_changes(inode.number, inode)
-        self._kv.put(keys.numbered(keys.INODE, inode.number), pack(inode))
+        self._kv.put(keys.numbered(keys.INODE, inode.number), inode.packed())
+
+    def note_content(self, file: Inode) -> None:
+        """Record that the contents of a file date from its current data version."""
+        if self._totals.version >= CONTENT_VERSIONS:
+            file.content_version = file.data_version
 
     def set_stored(self, inode: Inode, stored_bytes: int) -> None:
         """Set the stored bytes of an inode, and update the usage of its volume and the totals."""

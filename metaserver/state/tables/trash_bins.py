@@ -184,7 +184,7 @@ class Bins:
         preserved = self._preserved(key)
         is_new = preserved is None or preserved.change != directory.change
         inode = directory if is_new or preserved is None else preserved.inode
-        self._kv.put(key, pack((pack(inode), directory.change + 1)))
+        self._kv.put(key, pack((inode.packed(), directory.change + 1)))
         for name, value in [*self._xattrs.of(directory.number)] if is_new and inode.xattrs else ():
             xattr = keys.named(keys.XATTR, directory.number, name)
             self._kv.put(keys.binned(epoch, xattr), value)
