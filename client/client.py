@@ -21,6 +21,7 @@ from .coda.disconnected.local import Local, check_cluster
 from .coda.disconnected.overview import Overview
 from .coda.disconnected.servers import DisconnectableServers
 from .coda.hoard.hoard import Hoard, open_hoard
+from .coda.other_history import set_cache_aside
 from .coda.reintegration.lost_history import LostHistory
 from .coda.reintegration.reintegration import Reintegration
 from .coda.resolution.guarded import Guarded
@@ -32,6 +33,7 @@ from .servers.chunkserver import ChunkClient
 from .servers.connection_pool import Connections
 from .servers.counters import Counters
 from .servers.deferred_tasks import Starter
+from .servers.known_history import KnownHistory
 from .servers.leader_link import SessionOwner
 from .servers.metaserver import MetaClient
 from .takeover_record import OfflineRecord
@@ -176,28 +178,41 @@ async def open_client(
     timeout_ms: int = MOUNT_CONNECT_TIMEOUT_MS,
     counters: Counters | None = None,
     write_leases: bool = False,
+    known_history: KnownHistory | None = None,
 ) -> Client:
     """Open a client and its session. Its tasks run in ``nursery`` until ``Client.close``.
 
     A mode that caches whole files stores them on ``ports.disk``, which no other mount may use.
     ``counters`` are shared with the other clients of the mount, if any. With ``write_leases``, the
-    session may hold write leases even in a mode without leases.
+    session may hold write leases even in a mode without leases. ``known_history``: that of another
+    client, whose cache this one serves.
 
     Raises TideError if no metaserver accepts the client within ``timeout_ms``, or immediately if
     the refusal is permanent.
     """
     mode = options.mode
-    meta = new_meta(ports, identity, options, counters, write_leases=write_leases)
+    meta = new_meta(
+        ports, identity, options, counters, write_leases=write_leases, known_history=known_history
+    )
+    own_history = meta.known_history if mode.sessions else None
+    if own_history is not None:
+        own_history.is_in_use = False
     tasks: trio.Nursery = await nursery.start(hold_tasks)
     tasks.start_soon(meta.run)
     try:
         cluster = await _find_cluster(ports, meta, mode, timeout_ms)
+        if own_history is not None:
+            own_history.is_in_use = True
+            if own_history.other is not None and await cluster_of(ports.disk) == cluster:
+                await set_cache_aside(ports)
         local, containers = None, None
         capacity_bytes = options.cache_bytes or FILE_CACHE_BYTES
         if mode.disconnects:
             local, containers = await open_cache(ports, cluster, capacity_bytes)
         elif mode.sessions:
             containers = await open_containers(ports.disk, cluster, capacity_bytes)
+        if own_history is not None:
+            await own_history.adopt_other()
     except BaseException:
         tasks.cancel_scope.cancel()
         raise
@@ -212,10 +227,20 @@ def new_meta(
     counters: Counters | None,
     *,
     write_leases: bool = False,
+    known_history: KnownHistory | None = None,
 ) -> MetaClient:
     """A metaserver client that does not run yet."""
     leases = write_leases or options.mode.leases
-    owner = SessionOwner(identity.host, identity.pid, options.timeout_ms, leases=leases)
+    if options.mode.sessions:
+        known_history = KnownHistory(ports.disk)
+    owner = SessionOwner(
+        identity.host,
+        identity.pid,
+        options.timeout_ms,
+        leases,
+        options.mode.disconnects,
+        known_history,
+    )
     return MetaClient(
         ports, identity.addresses, owner, identity.readdress, counters, identity.memory
     )
@@ -271,11 +296,13 @@ def assemble(
     starter.start_soon(vfs.run)
     if local is not None and servers is not None and containers is not None:
         assert overview is not None
-        sessions = ReintegrationSessions(ports, identity, options, tasks, meta.counters)
+        sessions = ReintegrationSessions(ports, identity, options, tasks, meta)
         metadata = vfs.core.metadata
         sender = Reintegration(local, servers, containers, metadata, identity.host, sessions.open)
         sender.closes = vfs.core.closes
-        lost = LostHistory(local, servers, containers, sessions.open, lambda: meta.history)
+        lost = LostHistory(
+            local, servers, containers, sessions.open, lambda: meta.history, ports.disk
+        )
         overview.trouble = lambda: meta.trouble or lost.obstacle
         overview.obstacle = lambda: sessions.obstacle(sender.failure)
 
@@ -306,11 +333,19 @@ class ReintegrationSessions:
         identity: Identity,
         options: MountOptions,
         tasks: trio.Nursery,
-        counters: Counters,
+        meta: MetaClient,
     ) -> None:
+        """``meta``: that of the mount."""
         options = options._replace(mode=mode_named(REINTEGRATION_MODE), write_back=False)
         self._new = partial(
-            open_client, ports, identity, options, tasks, counters=counters, write_leases=True
+            open_client,
+            ports,
+            identity,
+            options,
+            tasks,
+            counters=meta.counters,
+            write_leases=True,
+            known_history=meta.known_history,
         )
         self._running: list[Client] = []
 

@@ -78,8 +78,8 @@ def was_only_invalidated(before: Attributes, now: Attributes) -> bool:
     """Whether a file has a new version although it was not changed.
 
     When a session ends that held a write lease on a file, the metaservers increment the file's
-    versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). Before cluster
-    version 4, only the unchanged ctime shows this.
+    versions, so that all clients reread it (`metaserver/state/operations/chunks.py`). Before
+    cluster version 4, only the unchanged ctime shows this.
     """
     if now.content_version:
         return now.content_version <= before.data_version < now.data_version

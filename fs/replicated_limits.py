@@ -13,6 +13,8 @@ _MIB = 1024 * _KIB
 
 SESSION_SLOTS = 64
 """The maximum number of mutations that one session can have in flight."""
+RETAINED_SESSIONS_MAX = 1_024
+"""The number of ended sessions whose last replies are retained."""
 ATIME_UPDATES_MAX = 1_024
 """The maximum number of atime updates in one NoteReadings request."""
 

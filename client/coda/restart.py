@@ -30,11 +30,12 @@ from ..wholefile.paths import DIRECTORY, is_local_only, was_synced
 from ..wholefile.store import Containers
 from .contents.ancestors import Ancestor, Ancestors
 from .disconnected.conflicts import Conflict, Kind
+from .disconnected.doubts import forget_in_flight, left_in_flight
 from .disconnected.emulator import Emulator
 from .disconnected.frames import Writes
 from .disconnected.hoard_list import hoard_entries
 from .disconnected.local import Local, load_local, open_local, quarantine_log, stored_files
-from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS
+from .disconnected.records import FIRST_LOCAL_INODE, LOCAL_VERSIONS, Doubt
 
 log = logging.getLogger(__name__)
 
@@ -193,7 +194,7 @@ async def _resume(ports: Ports, local: Local, containers: Containers) -> None:
         await ports.disk.sync_directory(DIRECTORY)
     for inode, _ in stored_files(journal.recent, {}):
         containers.may_be_unsynced(inode)
-    containers.sent_tails.clear()
+    forget_in_flight(journal)
 
 
 class Leftovers:
@@ -210,7 +211,6 @@ class Leftovers:
         self._emulator = emulator
         self._containers = containers
         self._keeps = keeps
-        self._sent_tails = containers.sent_tails.load()
 
     async def settle(self) -> list[str]:
         """Adopt, drop or quarantine each container, newest first. Return the quarantine paths."""
@@ -246,7 +246,8 @@ class Leftovers:
             return not is_local  # see `recovery.py`
         if not inode.links or self._was_unsynced(container):
             return False  # an unlinked file ends with the process that had it open
-        if container.version == inode.data_version:
+        doubt = self._doubt_of(container)
+        if container.version == inode.data_version or (doubt and doubt.origin):
             if container.changed:
                 await self._take_over(container)
             return True
@@ -256,6 +257,13 @@ class Leftovers:
             return True
         await self._take_over(container)  # that version was changed in place into this one
         return True
+
+    def _doubt_of(self, container: Container) -> Doubt | None:
+        """The requests in flight for a container. A power loss leaves no reliable record."""
+        if not self._is_same_boot or not container.changed:
+            return None
+        kv = self._emulator.tree.kv
+        return left_in_flight(kv, container.inode, container.version, container.size)
 
     def _sent_as(self, container: Container) -> int:
         """The remote data version of a container's data; 0: it was not sent."""
@@ -293,9 +301,11 @@ class Leftovers:
         checksum = await checksum_read(container)
         inode, version, size = container.inode, container.version, container.size
         if not self._is_as_before(Ancestor(inode, version, size, checksum)):
-            tail = self._sent_tails.get((inode, version))
+            doubt = self._doubt_of(container)
             reply = self._emulator.store(
-                inode, size, container.data.bytes, None, may_be_sent=True, tail=tail
+                *(inode, size, container.data.bytes, None, doubt.origin if doubt else None),
+                doubt=doubt,
+                is_append=doubt is not None and doubt.append_at is not None,
             )
             version = reply.attributes.data_version
         if container in self._containers.left:

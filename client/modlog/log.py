@@ -82,6 +82,8 @@ class Record(msgspec.Struct, eq=False):
     """Whether the loss of a void change was reported to the open file."""
     ancestors: tuple[Ancestor, ...] = ()
     """The directories above a deleted name, whose names and permissions the trash records."""
+    is_append: bool = False
+    """Whether this publishes a container whose writes were all made with O_APPEND."""
 
     @property
     def deletes_in(self) -> int:
@@ -278,6 +280,10 @@ class WriteBackLog:
             self._made.add(inode)
         elif inode in self.kept and record.changes_owner:
             self._transferred.add(inode)
+
+    def note_append(self) -> None:
+        """Set ``Record.is_append`` of the last change."""
+        self._records[-1].is_append = True
 
     def merge(self, request: SetAttributes, after: Attributes) -> Attributes | None:
         """Merge a change of the mode, owner or mtime into the last record, if that sets attributes

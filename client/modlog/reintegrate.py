@@ -237,6 +237,10 @@ class Reintegrator:
         found, unleased = self._view.ancestors(directory)
         return unleased if len(found) < BUFFERED_DELETION_DEPTH_MAX else 0
 
+    def note_append(self) -> None:
+        """Record that the contents that were just logged only append to their file."""
+        self._log.note_append()
+
     def log_close(self, inode: int) -> None:
         """Report a closed file with the log, which must not be empty."""
         self.closes.add(self._log.end, inode)

@@ -115,7 +115,7 @@ class InflightRequests:
             change = self._slots.take_now(link.session)
             if change is None:
                 return None
-            change.sent = True
+            self._slots.sending(change, request)
         since = self._opens.begin_opening() if opens(request) else None
         result: Future[Any] = Future(lambda: self._cancelled(flight))
         flight = _Flight(
@@ -152,6 +152,7 @@ class InflightRequests:
         if since is not None:
             self._opens.end_opening()
         if flight.change is not None:
+            flight.change.outcome = outcome
             self._slots.release(flight.change)
         flight.result.resolve(result)
 
@@ -193,6 +194,7 @@ class InflightRequests:
         self, flight: _Flight, since: int, inode: int, reply: Message, payload: memoryview
     ) -> Any:
         if flight.change is not None:
+            flight.change.outcome = reply
             self._slots.release(flight.change)
         await self._keep_open(flight, since, inode)
         return self._late_result(flight, reply, payload)

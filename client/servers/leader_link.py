@@ -7,6 +7,7 @@ expired.
 
 import logging
 from collections.abc import Awaitable, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, Protocol
 
 import trio
@@ -28,6 +29,7 @@ from ...fs.ports import Ports
 from ...fs.rpc.backoff import Backoff
 from ...fs.rpc.peer import Identity, Incoming, Peer
 from ..takeover_record import LinkRecord, SessionRecord
+from .known_history import KnownHistory
 from .recall_answers import RecallAnswers
 from .session import OpenInodes, Session, resumption
 
@@ -54,6 +56,9 @@ NS_PER_MS = 1_000_000
 SUSPENSION_MIN_MS = 500
 """The interval of the check for a suspension of this machine. Shorter suspensions are ignored."""
 
+FOLLOW_HISTORY_MS = 60_000
+"""The interval at which a connected client stores its position in the history."""
+
 SHORT_MS = 1_000
 """If a link lasted less than this, the next search is delayed."""
 
@@ -67,6 +72,10 @@ class SessionOwner(NamedTuple):
     """The timeout of a soft mount; None for a hard mount."""
     leases: bool = False
     """Whether the client wants leases with its replies."""
+    retains_replies: bool = False
+    """See ``OpenSession``."""
+    known_history: KnownHistory | None = None
+    """The history to which the client's persistent cache belongs, if it has such a cache."""
 
 
 class Link:
@@ -234,6 +243,8 @@ class LinkKeeper:
         if self._memory is not None:
             await search.use(self._memory)
         nursery.start_soon(self._watch_suspension)
+        if self._owner.known_history is not None:
+            nursery.start_soon(self._follow_history)
         pace = Backoff(self._ports.randomness)
         peer: Peer | None = None
         while True:
@@ -285,11 +296,15 @@ class LinkKeeper:
 
     async def _session_on(self, peer: Peer) -> Session:
         """Resume the session on a connection, or open a new one."""
+        if self._owner.known_history is not None:  # session ids repeat too
+            await self._owner.known_history.check(peer)
         while True:
             if self.session is None:
                 self._nonce = self._nonce or self._ports.randomness.bytes(16)
                 owner = self._owner
-                request = OpenSession(self._nonce, owner.host, owner.pid, owner.leases)
+                request = OpenSession(
+                    self._nonce, owner.host, owner.pid, owner.leases, owner.retains_replies
+                )
                 sent_ns = self._now_ns()
                 opened = await peer.call(request)
                 self._nonce, self.history = b"", opened.history
@@ -362,6 +377,17 @@ class LinkKeeper:
                 elif error.code is not Code.BUSY:
                     log.warning("%s: %s", link.peer.name, error)
                     link.end(f"the session is not kept alive: {error}")
+
+    async def _follow_history(self) -> None:
+        while True:
+            await trio.sleep(FOLLOW_HISTORY_MS / 1000)
+            await self.note_history()
+
+    async def note_history(self) -> None:
+        """Store the leader's position, if there is a link."""
+        if self._owner.known_history is not None and (link := self.now) is not None:
+            with suppress(TideError):  # the next link does it
+                await self._owner.known_history.check(link.peer)
 
     async def _watch_suspension(self) -> None:
         """Treat a suspension of this machine as a lost connection. The session may have expired

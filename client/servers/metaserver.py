@@ -43,13 +43,14 @@ from .leader_link import Link, LinkKeeper, SessionOwner
 from .retry import time_limit
 from .retryable_errors import (
     IN_DOUBT,
+    REPEATED,
     WITHOUT_TIMEOUT,
     is_change,
     opened_inode,
     opens,
 )
 from .session import OpenInodes
-from .slot_table import PendingChange, SlotTable, session_expired
+from .slot_table import Observer, PendingChange, SlotTable, UnansweredError, session_expired
 from .transfer_meter import TransferMeter
 
 log = logging.getLogger(__name__)
@@ -73,6 +74,7 @@ class MetaClient:
         memory: MembersFile | None = None,
     ) -> None:
         self._ports = ports
+        self.known_history = owner.known_history
         self._timeout_ms = owner.timeout_ms
         self._nursery: trio.Nursery | None = None
         self._closed = False
@@ -147,6 +149,8 @@ class MetaClient:
         self._closed = True
         link = self._links.current
         if link is not None:
+            with trio.move_on_after(CLOSE_TIMEOUT_MS / 1000):
+                await self._links.note_history()
             session = link.session.id
             try:
                 await link.peer.call(CloseSession(session), timeout_ms=CLOSE_TIMEOUT_MS)
@@ -193,6 +197,10 @@ class MetaClient:
     def send_first(self, unsent: UnsentChanges) -> None:
         """Register changes that must be sent before each request that they precede."""
         self._unsent = unsent
+
+    def observe(self, observer: Observer) -> None:
+        """Report each change and its outcome to ``observer``."""
+        self._slots.observer = observer
 
     def _needs_task(self, request: Request[Any]) -> bool:
         """Whether a request needs a timeout, or must wait for unsent changes."""
@@ -485,6 +493,8 @@ class MetaClient:
                 self._abandon(change, request, payload, session)
             else:
                 self._slots.release(change)
+            if isinstance(error, TideError) and change.in_doubt and error is not change.outcome:
+                raise UnansweredError(error, change.mutation) from None
             raise
         self._slots.release(change)
         if is_unnamed and not exists:
@@ -533,15 +543,22 @@ class MetaClient:
                         " it may or may not have been executed",
                     )
                 fresh = await self._slots.take(session)
+                self._slots.release(PendingChange(change.session, change.mutation))
                 change.session, change.mutation = fresh.session, fresh.mutation
                 continue
-            change.sent = True
+            self._slots.sending(change, request)
             try:
                 self.counters.count_request(request)
-                return await link.peer.exchange(request, payload=payload, mutation=change.mutation)
+                answer = await link.peer.exchange(
+                    request, payload=payload, mutation=change.mutation
+                )
             except TideError as error:
                 change.in_doubt |= error.code in IN_DOUBT
+                change.outcome = None if error.code in REPEATED else error
                 await self._recover(link, error, backoff)
+            else:
+                change.outcome = answer[0]
+                return answer
 
     async def _complete_abandoned(
         self,

@@ -4,12 +4,35 @@ If the caller of a change is cancelled, the change is *abandoned*: a background 
 and only then is its slot reused.
 """
 
+from typing import Any, Protocol
+
 import trio
 
 from ...fs.errors import Code, TideError
+from ...fs.messages.base import Message, Request
 from ...fs.rpc.connection import Mutation
 from .leader_link import LinkKeeper
 from .session import Session
+
+
+class Observer(Protocol):
+    """Follows the changes of a client, including those whose callers were cancelled."""
+
+    def sending(self, mutation: Mutation, request: Request[Any]) -> None:
+        """Called before each attempt to send a change."""
+        ...
+
+    def ended(self, mutation: Mutation, outcome: Message | TideError | None) -> None:
+        """Called before the slot is reused. ``outcome``: the final reply; None: there was none."""
+        ...
+
+
+class UnansweredError(TideError):
+    """The error of a change that was sent, and may have been executed."""
+
+    def __init__(self, cause: TideError, mutation: Mutation) -> None:
+        super().__init__(cause.code, cause.detail, data=cause.data)
+        self.mutation = mutation
 
 
 class PendingChange:
@@ -21,12 +44,14 @@ class PendingChange:
         self.sent = False
         self.in_doubt = False
         self.answered = False
+        self.outcome: Message | TideError | None = None
 
 
 class SlotTable:
     """All slots of the current session (RFC 8881 section 2.10.6)."""
 
     def __init__(self, links: LinkKeeper) -> None:
+        self.observer: Observer | None = None
         self._links = links
         self._waiters = trio.lowlevel.ParkingLot()
         self._waiting = 0
@@ -54,9 +79,17 @@ class SlotTable:
         mutation = None if self._waiting else session.take()
         return None if mutation is None else PendingChange(session, mutation)
 
+    def sending(self, change: PendingChange, request: Request[Any]) -> None:
+        """Record that a change is about to be sent."""
+        change.sent = True
+        if self.observer is not None:
+            self.observer.sending(change.mutation, request)
+
     def release(self, change: PendingChange) -> None:
         """Free the slot of a change that was answered or never sent."""
         change.answered = True
+        if self.observer is not None:
+            self.observer.ended(change.mutation, change.outcome)
         change.session.release(change.mutation)
         if self._waiting:
             self._waiters.unpark()

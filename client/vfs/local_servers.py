@@ -7,6 +7,7 @@ from typing import Any, Protocol
 from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
+from ..coda.disconnected.doubts import Doubts
 from ..coda.disconnected.records import Extent, Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..modlog.log import Record, SentBatch
@@ -26,6 +27,8 @@ class LocalServers(Protocol):
     """Called when the mount goes offline, comes back, or has lost its session."""
 
     log_writes: LogWrites | None
+
+    doubts: Doubts
 
     @property
     def emulates(self) -> bool:

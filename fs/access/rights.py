@@ -48,7 +48,7 @@ LIMITED_CLIENT_REQUESTS = frozenset(
         *(meta.Lookup, meta.GetAttributes, meta.ReadLink, meta.ReadDirectory, meta.ListXattrs),
         *(meta.GetXattr, meta.GetSpace, meta.Open, meta.GetContent, meta.Release, meta.GetLayout),
         *(meta.ReportFailure, meta.GetStatus, meta.Compound, meta.GetExtents),
-        *(meta.ReturnGrants, chunk.GetReceipts),
+        *(meta.ReturnGrants, chunk.GetReceipts, meta.GetReply, meta.CheckHistory),
         *(meta.OpenSession, meta.ResumeSession, meta.KeepAlive, meta.CloseSession),
         *(meta.Create, meta.MakeDirectory, meta.MakeSymlink, meta.Link, meta.Unlink),
         *(meta.RemoveDirectory, meta.Rename, meta.SetAttributes, meta.SetXattr, meta.RemoveXattr),

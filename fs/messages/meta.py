@@ -444,12 +444,14 @@ class OpenSession(Request[SessionOpened]):
     """Open a replicated session. ``nonce`` (16 random bytes) makes a retransmission harmless.
 
     ``leases``: the client accepts leases and answers each ``Recall``.
+    ``retains_replies``: the last reply in each slot outlives the session, for ``GetReply``.
     """
 
     nonce: bytes
     host: str
     pid: int
     leases: bool = False
+    retains_replies: Since2[bool] = False
 
 
 @method(0x0121)
@@ -481,6 +483,55 @@ class CloseSession(Request[Done]):
     """End the session now, at an unmount."""
 
     session: int
+
+
+class StoredReply(Message):
+    """The outcome of a mutation, if it ``is_known``. ``fields``: its reply; None: it was refused or
+    has not arrived, and will never be applied."""
+
+    is_known: bool
+    fields: list[object] | None = None
+
+
+GET_REPLY_VERSION = 4
+"""The cluster version from which sessions retain their replies."""
+
+
+@method(0x0124)
+class GetReply(Request[StoredReply]):
+    """The outcome of a mutation in a session of this machine that ``retains_replies``.
+
+    If the mutation could still be applied, that session expires. The error is BUSY until then.
+    """
+
+    session: int
+    slot: int
+    sequence: int
+
+
+class Position(Message):
+    """A point in the history of a cluster. Terms and indexes repeat after a copy of the cluster is
+    started, so the term has a random ``name``. Term 0 precedes every history."""
+
+    term: int = 0
+    name: bytes = b""
+    index: int = 0
+
+
+class HistoryChecked(Message):
+    """``continues``: each inode number and version that was valid at the known position has the
+    same meaning, or none. ``now``: the latest position."""
+
+    continues: bool
+    now: Position
+
+
+@method(0x0125)
+class CheckHistory(Request[HistoryChecked]):
+    """Ask whether a cache that was filled up to position ``known`` may be used. Needs no
+    session."""
+
+    known: Position
 
 
 # --- changes ---------------------------------------------------------------------------------

@@ -58,6 +58,7 @@ from .member_status import MemberView
 from .own_trash import is_in_virtual_trash, redirected
 from .prefetch import Prefetches
 from .replica_count import set_replica_count
+from .returning_clients import check_history, get_reply
 from .snapshot_owners import SnapshotOwners
 from .validation import check_files, validate
 from .watchers import Watchers
@@ -158,6 +159,8 @@ class Service:
             meta.ResumeSession: self._resume_session,
             meta.KeepAlive: self._keep_alive,
             meta.CloseSession: self._close_session,
+            meta.GetReply: self._get_reply,
+            meta.CheckHistory: lambda request, caller: check_history(leader, request),
             ListClients: lambda request, caller: self._clients.list_all(request),
             ListFileClients: lambda request, caller: self._clients.list_for_file(request),
             EvictClient: lambda request, caller: self._clients.evict(request),
@@ -308,7 +311,8 @@ class Service:
             return found if isinstance(found, Answer) else await found
 
         is_limited = self._authorization.limits(caller.peer) is not None
-        return Execution(parse(request), perform_later if is_limited else perform).start()
+        each = perform_later if is_limited else perform
+        return Execution(parse(request), each, caller.peer.version).start()
 
     async def _change(self, request: meta.Change[Any], caller: Caller) -> Answer:
         """Execute a change that is a step of a compound."""
@@ -455,7 +459,9 @@ class Service:
     async def _open_session(self, request: meta.OpenSession, caller: Caller) -> Answer:
         access = self._authorization.limits(caller.peer)
         nonce = nonce_of(request.nonce, 0 if access is None else access.number)
-        entry = StartSession(nonce, request.host, request.pid, request.leases)
+        entry = StartSession(
+            nonce, request.host, request.pid, request.leases, request.retains_replies
+        )
         self._clients.opening(caller.peer)
         self._state.precheck(entry)
         opened = await self._driver.perform(entry)
@@ -523,6 +529,10 @@ class Service:
         await self._leader.writers.before_close(request.session)
         await self._driver.perform(EndSession(request.session, expired=False))
         return Answer(Done())
+
+    def _get_reply(self, request: meta.GetReply, caller: Caller) -> Answer:
+        access = self._authorization.limits(caller.peer)
+        return get_reply(self._leader, request, 0 if access is None else access.number)
 
     # --- write leases ------------------------------------------------------------------------
 

@@ -73,6 +73,14 @@ class StartSession(Request[SessionOpened]):
     host: str
     pid: int
     leases: bool = False
+    retains_replies: Since2[bool] = False
+
+
+@method(0x0390)
+class NameTerm(Request[Done]):
+    """Give the current term a random name, unless it has one: see `tables/terms.py`."""
+
+    name: bytes
 
 
 @method(0x0303)
@@ -464,6 +472,7 @@ INTERNAL_METHODS = frozenset(
         ReleaseBudgets,
         KeepFeed,
         TrimFeed,
+        NameTerm,
     )
 )
 """Changes that a client may not request."""

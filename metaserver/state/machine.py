@@ -46,6 +46,8 @@ class State(Queries):
         """
         totals = self.tables.totals
         assert entry.index == totals.applied_index + 1, (entry.index, totals.applied_index)
+        if entry.term != totals.applied_term:
+            self.tables.terms.end()
         effects: list[Effect] = []
         reply = self._answer(entry, effects)
         totals.applied_index = entry.index

@@ -155,6 +155,8 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.ResumeSession: _resume,
     meta.KeepAlive: _nothing,
     meta.CloseSession: _nothing,
+    meta.GetReply: _nothing,  # only the machine's own sessions
+    meta.CheckHistory: _nothing,
     meta.Create: _of_parent(Need.WRITE),
     meta.MakeDirectory: _of_parent(Need.WRITE),
     meta.MakeSymlink: _of_parent(Need.WRITE),

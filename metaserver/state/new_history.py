@@ -87,6 +87,7 @@ def begin_new_history(state: State, founding: Founding, progress: Callable[[], N
     _raise_versions(state, index - totals.applied_index, progress)
     age_s = max(0, founding.now_ns - (totals.wall_ns or totals.time_ns)) // 10**9
     inode_jump = NUMBER_GAP + age_s * INODES_PER_S % INODE_CYCLE
+    tables.terms.end()
     totals.applied_term, totals.applied_index = term, index
     totals.next_handle = _above(by_clock << HANDLE_BITS, totals.next_handle, NUMBER_GAP)
     totals.next_inode += inode_jump

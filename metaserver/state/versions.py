@@ -75,3 +75,5 @@ WRITE_TIMES = 4
 """``Commit`` and ``Publish`` set the ctime to the time of the write, which they state."""
 CONTENT_VERSIONS = 4
 """A file records the data version of the last change of its contents."""
+NAMED_TERMS = 4
+"""A leader can give its term a random name (``tables/terms.py``)."""

@@ -19,6 +19,7 @@ from ..state.entries import (
     DropWriter,
     EmptyBin,
     EndSession,
+    NameTerm,
     Noop,
     PurgeHour,
     Reap,
@@ -49,6 +50,7 @@ _FREES_SPACE = (
     RemoveAccess,
     # A client that wants to delete needs a session first, and a leader must be able to begin its
     # term.
+    NameTerm,
     StartSession,
     Noop,
     ReserveHandles,

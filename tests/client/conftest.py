@@ -233,6 +233,9 @@ class FakeMeta:
         self.is_linked = True
         self.beforehand = None
 
+    def observe(self, observer):
+        pass
+
     def send_first(self, beforehand):
         self.beforehand = beforehand
 
@@ -400,6 +403,7 @@ class FakeMeta:
             locks.TestLock: lambda *_: blocking_lock(state.tables, request),
             locks.GetSessionLocks: lambda session: session_locks(state.tables, session),
             meta.ReportFailure: self.report_failure,
+            meta.GetReply: lambda *_: meta.StoredReply(is_known=False),
             meta.ReturnGrants: lambda *_: Done(),
             ListVolumes: lambda: Volumes(state.volumes()),
             Confirm: self.confirmed,

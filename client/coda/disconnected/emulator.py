@@ -17,6 +17,7 @@ from typing import Any, Protocol
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
+from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message, Request
 from ....fs.messages.leases import (
@@ -67,6 +68,7 @@ from ....fs.messages.prefetch import GetLayouts, Layouts, Listings, ReadTree
 from ....fs.messages.trash import Restore
 from ....fs.ports.clock import Clock
 from ....fs.ports.disk import Disk
+from ....metaserver.state import keys
 from ....metaserver.state.effects import Context
 from ....metaserver.state.entries import Reap
 from ....metaserver.state.kv import KeyValue
@@ -76,7 +78,7 @@ from ...modlog.log import Record, SentBatch
 from . import records
 from .local_locks import REQUESTS, LocalLocks
 from .offline_log import OfflineLog
-from .records import Extent, Origin
+from .records import Doubt, Origin
 from .tree import Named, Tree
 from .volumes import VolumeBoundaries
 
@@ -130,8 +132,8 @@ class Emulator:
             GetSpace: lambda request: self._space(),
         }
 
-    def answer(self, request: Request[Any], *, is_in_doubt: bool = False) -> Message:
-        """Execute a request; raises NOT_CACHED or any error of the metaservers. ``is_in_doubt``:
+    def answer(self, request: Request[Any], doubt: Doubt | None = None) -> Message:
+        """Execute a request; raises NOT_CACHED or any error of the metaservers. ``doubt``:
         the request was sent to the metaservers and is in doubt."""
         other = self._others.get(type(request))
         if other is not None:
@@ -139,7 +141,7 @@ class Emulator:
         if isinstance(request, REQUESTS):
             return self._lock(request)
         if isinstance(request, Change):
-            return _leased(self._change(request, is_in_doubt=is_in_doubt))
+            return _leased(self._change(request, doubt))
         if isinstance(request, READ):
             return _leased(self._read(request))
         raise _not_cached(type(request).__name__)
@@ -196,7 +198,7 @@ class Emulator:
 
     # --- changing
 
-    def _change(self, request: Change[Any], *, is_in_doubt: bool) -> Message:
+    def _change(self, request: Change[Any], doubt: Doubt | None) -> Message:
         if isinstance(request, Restore):
             raise TideError(
                 Code.CROSS_DEVICE, "restoring is not supported offline: mv(1) copies instead"
@@ -207,11 +209,18 @@ class Emulator:
         if is_truncation or isinstance(request, Publish | Commit | Punch):
             raise _not_cached("file data is stored in containers")  # see ``store``
         self._volumes.check(request)
-        reply = self._apply_and_log(request, is_in_doubt=is_in_doubt)
+        end = self.log.end
+        reply = self._apply_and_log(request, is_in_doubt=doubt is not None)
+        self._record_doubt(end, doubt)
         if isinstance(request, CreateUnnamed) and isinstance(reply, Node):
             self._volumes.unnamed[reply.attributes.inode] = request.parent
         self._storage.commit()
         return reply
+
+    def _record_doubt(self, number: int, doubt: Doubt | None) -> None:
+        """Store the requests of a change, if it was just logged in doubt under this number."""
+        if doubt is not None and self.log.is_last(number) and not self.log.is_open(number):
+            self._storage.put(keys.numbered(records.DOUBT, number), pack(doubt))
 
     def _apply_and_log(
         self,
@@ -378,28 +387,22 @@ class Emulator:
         mtime_ns: int | None,
         base: Origin | None = None,
         *,
-        is_in_doubt: bool = False,
-        may_be_sent: bool = False,
-        tail: Extent | None = None,
+        doubt: Doubt | None = None,
         is_append: bool = False,
     ) -> Node:
         """Make the newest container the contents of a file, as Publish does on the servers.
         ``base``: the version from which the container derives, if it differs from the cached
-        version; reintegration must then detect the earlier remote change. ``may_be_sent``: an
-        earlier mount was killed and may have published the data. ``tail``: where the servers may
-        have appended the new data."""
+        version; reintegration must then detect the earlier remote change. ``doubt``: the requests
+        that may have sent the data."""
         self.log.check_space()
         self._storage.reserve(accepted=True)
-        now_ns = self._clock.wall_ns()
+        now_ns, end = self._clock.wall_ns(), self.log.end
         reply = self._store(
             *(number, size, stored_bytes, mtime_ns, base, now_ns),
-            is_in_doubt=is_in_doubt,
+            is_in_doubt=doubt is not None,
             is_append=is_append,
         )
-        if tail is None and may_be_sent and (before := self.log.base(number)):
-            tail = Extent(before.attributes.size, size - before.attributes.size)
-        if tail is not None:
-            self.log.may_be_sent(number, tail)
+        self._record_doubt(end, doubt)
         self._storage.commit()
         return reply
 
@@ -474,6 +477,7 @@ class Emulator:
                 *(after.inode, after.size, after.stored_bytes, after.mtime_ns, None),
                 change.time_ns,
                 is_sent=is_sent,
+                is_append=change.is_append,
             )
             return
         if isinstance(request, RemoveDirectory):

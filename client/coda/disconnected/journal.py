@@ -50,7 +50,10 @@ PAIRS_AT_ONCE = 1_000
 SYNC_MS = 5_000
 """A machine crash loses the unsynced changes of at most this interval. ext4 has the same commit
 interval (Documentation/admin-guide/ext4.rst)."""
-_WITH_ATTRIBUTES = {records.BASE: records.Base, records.CONFLICT: Conflict}
+_WITH_ATTRIBUTES: dict[bytes, type[object]] = {
+    records.BASE: records.Base,
+    records.CONFLICT: Conflict,
+}
 """The records that contain messages. Release 0.3 must be able to read them."""
 
 

@@ -29,6 +29,10 @@ empty in a client:
 | 0xe4                   | the number of the next conflict                                   |
 | 0xe8                   | the value of the user's ``Order``, as text                        |
 | 0xe9                   | the history to which the cache belongs: see `lost_history.py`     |
+| 0xf0 number            | Doubt: the requests that may have applied this logged change      |
+| 0xf1 inode             | Doubt: an upload in progress, whose container survives a kill     |
+| 0xf2 session, slot     | Attempt: a request in flight that may remove an open file         |
+| 0xf3 number            | RemoteEntry: where the servers may have the file of this conflict |
 
 A later release may add fields at the end of a record, each with a default.
 """
@@ -39,6 +43,8 @@ import msgspec
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
+from ....fs.messages.meta import StoredReply
+from ....fs.rpc.connection import Mutation
 
 REPORTED = b"A"
 BASE = b"B"
@@ -62,6 +68,10 @@ REFUSED_ENTRY = b"\xeb"
 NEXT_CONFLICT = b"\xe4"
 ORDER = b"\xe8"
 HISTORY = b"\xe9"
+DOUBT = b"\xf0"
+UPLOAD = b"\xf1"
+REMOVAL = b"\xf2"
+UNCOMPARED = b"\xf3"
 
 STATE_VERSION = 2
 """The cluster version whose rules apply to the local tree. A journal is not migrated, and the tree
@@ -90,6 +100,28 @@ class Extent(NamedTuple):
 
     at: int
     length: int
+
+
+class Attempt(msgspec.Struct, array_like=True):
+    """One request that was sent. ``end``: the size in a Commit. ``reply``: if it has arrived."""
+
+    mutation: Mutation
+    method: int
+    end: int = 0
+    reply: StoredReply | None = None
+
+
+class Doubt(msgspec.Struct, array_like=True):
+    """The requests that may have applied a change: see `doubts.py`.
+
+    An upload sends a container of ``size`` bytes that derives from ``origin``. With ``append_at``,
+    only the data after ``origin.size`` is sent, to that offset of the remote file.
+    """
+
+    attempts: list[Attempt] = []
+    origin: Origin | None = None
+    size: int = 0
+    append_at: int | None = None
 
 
 class Settings(msgspec.Struct, array_like=True):

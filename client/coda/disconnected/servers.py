@@ -52,17 +52,20 @@ from ....fs.messages.meta import (
 from ....fs.messages.modlog import BeginLog, Reintegrate
 from ....fs.messages.quotas import ReserveBudgets
 from ....fs.ports.clock import Clock
+from ....fs.rpc.connection import Mutation
 from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, then
 from ...servers.interface import HeldLocks, MetaServers, SessionEvents, UnsentChanges
 from ...servers.retryable_errors import opened_inode, opens
+from ...servers.slot_table import Observer, UnansweredError
 from ...takeover_record import OfflineRecord
 from .connectivity import NS_PER_MS, Connectivity, State
+from .doubts import Doubts
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
-from .records import Extent, Origin
+from .records import Attempt, Doubt, Extent, Origin
 from .replies import Replies
 
 log = logging.getLogger(__name__)
@@ -91,6 +94,10 @@ class RemoteServers(MetaServers, Protocol):
 
     async def probe(self, timeout_ms: int) -> None:
         """Wait for a reply from the leader; TideError on timeout."""
+        ...
+
+    def observe(self, observer: Observer) -> None:
+        """Report each change and its outcome to ``observer``."""
         ...
 
     def set_offline(self, cut_off: bool) -> None:
@@ -186,6 +193,8 @@ class DisconnectableServers:
         """The replies that have not been applied to the tree yet."""
         emulator.locks.begin(self._session, [])  # the mount may start offline
         emulator.locks.granted = self._granted_locally
+        self.doubts = Doubts(storage, numbers.to_local, lambda: bool(self._opened))
+        remote.observe(self.doubts)
         remote.listen(self)
         remote.set_offline(self.state is State.DISCONNECTED)
 
@@ -400,12 +409,12 @@ class DisconnectableServers:
 
     # --- MetaServers: requests
 
-    def _emulated(self, request: Request[R], *, was_sent: bool = False) -> R | Awaitable[R]:
+    def _emulated(self, request: Request[R], doubt: Doubt | None = None) -> R | Awaitable[R]:
         """Serve a request from the emulator, and forward cache misses to the servers if they are
-        reachable. ``was_sent``: the request is in doubt. File data is never forwarded, because
+        reachable. ``doubt``: the request is in doubt. File data is never forwarded, because
         earlier changes may be in the log: the caller must use ``store``."""
         try:
-            reply: Any = self._emulator.answer(request, is_in_doubt=was_sent)
+            reply: Any = self._emulator.answer(request, doubt)
         except TideError as error:
             is_lookup = isinstance(request, Lookup) and request.name not in (b".", b"..")
             may_ask = error.code is Code.NOT_CACHED or (is_lookup and error.code is Code.NO_ENTRY)
@@ -514,7 +523,7 @@ class DisconnectableServers:
 
         def answer(error: TideError) -> Any:
             if self._takes_over(request, error):
-                return self._emulated(request, was_sent=True)
+                return self._emulated(request, _doubt_of(request, error))
             self._tree_updater.refused(request, error)
             return None
 
@@ -566,7 +575,7 @@ class DisconnectableServers:
     async def exchange(
         self, request: Request[R], payload: Sequence[Buffer] = (), *, session: int | None = None
     ) -> tuple[R, memoryview]:
-        was_sent = not self.emulates
+        was_sent, doubt = not self.emulates, None
         is_write_back = isinstance(request, BeginLog | Reintegrate | ReserveBudgets)
         if is_write_back and not was_sent:  # the write-back sender has not yet noticed the takeover
             raise TideError(Code.NOT_CACHED, "write-back is suspended while offline")
@@ -579,6 +588,7 @@ class DisconnectableServers:
                 if is_write_back or not self._takes_over(request, error, session):
                     self._tree_updater.refused(request, error)
                     raise
+                doubt = _doubt_of(request, error)
             else:
                 return self._learner(request)(reply), content
         await trio.lowlevel.checkpoint()
@@ -587,7 +597,7 @@ class DisconnectableServers:
             raise TideError(Code.SESSION_EXPIRED, "no server can be reached")
         if self._is_elsewhere(request):
             return await self._fetched(request)
-        answer = self._emulated(request, was_sent=was_sent)
+        answer = self._emulated(request, doubt)
         return (await answer if hasattr(answer, "__await__") else answer), memoryview(b"")
 
     # --- file data
@@ -644,12 +654,15 @@ class DisconnectableServers:
             self._enter(State.REINTEGRATING)
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
-        return self._emulator.store(
-            *(inode, size, stored_bytes, mtime_ns, base),
-            is_in_doubt=was_sent,
-            tail=tail,
-            is_append=is_append,
+        doubt, number = self.doubts.of_upload(inode), self._emulator.log.end
+        if doubt is None and was_sent:
+            doubt = Doubt([Attempt(Mutation(0, 0, 0), Publish.METHOD)])
+        reply = self._emulator.store(
+            inode, size, stored_bytes, mtime_ns, base, doubt=doubt, is_append=is_append
         )
+        if doubt is not None:
+            self.doubts.logged(number, doubt)
+        return reply
 
     def _sync_set_with_log(self, dentry: tuple[int, bytes]) -> None:
         """A logged change of one file of a set is useless without the other files."""
@@ -807,6 +820,13 @@ class DisconnectableServers:
     def _granted_locally(self, notice: LocksGranted) -> None:
         if self._events is not None:
             self._events.granted(notice)
+
+
+def _doubt_of(request: Request[Any], error: TideError) -> Doubt | None:
+    """The identity of a failed request; None if it cannot have been applied."""
+    if not isinstance(error, UnansweredError):
+        return None
+    return Doubt([Attempt(error.mutation, request.METHOD)])
 
 
 def _instead_of_none(known: TideError) -> Callable[[TideError], None]:

@@ -1,75 +1,172 @@
-"""Determines whether the servers have applied a change that is in doubt.
+"""Settles the logged changes that are in doubt, by asking the servers for the lost replies.
 
-When a connection breaks, the mount applies the changes in flight locally, and adds them to the
-offline log. The servers may have applied them too, but cannot do so later, because the session of
-the request has ended (`client/servers/leader_link.py`). The effects must not be mistaken for
-changes by other clients.
+When a connection breaks, the mount applies the changes in flight locally, and logs them with the
+identities of their requests (`disconnected/doubts.py`). A change that the servers have applied
+leaves the log. Any other change becomes an ordinary one. If its outcome is unknown, it no longer
+counts as an append, so that its data is never appended twice.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Any
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes, Kind
+from ....fs.attributes import Attributes
 from ....fs.errors import Code, TideError
-from ....fs.messages.meta import Change, Create, GetAttributes, Lookup, Publish
+from ....fs.messages.base import METHODS, from_wire, reply_type
+from ....fs.messages.meta import (
+    GET_REPLY_VERSION,
+    Create,
+    GetAttributes,
+    GetReply,
+    Node,
+    Publish,
+    RemoveXattr,
+    Rename,
+    RenameDone,
+    RenameFlags,
+    SetXattr,
+)
+from ....metaserver.state import keys
 from ...servers.interface import MetaServers
 from ..disconnected.inode_numbers import InodeNumbers
-from ..disconnected.logged import request_of
+from ..disconnected.local import Local
+from ..disconnected.logged import entries_of, inodes_of, request_of
 from ..disconnected.offline_log import OfflineLog
-from ..disconnected.records import Extent, LoggedChange
+from ..disconnected.records import DOUBT, Attempt, Base, Doubt, LoggedChange
+from ..disconnected.tree import decoded
 
-_GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
+Applied = list[tuple[Attempt, Any]]
+"""The requests that the servers have applied, with their replies."""
 
 
-async def was_applied(
-    meta: MetaServers, log: OfflineLog, numbers: InodeNumbers, change: LoggedChange
-) -> bool:
-    """Whether the servers have fully applied a change; if so, update its base in the log. All other
-    changes are safe to repeat."""
-    request = request_of(change)
-    if isinstance(request, Create) and change.sent_as is not None:
-        return False  # `files.py` finds it under any name
-    if isinstance(request, Create) and request.kind is Kind.FILE:
-        inode = change.made
-        asked: Any = Lookup(numbers.to_remote(request.parent), request.name)
-    elif isinstance(request, Publish):
-        inode = request.inode
-        asked = GetAttributes(numbers.to_remote(inode))
-    else:
+async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict[int, Base | None]:
+    """Leave no change in doubt. Return the merged results of ``OfflineLog.done``; the caller adopts
+    them and commits. An error leaves the log unchanged."""
+    log = local.log
+    doubts: dict[int, Doubt] = {}
+    linked = set()
+    while unasked := {number for number, one in log.all() if one.is_in_doubt} - doubts.keys():
+        for number in sorted(unasked):
+            doubts[number] = await _with_replies(meta, local, number)
+            if await _was_linked(meta, log.change(number)):
+                linked.add(number)
+    settled: dict[int, Base | None] = {}
+    for number, doubt in sorted(doubts.items()):
+        change, applied = log.change(number), _applied(doubt)
+        request = request_of(change)
+        if number in linked and change.sent_as is not None:
+            numbers.add(change.made, change.sent_as.attributes.inode)
+            log.rebase(replace(change.sent_as.attributes, inode=change.made))
+            is_done = True
+        elif isinstance(request, Publish):
+            applied = [(attempt, numbers.from_servers(reply)) for attempt, reply in applied]
+            is_done = _was_removed(log, request, applied) or _was_sent(log, request, doubt, applied)
+        else:
+            is_done = any(_was_made(log, numbers, change, reply) for _, reply in applied)
+        local.journal.delete(keys.numbered(DOUBT, number))
+        if is_done:
+            settled |= log.done(number, change)
+        else:
+            known = [one.reply is not None and one.reply.is_known for one in doubt.attempts]
+            is_append = change.is_append and bool(known) and all(known)
+            log.put(number, replace(change, is_in_doubt=False, is_append=is_append, sent_as=None))
+    return settled
+
+
+async def _with_replies(meta: MetaServers, local: Local, number: int) -> Doubt:
+    """The requests of a change, with the replies that the mount or the servers have."""
+    packed = local.journal.get(keys.numbered(DOUBT, number))
+    doubt: Doubt = Doubt() if packed is None else decoded(Doubt, packed)
+    for attempt in doubt.attempts if meta.cluster_version >= GET_REPLY_VERSION else ():
+        attempt.reply = attempt.reply or await meta.call(GetReply(*attempt.mutation))
+    return doubt
+
+
+async def _was_linked(meta: MetaServers, change: LoggedChange) -> bool:
+    """Whether release 0.3 has given a name to the file that it had uploaded for a creation."""
+    if change.sent_as is None or not change.made:
         return False
     try:
-        reply = await meta.call(asked)
+        return (
+            await meta.call(GetAttributes(change.sent_as.attributes.inode))
+        ).attributes.links > 0
     except TideError as error:
-        if error.code in _GONE:
-            _note_sent(log, request)  # another client may have replaced the file since
-            return False
-        raise
-    remote: Attributes = reply.attributes
-    if isinstance(request, Publish):
-        # Two machines do not write at the same nanosecond.
-        is_same = (remote.size, remote.mtime_ns) == (request.size, request.mtime_ns)
-    else:
-        is_same = (remote.kind, remote.size, remote.uid) == (Kind.FILE, 0, request.uid)
-    if not is_same:
-        _note_sent(log, request)
-    else:
-        if change.made:
-            numbers.add(inode, remote.inode)
-        log.rebase(replace(remote, inode=inode))
-        if isinstance(request, Create):
-            log.rebase_directory(request.parent, reply.parent)
-    return is_same
+        if error.code not in (Code.STALE_HANDLE, Code.ACCESS_DENIED):
+            raise
+        return False
 
 
-def _note_sent(log: OfflineLog, request: Change[Any]) -> None:
-    """Record that the remote file may start with the locally appended data, unless a later send is
-    already recorded."""
-    if not isinstance(request, Publish):
-        return
-    base = log.base(request.inode)
-    if base is not None and not base.sent:
-        before_bytes = base.attributes.size
-        log.may_be_sent(request.inode, Extent(before_bytes, request.size - before_bytes))
+def _applied(doubt: Doubt) -> Applied:
+    return [
+        (one, from_wire(reply_type(METHODS[one.method]), one.reply.fields))
+        for one in doubt.attempts
+        if one.reply is not None and one.reply.fields is not None
+    ]
+
+
+def _was_removed(log: OfflineLog, request: Publish, applied: Applied) -> bool:
+    """Whether the mount has itself removed the file whose container it left behind."""
+    for _, reply in applied:
+        gone = reply.displaced if isinstance(reply, RenameDone) else reply.attributes
+        is_own = not isinstance(reply, Node) and gone is not None and gone.inode == request.inode
+        if is_own and gone and not gone.links and log.trails.of(gone.inode).count == 1:
+            log.rebase(replace(gone, data_version=0))  # the container has no remote version
+            return True
+    return False
+
+
+def _was_sent(log: OfflineLog, request: Publish, doubt: Doubt, applied: Applied) -> bool:
+    """Rebase a file on the data that has arrived. Return whether that is all of the change."""
+    writes = [(one.end, reply.attributes) for one, reply in applied if isinstance(reply, Node)]
+    base, origin, at = log.base(request.inode), doubt.origin, doubt.append_at
+    if not writes or base is None or origin is None:
+        return False
+    now: Attributes = writes[-1][1]
+    size = doubt.size if at is None else origin.size + max(0, *(end - at for end, _ in writes))
+    is_alone = at == origin.size and now.data_version == origin.data_version + len(writes)
+    log.rebase(now if at is None or is_alone else replace(base.attributes, size=size))
+    return size == request.size
+
+
+def _was_made(log: OfflineLog, numbers: InodeNumbers, change: LoggedChange, reply: Any) -> bool:
+    """Rebase the inodes of a change of names or attributes on its reply. Return False if a
+    ``Create`` has only opened a file that another client has written."""
+    request = request_of(change)
+    if isinstance(request, Create) and reply.attributes.size:
+        return False
+    if change.made:
+        numbers.add(change.made, reply.attributes.inode)
+    reply, entries = numbers.from_servers(reply), entries_of(request)
+    moved = {change.made: entries[0]} if change.made else {}
+    if isinstance(request, Rename):
+        moved[change.target] = entries[1]
+        if request.flags & RenameFlags.EXCHANGE:
+            moved[change.displaced] = entries[0]
+    own = Counter(directory for directory, _ in entries)
+    found = (getattr(reply, field) for field in reply.__struct_fields__)
+    after = {one.inode: one for one in found if isinstance(one, Attributes)}
+    for inode in sorted(after.keys() & inodes_of(change, request)):
+        base = log.base(inode)
+        if base is None:
+            log.rebase(after[inode], moved.get(inode))
+            continue
+        xattrs = dict(base.xattrs)
+        if isinstance(request, SetXattr):
+            xattrs[request.name] = request.value
+        elif isinstance(request, RemoveXattr):
+            xattrs.pop(request.name, None)
+        log.rebase(_advanced(base.attributes, after[inode], own[inode]), moved.get(inode), xattrs)
+    return True
+
+
+def _advanced(base: Attributes, now: Attributes, own_entries: int) -> Attributes:
+    """The base after a change that wrote no data. It keeps its data version if other clients have
+    changed the data or the entries, so that their changes are still detected."""
+    if now.change <= base.change:
+        return base
+    if now.data_version == base.data_version + own_entries:
+        return now
+    return replace(base, mode=now.mode, uid=now.uid, gid=now.gid, links=now.links)

@@ -5,19 +5,31 @@ reports the *history* of its cluster: the term of the last recovery. While that 
 history of the cache, the mount stays disconnected. It compares its cached files with the servers,
 quarantines those that differ, and lists them as refused changes.
 
-Data versions cannot be compared, because a recovery raises them. So a file counts as the same if
-its size and mtime are equal. A file that another client has changed or removed is preserved too.
+Data versions cannot be compared, because a recovery raises them, and chunks may be newer than the
+metadata. So the data is compared. A file that another client has changed or removed is preserved
+too.
+
+After a restore from a plain copy, all cached files are listed (`client/coda/other_history.py`).
+They are compared by path, and those that the servers have are deleted.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import closing
 
 import trio
+from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError, first_error
+from ....fs.ids import ROOT
+from ....fs.limits import CONTAINER_PIECE_BYTES
+from ....fs.messages.meta import GetAttributes, Lookup
+from ....fs.ports.disk import Disk
+from ....metaserver.state import keys
+from ...vfs.core import Core
 from ...wholefile.container import Container
 from ...wholefile.paths import is_local_only
 from ...wholefile.store import Containers
@@ -25,17 +37,22 @@ from ..disconnected.conflicts import Action, Conflict, Redo, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.connectivity import Order
 from ..disconnected.local import Local
+from ..disconnected.records import UNCOMPARED
 from ..disconnected.servers import DisconnectableServers
-from ..disconnected.tree import DEPTH_MAX
-from .queries import Queries
+from ..disconnected.tree import DEPTH_MAX, Tree, decoded
 from .reintegration import OpenReintegrationSession
 
 log = logging.getLogger(__name__)
 
-FILES_AT_ONCE = 100
+READ_TIMEOUT_S = 20.0
+"""Data that the servers do not deliver within this time counts as lost."""
 POLL_S = 0.5
 RETRY_S = 5.0
 CAUSE = "the cluster was restored or recovered"
+_MISSING = frozenset(
+    {Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY, Code.ACCESS_DENIED, Code.INVALID}
+)
+"""The new history may have the file in a place to which this machine has no access."""
 
 
 class LostHistory:
@@ -48,6 +65,7 @@ class LostHistory:
         containers: Containers,
         open_session: OpenReintegrationSession,
         history: Callable[[], int | None],
+        disk: Disk,
     ) -> None:
         """``history``: that of the mount's latest session; None before the first session."""
         self._local = local
@@ -55,6 +73,7 @@ class LostHistory:
         self._containers = containers
         self._open_session = open_session
         self._history = history
+        self._disk = disk
         self._failure = ""
         servers.must_stay_offline = self.is_pending
 
@@ -75,9 +94,12 @@ class LostHistory:
         while True:
             await trio.sleep(POLL_S)
             history = self._history()
-            if history is not None and self.is_pending() and self._may_compare():
+            if history is not None and self._may_compare():
                 try:
-                    await self._compare(history)
+                    if self.is_pending():
+                        await self._compare(history)
+                    elif not self._servers.emulates:
+                        await self._compare_listed()
                     self._failure = ""
                 except Exception as error:  # even a bug must not end the mount
                     self._failure = str(first_error(error))
@@ -91,23 +113,68 @@ class LostHistory:
     async def _compare(self, history: int) -> None:
         local, numbers = self._local, self._servers.numbers
         self._servers.catch_up()
-        inodes = self._containers.inodes()
         async with self._open_session() as core:
-            for start in range(0, len(inodes), FILES_AT_ONCE):
-                some = [one for one in inodes[start : start + FILES_AT_ONCE] if self._cached(one)]
-                remote = {numbers.to_remote(one): one for one in some}
-                found = await _attributes(Queries(core.meta), remote)
+            for inode in self._containers.inodes():
+                if (container := self._cached(inode)) is None:
+                    continue
+                now = await _find(core, RemoteEntry(numbers.to_remote(inode), b""))
+                is_same = await self._is_same(core, container.path, now)
                 if not self._may_compare() or self._history() != history:
                     return
-                self._servers.corrected(
-                    [one for one in some if self._preserve_if_lost(one, found.get(one))]
-                )
-                local.journal.commit()
-                await trio.lowlevel.checkpoint()
+                if not is_same and self._cached(inode) is container:
+                    self._preserve(container, now)
+                    self._servers.corrected([inode])
+                    local.journal.commit()
         await local.journal.sync()
         local.store_history(history)
         local.journal.commit()
         self._servers.decide()
+
+    async def _compare_listed(self) -> None:
+        """Resolve the conflicts of quarantined files that the servers have under the same path."""
+        local = self._local
+        listed = list(local.journal.scan(UNCOMPARED))
+        if not listed:
+            return
+        async with self._open_session() as core:
+            for key, packed in listed:
+                if self._servers.emulates:
+                    return
+                entry: RemoteEntry = decoded(RemoteEntry, packed)
+                if entry.directory in (ROOT, local.tree.mounted):
+                    await self._compare_one(core, keys.last_number(key), entry)
+                local.journal.delete(key)
+                local.journal.commit()
+
+    async def _compare_one(self, core: Core, number: int, entry: RemoteEntry) -> None:
+        conflicts = self._local.conflicts
+        now, conflict = await _find(core, entry), conflicts.get(number)
+        if conflict is None:
+            return
+        if await self._is_same(core, conflict.kept, now):
+            if conflicts.resolved(number):
+                self._local.journal.commit()
+                self._disk.remove(conflict.kept)
+        elif conflicts.get(number) is not None:
+            conflicts.put(number, replace(conflict, entry=entry, their_version=now))
+
+    async def _is_same(self, core: Core, path: str, now: Attributes | None) -> bool:
+        """Whether the servers deliver the data of a file in the cache directory."""
+        if now is None or now.kind is not Kind.FILE:
+            return False
+        try:
+            with closing(self._disk.open(path)) as ours:
+                if ours.size() != now.size:
+                    return False
+                for start in range(0, now.size, CONTAINER_PIECE_BYTES):
+                    end = min(now.size, start + CONTAINER_PIECE_BYTES)
+                    with trio.fail_after(READ_TIMEOUT_S):
+                        theirs = await core.reader.fetch(core.files.get(now), start, end)
+                    if b"".join(theirs) != await ours.read(start, end - start):
+                        return False
+        except (TideError, trio.TooSlowError):
+            return False
+        return True
 
     def _cached(self, inode: int) -> Container | None:
         """The container of a file, unless its data is unsent, and so left to reintegration."""
@@ -119,59 +186,49 @@ class LostHistory:
         is_unsent = self._local.log.stores(inode) or self._servers.numbers.is_local_only(inode)
         return None if is_unsent else container
 
-    def _preserve_if_lost(self, inode: int, now: Attributes | None) -> bool:
-        """Quarantine and report a file unless the servers have it. Return whether it was lost."""
-        local, container = self._local, self._cached(inode)
-        known, base = local.tree.inode(inode), local.log.base(inode)
-        if container is None or known is None:
-            return False
-        now = now if now is not None and now.links else None
-        mtime_ns = known.mtime_ns if base is None else base.attributes.mtime_ns
-        if now is not None and (now.size, now.mtime_ns) == (container.size, mtime_ns):
-            return False
+    def _preserve(self, container: Container, now: Attributes | None) -> None:
+        """Quarantine and report a file."""
         cause = f"{CAUSE}, and {'lacks' if now is None else 'has another version of'} this file"
         if container.openings:  # it is reported at its last close, or at the next mount
             self._containers.files.protect(container, synced=True)
             self._containers.abandon(container, cause)
-            return True
-        kept = self._containers.quarantine(container)
-        local.conflicts.add(
-            Conflict(
-                ConflictKind.REFUSED,
-                local.tree.path(inode),
-                kept,
-                f"{cause}. The cached version is preserved as {kept}",
-                self._servers.clock.wall_ns(),
-                entry=self._entry(inode),
-                their_version=now,
-                redo=Redo(Action.WRITE, known.mode, known.uid, known.gid, mtime_ns=known.mtime_ns),
-            )
-        )
-        return True
-
-    def _entry(self, inode: int) -> RemoteEntry | None:
-        """The path of a file from the mount point, because its directories may be lost too."""
-        tree = self._local.tree
-        names: list[bytes] = []
-        while inode != tree.mounted:
-            entry = tree.entry(inode)
-            if entry is None or len(names) == DEPTH_MAX:
-                return None
-            inode, name = entry
-            names.append(name)
-        return RemoteEntry(self._servers.numbers.to_remote(inode), b"/".join(reversed(names)))
+            return
+        tree, kept = self._local.tree, self._containers.quarantine(container)
+        conflict = preserved(tree, container.inode, kept, cause, self._servers.clock.wall_ns())
+        entry = entry_by_path(tree, container.inode)
+        if entry.directory == tree.mounted:
+            top = self._servers.numbers.to_remote(tree.mounted)
+            conflict = replace(conflict, entry=replace(entry, directory=top))
+        self._local.conflicts.add(replace(conflict, their_version=now))
 
 
-async def _attributes(queries: Queries, local_numbers: dict[int, int]) -> dict[int, Attributes]:
-    """Like ``Queries.attributes``, but a refused inode counts as missing: the new history may have
-    the file in a place to which this machine has no access."""
+def preserved(tree: Tree, inode: int, kept: str, cause: str, now_ns: int) -> Conflict:
+    """The conflict of a cached file that is quarantined as ``kept``."""
+    known, redo = tree.inode(inode), None
+    if known is not None:
+        redo = Redo(Action.WRITE, known.mode, known.uid, known.gid, mtime_ns=known.mtime_ns)
+    detail = f"{cause}. The cached version is preserved as {kept}"
+    return Conflict(ConflictKind.REFUSED, tree.path(inode), kept, detail, now_ns, redo=redo)
+
+
+def entry_by_path(tree: Tree, inode: int) -> RemoteEntry:
+    """The path of a file from the mount point, or from its highest cached ancestor. Its directories
+    may be lost too."""
+    names: list[bytes] = []
+    while inode != tree.mounted and len(names) < DEPTH_MAX and (entry := tree.entry(inode)):
+        inode, name = entry
+        names.append(name)
+    return RemoteEntry(inode, b"/".join(reversed(names)))
+
+
+async def _find(core: Core, entry: RemoteEntry) -> Attributes | None:
+    """The remote inode at a path, which may be empty."""
     try:
-        return await queries.attributes(local_numbers)
+        found = (await core.meta.call(GetAttributes(entry.directory))).attributes
+        for name in filter(None, entry.name.split(b"/")):
+            found = (await core.meta.call(Lookup(found.inode, name))).attributes
     except TideError as error:
-        if error.code not in (Code.ACCESS_DENIED, Code.INVALID):
+        if error.code not in _MISSING:
             raise
-    found: dict[int, Attributes] = {}
-    if len(local_numbers) > 1:
-        for remote, local in local_numbers.items():
-            found |= await _attributes(queries, {remote: local})
-    return found
+        return None
+    return found if found.links else None

@@ -51,7 +51,7 @@ from .batch import Batches
 from .git_refs import GitReferences
 from .group_rules import GroupRules
 from .group_sender import GroupSender
-from .in_doubt import was_applied
+from .in_doubt import settle
 from .merge import Merger
 from .open_files import OpenFileReview
 from .plan import Planned, Planner
@@ -221,6 +221,8 @@ class Reintegration:
         while self._may_send():
             await self._record_sender(core.meta.session)
             await self._uploader.partial.discard_obsolete(core.meta)
+            self._settle(await settle(core.meta, local, numbers))
+            local.journal.commit()
             if not local.log:
                 await self._review.run(queries, sender, rules)
                 if not local.log:
@@ -231,7 +233,7 @@ class Reintegration:
             if sent or not local.log:
                 self.failure = ""
                 continue
-            if await self._was_applied(core) or await rules.send_first():
+            if await rules.send_first():
                 self._sent += max(0, waiting - len(local.log))
             else:
                 await self._send_first(core, merger)
@@ -255,19 +257,6 @@ class Reintegration:
             if isinstance(request, Create) and request.kind is Kind.FILE
         ]
         self.closes.all_closed([*created, *self._local.log.stored()])
-
-    async def _was_applied(self, core: Core) -> bool:
-        """If the first change is in doubt and the servers have applied it, remove it from the log.
-        Return whether it was removed."""
-        changes = self._local.log
-        number, change = next(changes.all())
-        numbers = self._servers.numbers
-        if not change.is_in_doubt or not await was_applied(core.meta, changes, numbers, change):
-            return False
-        self._metadata.forget(list(inodes_of(change, request_of(change))))
-        self._settle(changes.done(number, change))
-        self._local.journal.commit()
-        return True
 
     async def _send_first(self, core: Core, merger: Merger) -> None:
         """Send one change by the conflict rules."""

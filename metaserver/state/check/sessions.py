@@ -12,7 +12,8 @@ def check_sessions(tables: Tables) -> Iterator[Finding]:
     if nonces != dict(tables.sessions.all_nonces()):
         yield found("sessions", "the index of nonces does not match them")
     for session in set(tables.sessions.all_slots()) - set(nonces.values()):
-        yield found(f"slots of session {session}", "the session has ended")
+        if tables.sessions.retained_for(session) is None:
+            yield found(f"slots of session {session}", "the session has ended")
     for session in set(tables.quotas.budgets.sessions()) - set(nonces.values()):
         yield found(f"budgets of session {session}", "the session has ended")
     yield from _write_back_logs(tables)

@@ -10,6 +10,7 @@ from ..effects import Context
 from ..entries import (
     AdmitServer,
     FormatCluster,
+    NameTerm,
     Noop,
     RaiseVersion,
     SetMembers,
@@ -105,6 +106,17 @@ def set_session_lease(tables: Tables, request: SetSessionLease, payload: Buffer)
 
     def perform(context: Context) -> Message:
         tables.totals.lease_ms = request.lease_ms
+        return Done()
+
+    return perform
+
+
+@operation(NameTerm)
+def name_term(tables: Tables, request: NameTerm, payload: Buffer) -> Perform:
+    """Apply ``NameTerm``, which is never the first entry of a term."""
+
+    def perform(context: Context) -> Message:
+        tables.terms.name(request.name)
         return Done()
 
     return perform

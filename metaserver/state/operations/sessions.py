@@ -39,6 +39,8 @@ def start_session(tables: Tables, request: StartSession, payload: Buffer) -> Per
                     request.leases,
                 )
             )
+            if request.retains_replies:
+                tables.sessions.retain(session)
             context.effects.append(SessionStarted(session))
         return SessionOpened(session, SESSION_LEASE_MS, SESSION_SLOTS)
 
@@ -55,7 +57,7 @@ def end_session(tables: Tables, request: EndSession, payload: Buffer) -> Perform
             granted = end_locks(
                 tables.locks, record.session, expired=request.expired, token=context.log_index
             )
-            tables.sessions.drop(record)
+            tables.sessions.drop(record, context.log_index)
             for _, handle in () if request.expired else tables.writers.some(record.session):
                 tables.writers.drop(handle, record.session)
             tables.quotas.budgets.release(record.session)

@@ -24,6 +24,7 @@ from .quotas import Quotas
 from .recovery import Recoveries
 from .servers import Servers
 from .sessions import Sessions
+from .terms import Terms
 from .trash import Trash
 from .trash_bins import Bins
 from .trash_tree import TrashTree
@@ -58,6 +59,7 @@ class Tables:
         bins = Bins(kv, self.inodes, self.names, self.xattrs)
         self.trash = Trash(kv, self.totals, self.volumes, self.inodes, tree, bins)
         self.sessions = Sessions(kv)
+        self.terms = Terms(kv, self.totals)
         self.servers = Servers(kv)
         self.accesses = Accesses(kv)
         self.recoveries = Recoveries(kv)

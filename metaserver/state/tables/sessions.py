@@ -2,6 +2,8 @@
 
 Slots are those of NFSv4.1 (RFC 8881 section 2.10.6): one request at a time, whose reply is cached.
 A retransmission is detected in ``service/mutations.py``, and again in ``state/machine.py``.
+
+The slots of a *retained* session outlive it, so that its client can ask for a lost reply.
 """
 
 from collections.abc import Iterator
@@ -13,7 +15,7 @@ from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Message, in_version_1, to_version_1, to_wire
 from ....fs.messages.modlog import Reintegrated
-from ....fs.replicated_limits import SESSION_SLOTS
+from ....fs.replicated_limits import RETAINED_SESSIONS_MAX, SESSION_SLOTS
 from .. import keys
 from ..kv import KeyValue
 from ..records import SessionRecord, SlotRecord
@@ -83,11 +85,35 @@ class Sessions:
         self._kv.put(keys.numbered(keys.SESSION, record.session), packed)
         self._kv.put(keys.NONCE + record.nonce, pack(record.session))
 
-    def drop(self, record: SessionRecord) -> None:
-        """Delete a session and its slots."""
+    def retain(self, session: int) -> None:
+        """Let the slots of a live session outlive it."""
+        self._kv.put(keys.numbered(keys.RETAINED, session), pack((self.machine(session), 0)))
+
+    def retained_for(self, session: int) -> int | None:
+        """The ``machine`` of a retained session, live or ended; None for other sessions."""
+        if not 0 < session <= keys.NUMBER_MAX:
+            return None
+        packed = self._kv.get(keys.numbered(keys.RETAINED, session))
+        return None if packed is None else int(unpack(packed)[0])
+
+    def drop(self, record: SessionRecord, index: int) -> None:
+        """Delete a session at this log index, and its slots unless they are retained."""
         self._kv.delete(keys.numbered(keys.SESSION, record.session))
         self._kv.delete(keys.NONCE + record.nonce)
-        for key, _ in list(self._kv.scan(keys.numbered(keys.SLOT, record.session))):
+        machine = self.retained_for(record.session)
+        if machine is None:
+            self._drop_slots(record.session)
+            return
+        self._kv.put(keys.numbered(keys.RETAINED, record.session), pack((machine, index)))
+        retained = self._kv.scan(keys.RETAINED)
+        ended = [(end, key) for key, packed in retained if (end := unpack(packed)[1])]
+        if len(ended) > RETAINED_SESSIONS_MAX:
+            _, oldest = min(ended)
+            self._kv.delete(oldest)
+            self._drop_slots(keys.last_number(oldest))
+
+    def _drop_slots(self, session: int) -> None:
+        for key, _ in list(self._kv.scan(keys.numbered(keys.SLOT, session))):
             self._kv.delete(key)
 
     def all(self, after: int = 0) -> Iterator[SessionRecord]:

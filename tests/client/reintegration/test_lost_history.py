@@ -3,14 +3,16 @@
 import trio
 from tidefs.client.coda.disconnected.connectivity import State
 from tidefs.client.coda.reintegration.lost_history import LostHistory
-from tidefs.client.coda.reintegration.queries import Queries
+from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.messages.meta import GetAttributes
+from tidefs.tests.client.conftest import FakeMeta
 
 
 def watch(laptop, history):
     """Let the laptop's sessions report ``history``."""
     parts = laptop.local, laptop.servers, laptop.containers, laptop._courier
-    lost = LostHistory(*parts, lambda: history)
+    lost = LostHistory(*parts, lambda: history, laptop.disk)
     laptop._tasks.start_soon(lost.run)
     return lost
 
@@ -48,6 +50,18 @@ async def test_files_that_the_servers_lack_are_preserved_once(autojump_clock, tw
         assert len(await preserved(anna)) == 2
 
 
+async def test_equal_size_and_mtime_prove_nothing(autojump_clock, two):
+    async with two() as (anna, bert):
+        await anna.put("/file", b"new")
+        mtime_ns = (await anna.look("/file")).mtime_ns
+        await anna.leave()
+        await bert.put("/file", b"old")
+        await bert.user.change((b"file",), NewAttributes(mtime_ns=mtime_ns))
+        watch(anna, 7)
+        await anna.come_back()
+        assert await preserved(anna) == {"/file": b"new"}
+
+
 async def test_an_open_file_is_preserved_at_its_close(autojump_clock, two):
     async with two() as (anna, bert):
         await anna.put("/open", b"only copy")
@@ -64,14 +78,16 @@ async def test_an_open_file_is_preserved_at_its_close(autojump_clock, two):
 async def test_a_connected_mount_stays_offline_until_it_has_compared(
     autojump_clock, two, monkeypatch
 ):
-    codes = [Code.DEVICE_ERROR]
+    codes, answer = [Code.DEVICE_ERROR], FakeMeta.answer
 
-    async def fail(self, local_numbers):
-        raise TideError(codes[0], "no reply")
+    def fail(self, request, payload):
+        if self is not anna.remote and isinstance(request, GetAttributes):
+            raise TideError(codes[0], "no reply")
+        return answer(self, request, payload)
 
     async with two() as (anna, _):
         await anna.put("/file", b"data")
-        monkeypatch.setattr(Queries, "attributes", fail)
+        monkeypatch.setattr(FakeMeta, "answer", fail)
         lost = watch(anna, 7)
         anna.servers.linked()
         assert anna.servers.state is State.DISCONNECTED
