@@ -93,6 +93,8 @@ class Appender:
         self._backend = backend
         self._files = files
         self._mode = mode
+        self._writes_through = mode.write_through or mode.leases
+        """Whether an append that cannot be deferred is committed before it returns."""
         self._writer = writer
         self._deferred_writes = deferred_writes
         self._attributes = attributes
@@ -115,7 +117,7 @@ class Appender:
             or not self._writer.has_space(len(data))
         ):
             return None
-        if self._mode.write_through or self._mode.leases:
+        if self._writes_through:
             return self._write_deferred(file, data)
         return self._write(file, data)
 
@@ -160,9 +162,9 @@ class Appender:
             return await self._writer.set_attributes(file, request)
 
     @asynccontextmanager
-    async def stopped(self, file: File) -> AsyncIterator[None]:
+    async def stopped(self, file: File, *, appends: bool = False) -> AsyncIterator[None]:
         """Exclude all appends within this context. Later appends start at the new end of the
-        file."""
+        file. ``appends``: the caller appends, so its writes must fail if the session expires."""
         async with file.writes.appending:
             await self._commit_and_release(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
@@ -177,7 +179,7 @@ class Appender:
                 except TideError:
                     if is_locked or session == self._backend.meta.session:
                         raise
-            if not is_locked:
+            if not is_locked and not appends:
                 file.locks = file.locks.in_any_session()
             try:
                 yield
@@ -218,7 +220,7 @@ class Appender:
         offset = self._write_deferred(file, data)
         if offset is None:
             offset = self._write(file, data)
-            if self._mode.write_through:
+            if self._writes_through:
                 await self._write_out(file, offset)
         return offset
 
@@ -247,7 +249,7 @@ class Appender:
         if offset + len(data) > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"{len(data)} bytes appended at {offset}")
         file.write(offset, data, self._backend.clock.wall_ns())
-        if not self._mode.write_through:
+        if not self._writes_through:
             self._writer.written(file, offset)
         return offset
 

@@ -6,6 +6,7 @@ same version transfers only the rest.
 
 from __future__ import annotations
 
+import logging
 import math
 from typing import NamedTuple
 from weakref import WeakValueDictionary
@@ -20,6 +21,9 @@ from .container import Container
 from .store import Containers
 from .transfer import Transfers
 
+log = logging.getLogger(__name__)
+
+ATTEMPTS = 4
 FREE_ATTEMPTS = 2
 HOLD_UP_MS = 4_000
 
@@ -66,21 +70,22 @@ class Fetcher:
         self._interrupted: dict[int, _Download] = {}
 
     def new(self, file: File) -> Container:
-        """An empty container."""
-        container = self._containers.make(file.inode, self._version(file))
+        """The container of an empty file."""
+        container = self.blank(file)
         self._containers.prefer(container)
         return container
 
-    def emptied(self, file: File) -> Container:
-        """The container for an open(2) with O_TRUNC: nothing is fetched. The file's times change
-        even if it was empty (open(3p))."""
-        newest = self._containers.newest(file.inode)
-        if newest is not None and newest.changed:
-            self._containers.enter(newest)
-        else:
-            newest = self.new(file)
-        newest.truncate(0, self._clock.wall_ns())
-        return newest
+    def blank(self, file: File) -> Container:
+        """An empty container, which is not the current one yet."""
+        return self._containers.make(file.inode, self._version(file))
+
+    def shared(self, file: File) -> Container | None:
+        """The container that every change of the file must go through: the current one, if it has
+        changes or other open files use it. The caller has the file open, without that container."""
+        found = self.find(file)
+        if found is None or found.changed:
+            return found
+        return found if found.openings and file.openings > 1 else None
 
     def find(self, file: File) -> Container | None:
         """The cached container for an open(2), if any: one with changes, or one of the current
@@ -117,10 +122,10 @@ class Fetcher:
                 await self._writer.write_back(file)
             attempt = 0
             while True:
-                newest = self._containers.newest(file.inode)
-                if newest is not None and (newest.changed or newest.version == file.version):
+                if (newest := self._current(file)) is not None:
                     self._containers.enter(newest)
-                    if newest.verified or await self._containers.verify(newest):
+                    is_intact = newest.verified or await self._containers.verify(newest)
+                    if is_intact and self._containers.newest(file.inode) is newest:
                         return newest
                     self._containers.leave(newest)
                     continue
@@ -129,19 +134,26 @@ class Fetcher:
                     return made
                 attempt += 1
 
+    def _current(self, file: File) -> Container | None:
+        newest = self._containers.newest(file.inode)
+        if newest is None or newest.changed or newest.version == self._version(file):
+            return newest
+        return None
+
     async def _fetch(self, file: File, attempt: int) -> Container | None:
         """Fetch one version of the file; None: check for a container again.
 
         A client in another mode may change the file constantly. Its recalls are then delayed for a
-        while. If even that is not enough, the data mixes several versions, and is used only for
-        this open(2).
+        while. BUSY if even that is not enough.
         """
         if self._local is not None:  # requests to chunkservers are retried for a long time
             self._local.check_reachable(f"inode {file.inode}")
         await self._leases.hold(file)  # the data of a small file comes with the lease
-        newest = self._containers.newest(file.inode)
-        if newest is not None and newest.version == file.version:
+        if self._current(file) is not None:
             return None
+        if attempt == ATTEMPTS:
+            log.warning("inode %d cannot be fetched: another client keeps changing it", file.inode)
+            raise TideError(Code.BUSY, f"another client keeps changing inode {file.inode}")
         download = self._download(file)
         container = download.container
         holds = attempt == FREE_ATTEMPTS
@@ -150,16 +162,13 @@ class Fetcher:
                 checksum = await self._transfers.fetch(file, container, download.sums)
                 if not holds:  # else no client could change it, and one may be waiting
                     await self._leases.hold(file)
-                if file.version == container.version:
+                if file.version == container.version and self._current(file) is None:
                     self._containers.settle(container, file.version, checksum)
                     self._containers.prefer(container)
                     return container
         except BaseException:
             self._suspend(download)
             raise
-        if attempt > FREE_ATTEMPTS:
-            self._containers.use_once(container)
-            return container
         self._containers.drop(container)
         return None
 

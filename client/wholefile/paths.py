@@ -2,7 +2,7 @@
 
 identity   text: the cluster of the containers; written last when a directory is initialised
 c/         the containers, see `client/wholefile/container.py`
-aside/     the quarantine: synced changes that could not be published, for the user
+aside/     the quarantine: changes that could not be published, for the user
 base/      the contents of files before offline changes, see `ancestors.py`
 sent/      the remote offsets of appends that are being sent, see `sent_tails.py`
 """

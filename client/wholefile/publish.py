@@ -26,6 +26,7 @@ from .delta.bases import MountBases
 from .store import SMALL_BYTES, Containers
 from .transfer import InDoubtError, Transfers
 
+FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 _NO_SERVERS = frozenset({Code.NOT_CACHED, Code.TIMED_OUT, Code.UNAVAILABLE})
 """Errors that mean that no metaserver or no chunkserver is reachable."""
 
@@ -123,7 +124,7 @@ class Publisher:
                 return
             if await self._store_locally(file, container):
                 return
-            tail = None if base else self.tails.of(container)
+            tail = self.tails.of(container)
             # a tail must reach current readers on other clients
             is_free = not (base or sync or tail)
             if is_free and self._replace_locally(file, container):
@@ -151,7 +152,7 @@ class Publisher:
                     keeps_copy = is_checked and not file.is_removed_locally
                     await self._give_up_removed(container, keeps_copy=keeps_copy)
                     return
-                if isinstance(error, InDoubtError):  # it must not replace later versions
+                if isinstance(error, InDoubtError):  # it must not be applied twice
                     self._containers.abandon(container, str(error))
                 self._metadata.failed(file.inode, error)
                 raise
@@ -162,7 +163,15 @@ class Publisher:
                 return
             self._settle(container, reply.attributes, checksum)
 
+    async def retain(self, file: File, container: Container) -> None:
+        """Make changes that the servers have no space for outlast the mount: in the offline log if
+        there is one, and otherwise as a synced container, which is still changed."""
+        async with container.write_lock:
+            if container.changed and not await self._store_locally(file, container, always=True):
+                await self._containers.keep(container)
+
     def _settle(self, container: Container, published: Attributes, checksum: int | None) -> None:
+        self.tails.forget(container)
         self._metadata.absorb(published, own=True)
         if self._local is not None and container.kept:
             self._local.catch_up()  # after a kill, only the new version leads to the container
@@ -249,19 +258,29 @@ class Publisher:
         """Append the tail of a container to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
         checksum = await self.tails.checksum(container)
-        async with self._appender.stopped(file):
+        async with self._appender.stopped(file, appends=True):
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
-            at = file.size
+            at, base = file.size, file.version
             await self.tails.sending(container, at)
             try:
                 await self._write_tail(file, container, tail.start, at)
                 await self._writer.flush(file, sync=sync)
-            except BaseException:
+            except BaseException as error:
                 with trio.CancelScope(shield=True):
                     await self._writer.discard(file, at)
+                if isinstance(error, TideError) and error.code in FULL:
+                    # Only what was not committed remains to be appended.
+                    version = file.version if is_exclusive else container.version
+                    sent_bytes = max(0, file.server_size - at)
+                    self._containers.rebase_on(container, version, tail.start + sent_bytes)
+                elif isinstance(error, TideError) and self._local is None:
+                    in_doubt = InDoubtError(Code.DEVICE_ERROR, f"an append is in doubt: {error}")
+                    file.report_loss(in_doubt)
+                    raise in_doubt from error
                 raise
-            is_exclusive = is_exclusive and self._attributes.has_write_lease(file.inode)
+            # A reader may have recalled the lease.
+            is_exclusive &= file.version == base + 1 or self._attributes.has_write_lease(file.inode)
             version = file.version if is_exclusive else 0
             self._containers.settle(container, version, checksum if is_exclusive else None)
             self.tails.forget(container)

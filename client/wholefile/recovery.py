@@ -15,13 +15,12 @@ from ..coda.disconnected.journal import SYNC_MS
 from ..vfs.core import Core
 from .container import Container, checksum_read
 from .fetch import Fetcher
-from .publish import Publisher
+from .publish import FULL, Publisher
 from .store import Containers
 
 log = logging.getLogger(__name__)
 
 RETRY_MS = 1_000
-_FULL = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
 
 
 class Recovery:
@@ -61,16 +60,12 @@ class Recovery:
             except TideError as error:
                 log.warning("files that are being written are not synced yet: %s", error)
 
-    def takes(self, container: Container, error: TideError) -> bool:
-        """Take over a closed file that ``error`` prevented from being published, if it was synced
-        and the servers lack space. It counts as open until there is space. Return whether it was
-        taken."""
-        if error.code not in _FULL or not container.kept:
-            return False
-        log.warning("inode %d will be published when there is space: %s", container.inode, error)
-        self._without_space.add(container)
-        self._nursery.start_soon(self._wait_for_space, container)
-        return True
+    def take(self, container: Container) -> None:
+        """Publish a synced container when the servers have space. It counts as open until then."""
+        if container not in self._without_space:
+            self._containers.enter(container)
+            self._without_space.add(container)
+            self._nursery.start_soon(self._wait_for_space, container)
 
     @property
     def is_busy(self) -> bool:
@@ -131,7 +126,7 @@ class Recovery:
             await self._published(container)
             log.info("inode %d: the synced writes are published", inode)
         except TideError as error:
-            if may_wait and error.code in _FULL:
+            if may_wait and error.code in FULL:
                 return False
             path = self._containers.quarantine(container)
             if error.code is Code.LAYOUT_CHANGED and await self._is_on_servers(container):

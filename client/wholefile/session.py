@@ -1,5 +1,7 @@
 """Sessions (Howard et al. 1988): open files that are backed by a container."""
 
+from typing import TypeGuard
+
 from ...fs.attributes import Attributes
 from ..file_io.file import File
 from ..vfs.open_files import OpenFile
@@ -11,15 +13,16 @@ class Session(OpenFile):
 
     ``emptied``: the open has truncated the file, and that is not published yet. ``writers``: the
     processes that have written through it since it was last published; None stands for unknown
-    ones.
+    ones. ``needs_copy``: false for an appender of mode ``afs``, which has a ``copy`` only to share
+    it with other open files.
     """
 
-    __slots__ = ("attributes", "container", "emptied", "is_passthrough", "writers")
+    __slots__ = ("attributes", "copy", "emptied", "is_passthrough", "needs_copy", "writers")
 
     def __init__(
         self,
         file: File,
-        container: Container,
+        copy: Container | None,
         *,
         emptied: bool,
         no_atime: bool,
@@ -29,10 +32,16 @@ class Session(OpenFile):
         super().__init__(file, append=append, no_atime=no_atime, writable=writable)
         self.attributes: Attributes | None = None
         """The attributes of the file when it was opened, if they were cached."""
-        self.container = container
+        self.copy = copy
+        self.needs_copy = copy is not None
         self.emptied = emptied
         self.writers: set[int | None] = set()
         self.is_passthrough = False
+
+    @property
+    def container(self) -> Container:
+        assert self.copy is not None, "see has_copy"
+        return self.copy
 
     @property
     def backing_file(self) -> Container:
@@ -55,3 +64,8 @@ class Session(OpenFile):
         if owner is None:
             return bool(self.writers)
         return owner in self.writers or (None in self.writers and not inherited)
+
+
+def has_copy(opened: OpenFile | None) -> TypeGuard[Session]:
+    """Whether an open file uses a container."""
+    return isinstance(opened, Session) and opened.copy is not None

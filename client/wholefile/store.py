@@ -1,8 +1,8 @@
 """The file cache of one mount: stores, evicts and recovers its containers.
 
 Open, changed and hoarded containers are retained. The others are evicted in LRU order when their
-number or total size exceeds the limit. A file may have several containers, because each open file
-keeps the version that it has opened. The *newest* container serves the next open(2).
+number or total size exceeds the limit. The *newest* container of a file serves all opens of the
+mount. Others exist only for files that were open when another client published a version.
 """
 
 from __future__ import annotations
@@ -79,9 +79,9 @@ class Containers:
         self.outdated: Callable[[Container, str], None] = _ignore
         """Called with the quarantine path when synced writes are based on a superseded version."""
         self.refused: Callable[[Container, str, str], None] = _log_refused
-        """Called with the quarantine path and the reason when synced writes cannot be published."""
+        """Called with the quarantine path and the reason when writes cannot be published."""
         self._abandoned: dict[Container, str] = {}
-        """The open containers whose synced writes cannot be published, with the reason."""
+        """The open containers whose writes cannot be published, with the reason."""
         self.checked: Callable[[], None] = _nothing
         """Called when all local-only data has been verified once."""
         self._broken: set[Container] = set()
@@ -303,16 +303,6 @@ class Containers:
         for other in needless:
             self.drop(other, later=self.is_offline() or is_local_only(container))
 
-    def use_once(self, container: Container) -> None:
-        """Register a container that mixes several versions, for a single open(2). It does not
-        replace a hoarded version, which is still needed offline."""
-        self.settle(container, 0, None)
-        newest = self.newest(container.inode)
-        if newest is not None and self._idle.hoard.protects(newest):
-            self._of[container.inode].insert(0, container)
-        else:
-            self.prefer(container)
-
     def learn(self, inode: int, version: int, size: int, content: Buffer) -> None:
         """Cache ``content`` as this data version of a file, padded with zeros to ``size``."""
         newest = self.newest(inode)
@@ -340,9 +330,9 @@ class Containers:
             self.abandon(container, "this mount has lost its lock on the file")
 
     def abandon(self, container: Container, reason: str) -> None:
-        """Give up publishing the changes of a container. If they were synced, it is quarantined at
-        its last close, unless a later write gets it published."""
-        if container.kept:
+        """Give up publishing the changes of a container. Its data is quarantined at its last close,
+        unless a later write gets it published."""
+        if container.kept or (container.changed and container.data.bytes):
             self._abandoned[container] = reason
         self.enter(container)
         self.settle(container, 0, None)
@@ -392,12 +382,16 @@ class Containers:
     def rebase(self, container: Container, attributes: Attributes) -> None:
         """Rebase a container that is being changed on the version and size that the servers now
         have."""
-        container.version, container.version_size = attributes.data_version, attributes.size
+        self.rebase_on(container, attributes.data_version, attributes.size)
+
+    def rebase_on(self, container: Container, version: int, size: int) -> None:
+        """Like ``rebase``."""
+        container.version, container.version_size = version, size
         if container.kept:
             container.kept = False
             # Its name contains the version.
             self.files.protect(container, synced=was_synced(container))
-        self.rebased(container, attributes.size)
+        self.rebased(container, size)
 
     async def keep(self, container: Container) -> None:
         """Sync a container, and name it so that it is found after a restart."""
@@ -678,5 +672,5 @@ def _ignore(container: Container, path: str) -> None:
 
 
 def _log_refused(container: Container, path: str, reason: str) -> None:
-    text = "inode %d: synced writes could not be published (%s); they are in the cache, as %s"
+    text = "inode %d: writes could not be published (%s); they are in the cache, as %s"
     log.warning(text, container.inode, reason, path)

@@ -9,14 +9,19 @@ from ..file_io.file import File
 from ..takeover_record import ContainerUseRecord, OpenFileRecord, StoreRecord, WholeFilesRecord
 from ..vfs.core import Core
 from ..vfs.open_files import OpenFile
-from ..vfs.takeover import Reopen, reopen_paged
-from .session import Session
+from ..vfs.takeover import Reopen
+from .session import Session, has_copy
 from .whole_files import WholeFiles
 
 
 def _sessions(core: Core) -> dict[int, Session]:
+    """The handles that cannot do without their containers."""
     handles = core.open_files.handles.by_handle()
-    return {handle: one for handle, one in handles.items() if isinstance(one, Session)}
+    return {
+        handle: one
+        for handle, one in handles.items()
+        if has_copy(one) and (one.needs_copy or one.container.changed)
+    }
 
 
 def obstacle(core: Core, contents: WholeFiles) -> str:
@@ -54,16 +59,16 @@ def inherit(contents: WholeFiles, record: WholeFilesRecord) -> Reopen:
 
     def reopen(file: File, opened: OpenFileRecord) -> OpenFile:
         use = record.uses.get(opened.handle)
-        if use is None:
-            return reopen_paged(file, opened)
         session = Session(
             file,
-            containers[use.path],
-            emptied=use.emptied,
+            None if use is None else containers[use.path],
+            emptied=use is not None and use.emptied,
             no_atime=opened.no_atime,
             append=opened.append,
             writable=opened.writable,
         )
+        if use is None:
+            return session
         session.writers, session.is_passthrough = set(use.writers), use.is_passthrough
         session.attributes = use.attributes
         contents.containers.enter(session.container)

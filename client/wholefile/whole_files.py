@@ -1,17 +1,17 @@
 """Session semantics (Howard et al. 1988): an open file keeps the contents that it was opened with.
 
-An open(2) gets a *container* with all data of the file (`client/wholefile/container.py`). All reads
-and writes use it until the close, whatever other clients do. A close publishes the writes
-atomically. Processes of one mount share the container of a version, and see each other's writes at
-once. A later open(2) that finds another version gets another container, so an open file never
-changes under its readers.
+A file has one current *container* on a mount, with all its data (`container.py`). Every open, write
+and truncation uses it, so one mount behaves as a local disk. A close publishes the changes
+atomically. Only a version of another client gets a second container, so that client never changes a
+file under its readers.
 
 The lease (`client/vfs/leases.py`) is AFS's callback: while it lasts, a container of the leased
 version is opened without a request.
 
-Files that are opened with O_APPEND have no container: their data follows that of other clients, as
-in every mode. In mode ``coda`` they do have a container, and the appended data is sent soon after
-(`tails.py`).
+A container that was only appended to is published soon, as an append (`tails.py`).
+
+While nothing uses the container, a truncation by name and a write-only appender of mode ``afs``
+*bypass* it and change the remote file, which saves a fetch. Bypasses and opens exclude each other.
 
 Locks are consistency points, as in every mode. Earlier writes are published, and the next holder of
 the lock sees the newest version through the handle with which it locked.
@@ -21,9 +21,10 @@ from __future__ import annotations
 
 import logging
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
+from typing import TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -35,22 +36,25 @@ from ...fs.messages.locks import LockAnswer
 from ...fs.messages.meta import GetSpace, Space
 from ..coda.contents.hand_over import HandOver
 from ..file_io.file import File
-from ..servers.future import settled, then
+from ..servers.future import finally_, settled, then
 from ..servers.maybe_awaitable import MaybeAwaitable
 from ..vfs.core import Core
+from ..vfs.in_progress import InProgress
 from ..vfs.interface import Known, NewAttributes, Opened
 from ..vfs.open_files import OpenFile
 from ..vfs.paged_files import PagedFiles
 from .container import Container, copy_into
 from .delta.bases import MountBases
 from .fetch import Fetcher
-from .publish import Publisher
+from .publish import FULL, Publisher
 from .recovery import Recovery
-from .session import Session
+from .session import Session, has_copy
 from .store import Containers
 from .transfer import Transfers
 
 log = logging.getLogger(__name__)
+
+T = TypeVar("T")
 
 
 class WholeFiles:
@@ -60,7 +64,7 @@ class WholeFiles:
         self.containers = self._containers = containers
         self._pages = PagedFiles(core)
         self._meta = core.meta
-        """For files that are opened to append."""
+        self._opening, self._bypassing = InProgress(), InProgress()
         transfers = Transfers(core, MountBases(core.metadata, containers))
         self._fetcher = Fetcher(core, containers, transfers)
         self.publisher = Publisher(core, containers, transfers)
@@ -92,7 +96,7 @@ class WholeFiles:
         node, so this applies only if all handles of the node have the same version open."""
         opened = None if handle is None else self._open_files.handles.get(handle)
         known = self._getattr(inode, handle)
-        if not isinstance(opened, Session):
+        if not has_copy(opened):
             return known
         container = opened.container
         if not opened.is_passthrough and container.openings < opened.file.openings:
@@ -128,37 +132,34 @@ class WholeFiles:
 
     def _session_of(self, inode: int) -> Session | None:
         for opened in self._open_files.handles.all():
-            if isinstance(opened, Session) and opened.file.inode == inode:
+            if has_copy(opened) and opened.file.inode == inode:
                 return opened
         return None
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
-        container = self._container_to_truncate(inode, handle)
-        if new.size is not None and container is None and self._is_resized_locally(inode, new.size):
-            return self._resize_closed(inode, new)
-        if new.size is None or container is None:
-            done = self._with_time(inode, new, self._pages.setattr(inode, new, handle))
-            return done if new.size is None else then(done, partial(self._resized, inode))
+        opened = None if handle is None else self._open_files.usable(handle)
+        if new.size is None:
+            return self._with_time(inode, new, self._pages.setattr(inode, new, handle))
         if new.size > FILE_MAX_BYTES:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
-        if container.write_lock.locked() or not self._containers.keeps_ancestor(container):
-            return self._setattr_when_free(container, inode, new, handle)
-        return self._truncate(container, inode, new, handle)
+        if not has_copy(opened):
+            return self._truncate_by_name(inode, new, new.size)
+        truncated = self._change(opened, partial(self._truncate, opened, new.size))
+        return then(truncated, lambda _: self._set_rest(inode, new, handle))
 
-    def _truncate(
-        self, container: Container, inode: int, new: NewAttributes, handle: int | None
+    def _truncate(self, opened: Session, size: int) -> None:
+        opened.container.truncate(size, self._clock.wall_ns())
+        opened.written_by(None)
+
+    def _set_rest(
+        self, inode: int, new: NewAttributes, handle: int | None
     ) -> MaybeAwaitable[Known]:
-        assert new.size is not None, "see setattr"
-        self._tails.forget(container)
-        container.truncate(new.size, self._clock.wall_ns())
-        if handle is not None:
-            self._open_files.handles.get(handle).written_by(None)
-        self._containers.prefer(container)
-        rest = new._replace(size=None, kill_privileges=False)
+        """Set the attributes other than the size. An empty request would be a chown(2)."""
         kills = new.kill_privileges and self._privileges.may_exist(inode)
-        if rest != NewAttributes() or kills:
-            return self.setattr(inode, rest._replace(kill_privileges=kills), handle)
-        return self.getattr(inode, handle)
+        rest = new._replace(size=None, kill_privileges=kills)
+        if rest == NewAttributes():
+            return self.getattr(inode, handle)
+        return self.setattr(inode, rest, handle)
 
     @property
     def _is_offline(self) -> bool:
@@ -175,58 +176,35 @@ class WholeFiles:
             return False
         return max(size, newest.size) <= BUFFERED_FILE_MAX_BYTES
 
-    def _resized(self, inode: int, known: Known) -> Known:
-        """Invalidate the container after a remote truncation: offline it would show the old
-        data."""
-        if self._local is not None:
-            self._containers.outdate(inode)
-        return known
-
-    async def _resize_closed(self, inode: int, new: NewAttributes) -> Known:
-        """Truncate an unchanged file locally, as if it were opened, changed and closed."""
-        assert new.size is not None, "see setattr"
-        if new.size > FILE_MAX_BYTES:
-            raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
+    async def _truncate_by_name(self, inode: int, new: NewAttributes, size: int) -> Known:
+        """Truncate as if the file were opened, changed and closed. If a program is rewriting it,
+        its close publishes the truncation too."""
+        await self._recovery.ended(inode)
         known = await settled(self._pages.getattr(inode, None))
-        file = self._files.get(known.attributes)
+        file = self._files.get((self._attributes.peek(inode) or known).attributes)
         self._files.opened(file)
         try:
-            empties = not new.size
-            container = self._fetcher.emptied(file) if empties else await self._fetcher.open(file)
+            await self._open_files.closing.wait_none(inode)
+            await self._opening.wait_none(inode)
+            if self._fetcher.shared(file) is None and not self._is_resized_locally(inode, size):
+                return await settled(self._bypass(inode, self._pages.setattr(inode, new, None)))
+            container = await self._container_for(file, empties=not size)
             try:
-                await self._containers.read_ancestor(container)
-                container.truncate(new.size, self._clock.wall_ns())
+                await self._wait_changeable(container)
+                is_rewritten = container.changed and not container.is_append
+                container.truncate(size, self._clock.wall_ns())
                 self._containers.prefer(container)
-                await self.publisher.publish(file, container)
+                if not is_rewritten or container.openings == 1:
+                    await self.publisher.publish(file, container)
+            except TideError as error:
+                if container.changed and container.openings == 1:
+                    self._containers.abandon(container, str(error))
+                raise
             finally:
                 self._containers.leave(container)
         finally:
             self._files.released(file)
-        # an empty request would be a chown(2), which kills privileges
-        rest = new._replace(size=None)
-        if rest == NewAttributes():
-            return await settled(self.getattr(inode, None))
-        return await settled(self.setattr(inode, rest, None))
-
-    async def _setattr_when_free(
-        self, container: Container, inode: int, new: NewAttributes, handle: int | None
-    ) -> Known:
-        async with container.write_lock:
-            await self._containers.read_ancestor(container)
-            if self._container_to_truncate(inode, handle) is container:
-                done = self._truncate(container, inode, new, handle)
-            else:
-                done = self.setattr(inode, new, handle)
-        return await settled(done)
-
-    def _container_to_truncate(self, inode: int, handle: int | None) -> Container | None:
-        """The container that a truncation changes: that of the open file, or the one with changes.
-        None: the remote file is truncated."""
-        if handle is not None:
-            opened = self._open_files.usable(handle)
-            return opened.container if isinstance(opened, Session) else None
-        newest = self._containers.newest(inode)
-        return newest if newest is not None and newest.changed else None
+        return await settled(self._set_rest(inode, new, None))
 
     def _with_time(
         self, inode: int, new: NewAttributes, done: MaybeAwaitable[Known]
@@ -251,14 +229,20 @@ class WholeFiles:
     def open(
         self, file: File, flags: int, *, kill_privileges: bool = False
     ) -> MaybeAwaitable[Opened]:
-        if flags & os.O_APPEND and self._local is None:
-            return self._pages.open(file, flags, kill_privileges=kill_privileges)
-        kills = bool(flags & os.O_TRUNC) and kill_privileges
-        kills = kills and self._privileges.may_exist(file.inode)
-        if kills or self._recovery.is_pending(file.inode):
+        empties = bool(flags & os.O_TRUNC)
+        kills = empties and kill_privileges and self._privileges.may_exist(file.inode)
+        if (
+            kills
+            or self._recovery.is_pending(file.inode)
+            or not self._bypassing.is_none(file.inode)
+        ):
             return self._open_later(file, flags, kills=kills)
-        if flags & os.O_TRUNC:
-            return self._begin(file, self._fetcher.emptied(file), flags)
+        if empties:
+            if self._fetcher.shared(file) is not None:
+                return self._open_later(file, flags)
+            return self._begin(file, self._fetcher.blank(file), flags)
+        if not self._needs_copy(flags):
+            return self._begin(file, None, flags)
         found = self._fetcher.find(file)
         if self._needs_servers(file, found):
             return self._open_later(file, flags)
@@ -269,6 +253,10 @@ class WholeFiles:
             self._prefetch.hit(file.inode)
         return self._begin(file, found, flags)
 
+    def _needs_copy(self, flags: int) -> bool:
+        only_appends = flags & (os.O_ACCMODE | os.O_APPEND) == os.O_WRONLY | os.O_APPEND
+        return not only_appends or self._local is not None
+
     def _needs_servers(self, file: File, found: Container | None) -> bool:
         """Whether an open(2) must fetch the file, or send local appends because other clients may
         have appended too."""
@@ -277,42 +265,78 @@ class WholeFiles:
         return self._tails.of(found) is not None and not self._is_offline
 
     async def _open_later(self, file: File, flags: int, *, kills: bool = False) -> Opened:
+        container, empties = None, bool(flags & os.O_TRUNC)
         try:
             await self._recovery.ended(file.inode)
             if kills:
                 await self._privileges.kill(file.inode)
-            empties = flags & os.O_TRUNC
             if self._tails and not empties:
                 await self._send_tails(file)
             # The hoard opens with O_NOATIME, and wants only the files on its list.
             if not flags & (os.O_ACCMODE | os.O_TRUNC | os.O_NOATIME):
                 await settled(self._prefetch.missed(file.inode))
-            container = self._fetcher.emptied(file) if empties else await self._fetcher.open(file)
+            if empties or self._needs_copy(flags):
+                container = await self._container_for(file, empties=empties)
+            if empties and container is not None:
+                await self._wait_changeable(container)
         except BaseException:
-            self._open_files.released(file)
+            self._undo_open(file, container)
             raise
         return self._begin(file, container, flags)
 
-    def _begin(self, file: File, container: Container, flags: int) -> Opened:
-        """Create the handle for a container that already counts as open."""
-        self.publisher.bases.opened(container)
-        known = self._attributes.peek(file.inode)
-        is_known = known is not None and known.attributes.data_version == container.version
-        if known is not None and is_known and not container.changed:
-            container.mtime_ns = known.attributes.mtime_ns
+    def _undo_open(self, file: File, container: Container | None) -> None:
+        if container is not None:
+            self._containers.leave(container)
+        self._open_files.released(file)
+
+    async def _container_for(self, file: File, *, empties: bool = False) -> Container:
+        """Open the current container. ``empties``: the caller truncates it to 0 bytes, so nothing
+        is fetched."""
+        self._opening.begins(file.inode)
+        try:
+            await self._bypassing.wait_none(file.inode)
+            if not empties:
+                return await self._fetcher.open(file)
+            if (shared := self._fetcher.shared(file)) is None:
+                return self._fetcher.blank(file)
+            self._containers.enter(shared)
+            return shared
+        finally:
+            self._opening.ends(file.inode)
+
+    def _begin(self, file: File, container: Container | None, flags: int) -> Opened:
+        """Create the handle for a container that already counts as open. With O_TRUNC, the times
+        change even if the file was empty (open(3p))."""
         emptied, no_atime = bool(flags & os.O_TRUNC), bool(flags & os.O_NOATIME)
+        known = self._attributes.peek(file.inode)
+        if container is not None:
+            self.publisher.bases.opened(container)
+            if emptied:
+                self._empty(file, container)
+            is_known = known is not None and known.attributes.data_version == container.version
+            if known is not None and is_known and not container.changed:
+                container.mtime_ns = known.attributes.mtime_ns
         append, writable = bool(flags & os.O_APPEND), bool(flags & os.O_ACCMODE)
         session = Session(
             file, container, emptied=emptied, no_atime=no_atime, append=append, writable=writable
         )
+        session.needs_copy = self._needs_copy(flags)
         session.attributes = None if known is None else known.attributes
         handle = self._open_files.handles.add(session)
         file.is_cached_whole = True
         if flags & (os.O_ACCMODE | os.O_DIRECT | os.O_TRUNC):
             return Opened(handle, keep_cache=False, direct_io=True)
         if not no_atime and self._kernel.reads_files:
-            self._will_be_read(file, container)
+            self._will_be_read(file, session.container)
         return Opened(handle, keep_cache=False, direct_io=True, local=session)
+
+    def _empty(self, file: File, container: Container) -> None:
+        try:
+            container.truncate(0, self._clock.wall_ns())
+        except TideError:
+            self._undo_open(file, container)
+            raise
+        self._containers.prefer(container)
 
     def _will_be_read(self, file: File, container: Container) -> None:
         """Update the atime now, because the mount does not see the kernel's passthrough reads."""
@@ -322,64 +346,117 @@ class WholeFiles:
         else:
             self._metadata.atime_updates.note(known.attributes, self._clock.wall_ns())
 
+    # --- changing a container
+
+    def _is_changeable(self, container: Container) -> bool:
+        """A container must not change during its publication, nor before its ancestor is stored."""
+        return not container.write_lock.locked() and self._containers.keeps_ancestor(container)
+
+    async def _wait_changeable(self, container: Container) -> None:
+        """The caller changes the container before its next await, and so before the next holder of
+        the lock runs."""
+        if not self._is_changeable(container):
+            async with container.write_lock:
+                await self._containers.read_ancestor(container)
+
+    def _change(self, opened: Session, change: Callable[[], T]) -> MaybeAwaitable[T]:
+        """Apply an application's change to the container of a handle."""
+        if self._is_changeable(opened.container):
+            try:
+                return self._changed(opened, change())
+            except TideError as error:
+                if error.code is not Code.NO_SPACE or not self._containers.may_make_space_later:
+                    raise
+        return self._change_later(opened, change)
+
+    async def _change_later(self, opened: Session, change: Callable[[], T]) -> T:
+        """On a full disk, first reclaim the space of removed files."""
+        while True:
+            container = opened.container
+            async with container.write_lock:
+                await self._containers.read_ancestor(container)
+                if opened.container is not container:
+                    continue
+                try:
+                    return self._changed(opened, change())
+                except TideError as error:
+                    is_full = error.code is Code.NO_SPACE
+                    if not is_full or not await self._containers.make_space_later():
+                        raise
+                return self._changed(opened, change())
+
+    def _changed(self, opened: Session, result: T) -> T:
+        opened.file.writes.set_reported(is_reported=False)
+        self._containers.prefer(opened.container)
+        return result
+
+    def _move(self, opened: Session, container: Container | None) -> None:
+        before, opened.copy = opened.copy, container
+        if container is not None:
+            self._containers.enter(container)
+        if before is not None:
+            self._containers.leave(before)
+
+    def _follow(self, opened: OpenFile) -> None:
+        """Move an appender to the current container, or let it bypass an unused one."""
+        assert isinstance(opened, Session)
+        own = opened.copy
+        if own is None or (opened.append and not own.changed and not own.write_lock.locked()):
+            shared = self._fetcher.shared(opened.file)
+            if shared is not None or not opened.needs_copy:
+                self._move(opened, shared)
+
+    def _bypass(self, inode: int, change: MaybeAwaitable[T]) -> MaybeAwaitable[T]:
+        """Delay opens until a change of the remote file has ended, and invalidate the container: a
+        deferred change may not change the data version."""
+
+        def outdate(result: T) -> T:
+            self._containers.outdate(inode)
+            return result
+
+        if not isinstance(change, Awaitable):
+            return outdate(change)
+        self._bypassing.begins(inode)
+        return finally_(then(change, outdate), partial(self._bypassing.ends, inode))
+
     # --- read and write
 
     def read(self, opened: OpenFile, offset: int, length: int) -> MaybeAwaitable[Buffer]:
-        if isinstance(opened, Session):
+        if has_copy(opened):
             return opened.container.read(offset, length)
         return self._pages.read(opened, offset, length)
 
     def write(
         self, opened: OpenFile, offset: int, data: Buffer, *, append: bool
     ) -> MaybeAwaitable[int]:
-        if not isinstance(opened, Session):
-            written = self._pages.write(opened, offset, data, append=append)
-            if append and opened.file.has_deferred:  # the data version may not have changed
-                self._containers.outdate(opened.file.inode)
-            return written
+        """fcntl(2) may have set or cleared O_APPEND since the file was opened."""
+        file = opened.file
+        if append:
+            self._follow(opened)
+        if has_copy(opened):
+            written = self._change(opened, partial(self._write, opened, offset, data, append))
+            return then(written, lambda at: self._kernel.appended(file, offset, at, len(data)))
+        if append and self._opening.is_none(file.inode):
+            return self._bypass(file.inode, self._pages.write(opened, offset, data, append=True))
+        ready = self._opening.wait_none(file.inode) if append else self._fetch_for(opened)
+        return then(ready, lambda _: self.write(opened, offset, data, append=append))
+
+    async def _fetch_for(self, opened: OpenFile) -> None:
+        """Move a handle to the current container."""
+        assert isinstance(opened, Session)
+        container = await self._container_for(opened.file)
+        self._move(opened, container)
+        self._containers.leave(container)
+
+    def _write(self, opened: Session, offset: int, data: Buffer, append: bool) -> int:
+        """Return the offset of the data."""
         container = opened.container
-        if container.write_lock.locked() or not self._containers.keeps_ancestor(container):
-            return self._write_when_free(opened, offset, data, append=append)
-        try:
-            return self._write_session(opened, offset, data, append=append)
-        except TideError as error:
-            if error.code is not Code.NO_SPACE or not self._containers.may_make_space_later:
-                raise
-        return self._write_when_free(opened, offset, data, append=append)
-
-    def _write_session(
-        self, opened: Session, offset: int, data: Buffer, *, append: bool
-    ) -> MaybeAwaitable[int]:
-        # fcntl(2) may have set O_APPEND since the file was opened.
-        requested, offset = offset, opened.container.size if append else offset
-        if append and self._local is not None:
-            self._tails.before_append(opened.container)
+        if append:
+            offset = container.size
+            self._tails.before_append(container)
             self.appended.set()
-        else:
-            self._tails.forget(opened.container)
-        opened.container.write(offset, data, self._clock.wall_ns(), append=append)
-        self._changed_through(opened)
-        return self._kernel.appended(opened.file, requested, offset, len(data))
-
-    async def _write_when_free(
-        self, opened: Session, offset: int, data: Buffer, *, append: bool
-    ) -> int:
-        """Write once the container is not being published, during which it must not change. On a
-        full disk, first reclaim the space of removed files."""
-        async with opened.container.write_lock:
-            await self._containers.read_ancestor(opened.container)
-            try:
-                written = self._write_session(opened, offset, data, append=append)
-            except TideError as error:
-                if error.code is not Code.NO_SPACE or not await self._containers.make_space_later():
-                    raise
-                written = self._write_session(opened, offset, data, append=append)
-        return await settled(written)
-
-    def _changed_through(self, opened: Session) -> None:
-        """Record that an application has changed the container."""
-        opened.file.writes.set_reported(is_reported=False)
-        self._containers.prefer(opened.container)
+        container.write(offset, data, self._clock.wall_ns(), append=append)
+        return offset
 
     # --- flush, fsync, release
 
@@ -390,7 +467,7 @@ class WholeFiles:
         this is the last close. A shell opens a file and closes a second descriptor of it before it
         starts the program that writes. So the writes of other processes are published by
         ``release``."""
-        if not isinstance(opened, Session):
+        if not has_copy(opened):
             return self._pages.flush(opened, owner, inherited=inherited)
         if not opened.container.changed or not opened.published_by(owner, inherited):
             return None
@@ -410,6 +487,8 @@ class WholeFiles:
             raise
 
     def sync(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
+        if not has_copy(opened):
+            self._follow(opened)
         if self._is_offline:
             return self._sync_locally(opened)
         syncing = self._sync_remotely(opened, data_only=data_only)
@@ -421,7 +500,7 @@ class WholeFiles:
         return self._sync_where_possible(opened, syncing)
 
     def _sync_remotely(self, opened: OpenFile, *, data_only: bool) -> MaybeAwaitable[None]:
-        if isinstance(opened, Session) and opened.container.changed:
+        if has_copy(opened) and opened.container.changed:
             if self._fsync_publishes or self._tails.of(opened.container):
                 return self._publish_and_report(opened, sync=True)
             return self._make_safe(opened)
@@ -444,7 +523,7 @@ class WholeFiles:
     async def _sync_locally(self, opened: OpenFile) -> None:
         """Sync a file to the local disk and the offline log."""
         assert self._local is not None
-        if isinstance(opened, Session) and opened.container.changed:
+        if has_copy(opened) and opened.container.changed:
             await self._publish_and_report(opened)
         await self._local.sync()
 
@@ -460,9 +539,9 @@ class WholeFiles:
             self._containers.files.unprotect(container)
 
     def release(self, opened: OpenFile) -> Awaitable[None] | None:
-        if not isinstance(opened, Session):
+        if not has_copy(opened):
             return None
-        if self._local is not None and opened.container.write_lock.locked():
+        if opened.container.write_lock.locked():
             return self._release_when_free(opened)
         return self._release(opened)
 
@@ -486,37 +565,44 @@ class WholeFiles:
 
     async def _release_changed(self, opened: Session) -> None:
         """Publish the writes that no close(2) has published (see ``flush``), and later changes
-        through a mapping. If the servers lack space, synced data is published later."""
+        through a mapping."""
         file, container = opened.file, opened.container
-        is_later = False
         try:
             if not self._metadata.is_unlinked(file.inode) and not opened.lost:
-                await self.publisher.publish(file, container)
+                await self._publish_or_retain(file, container)
         except TideError as error:
-            is_later = container.openings == 1 and self._recovery.takes(container, error)
-            if not is_later:
-                log.warning("inode %d: the last writes are not published: %s", file.inode, error)
-                if container.openings == 1 and error.code is not Code.STALE_HANDLE:
-                    self._containers.abandon(container, str(error))
-                if not file.writes.error_reported:
-                    file.report_loss(error)
+            log.warning("inode %d: the last writes are not published: %s", file.inode, error)
+            if container.openings == 1 and error.code is not Code.STALE_HANDLE:
+                self._containers.abandon(container, str(error))
+            if not file.writes.error_reported:
+                file.report_loss(error)
         finally:
             self._open_files.closing.ends(file.inode)
-            if not is_later:
-                self._containers.leave(container)
-                if container.changed and not container.openings:
-                    self._containers.drop(container)
+            self._containers.leave(opened.container)
+            if container.changed and not container.openings:
+                self._containers.drop(container)
+
+    async def _publish_or_retain(self, file: File, container: Container) -> None:
+        """Publish without a caller that could receive an error. If the servers lack space, data
+        that its writer believes to be stored is published later."""
+        try:
+            await self.publisher.publish(file, container)
+        except TideError as error:
+            if error.code not in FULL or (file.writes.error_reported and not container.kept):
+                raise
+            log.warning("inode %d will be published when there is space: %s", file.inode, error)
+            await self.publisher.retain(file, container)
+            if container.changed:
+                self._recovery.take(container)
 
     # --- ranges
 
     async def allocate(self, opened: OpenFile, length: int, size: int) -> None:
-        if not isinstance(opened, Session):
-            await self._pages.allocate(opened, length, size)
-            return
+        self._follow(opened)
         space = await self._space_for(opened.file)
         if space is not None:
             self._pages.check_space(opened.file, length, space)
-        if size > opened.container.size:
+        if size > (opened.container.size if has_copy(opened) else opened.file.size):
             await self.zero(opened, size, size, size)
 
     async def _space_for(self, file: File) -> Space | None:
@@ -531,21 +617,20 @@ class WholeFiles:
         return space if self._meta.is_linked else None  # else the offline emulation has answered
 
     async def zero(self, opened: OpenFile, start: int, end: int, size: int) -> None:
-        if not isinstance(opened, Session):
-            await self._pages.zero(opened, start, end, size)
-            return
-        container, now_ns = opened.container, self._clock.wall_ns()
-        async with container.write_lock:
-            await self._containers.read_ancestor(container)
-            self._tails.forget(container)
-            container.zero(start, min(end, container.size), now_ns)
-            if size > container.size:
-                container.truncate(size, now_ns)
-            opened.written_by(None)
-            self._changed_through(opened)
+        if not has_copy(opened):
+            await self._fetch_for(opened)
+        assert has_copy(opened)
+        await settled(self._change(opened, partial(self._zero, opened, start, end, size)))
+
+    def _zero(self, opened: Session, start: int, end: int, size: int) -> None:
+        container = opened.container
+        container.zero(start, min(end, container.size), self._clock.wall_ns())
+        self._truncate(opened, max(size, container.size))
 
     def seek(self, opened: OpenFile, offset: int, whence: int) -> MaybeAwaitable[int]:
-        if not isinstance(opened, Session):
+        if not has_copy(opened):
+            self._follow(opened)
+        if not has_copy(opened):
             return self._pages.seek(opened, offset, whence)
         if not opened.container.is_whole and self._kernel.caches is not None:
             return self._seek_written(opened.container, offset, whence)
@@ -564,31 +649,32 @@ class WholeFiles:
         target_offset: int,
         length: int,
     ) -> MaybeAwaitable[int]:
-        """Clone a range, except in containers: the kernel copies local files as fast as the vfs
-        could."""
-        if isinstance(source, Session) or isinstance(target, Session):
-            raise TideError(Code.NOT_SUPPORTED, "cloning a file in the file cache")
-        return self._pages.copy(source, target, source_offset, target_offset, length)
+        """The kernel copies local files as fast as the vfs could."""
+        raise TideError(Code.NOT_SUPPORTED, "cloning a file in the file cache")
 
     # --- appends
 
     async def _send_tails(self, file: File) -> None:
-        """Send the unsent appends to a file."""
+        """Send the unsent appends to a file. The appender's close reports any error."""
         for container in self._containers.changed(file.inode):
             if self._tails.of(container) is not None:
-                await self.publisher.publish(file, container)
+                with suppress(TideError):
+                    await self.publisher.publish(file, container)
+
+    def _movable(self, container: Container) -> list[Session]:
+        """The handles of a container that the kernel does not read directly."""
+        sessions = filter(has_copy, self._open_files.handles.all())
+        return [one for one in sessions if one.copy is container and not one.is_passthrough]
 
     async def _switch_to_newest(self, file: File, old: Container) -> None:
         """Move appending handles to the newest version, after other clients have changed the file
         too. Nothing writes to the old version meanwhile."""
-        newest = await self._fetcher.open(file)
-        for opened in self._open_files.handles.all():
-            if not isinstance(opened, Session) or opened.container is not old:
-                continue
-            if opened.append and not opened.is_passthrough:
-                self._containers.enter(newest)
-                opened.container = newest
-                self._containers.leave(old)
+        if not any(one.append and one.needs_copy for one in self._movable(old)):
+            return
+        newest = await self._container_for(file)
+        for opened in self._movable(old):
+            if opened.append:
+                self._move(opened, newest)
         self._containers.leave(newest)
 
     async def _send_tails_forever(self) -> None:
@@ -599,35 +685,32 @@ class WholeFiles:
             await trio.sleep(APPEND_LOCK_HOLD_MS / 1000)
             for container in self._tails.all():
                 file = self._files.peek(container.inode)
-                if not container.changed or file is None:
+                if self._tails.of(container) is None or file is None:
                     self._tails.forget(container)
-                elif self._is_offline or self._metadata.is_unlinked(file.inode):
-                    continue
-                else:
-                    with suppress(TideError):  # the close reports the error
-                        await self._send_tails(file)
+                elif not self._is_offline and not self._metadata.is_unlinked(file.inode):
+                    await self._send_tails(file)
 
     # --- locks
 
     def before_lock(self, opened: OpenFile) -> Awaitable[None] | None:
         """Publish before locking: a lock acts as if the file were closed and reopened."""
-        if not isinstance(opened, Session) or not opened.container.changed:
+        if not has_copy(opened) or not opened.container.changed:
             return None
         return self.publisher.publish(opened.file, opened.container)
 
     async def lock_granted(self, opened: OpenFile, answer: LockAnswer) -> None:
         await self._pages.lock_granted(opened, answer)
-        if not isinstance(opened, Session):
+        if not has_copy(opened):
             return
-        before, newest = opened.container, await self._fetcher.open(opened.file)
+        before, newest = opened.container, await self._container_for(opened.file)
         if opened.is_passthrough and before is not newest:
             try:
                 await self._renew(opened.file, before, newest)
             finally:
                 self._containers.leave(newest)
             return
-        opened.container = newest
-        self._containers.leave(before)
+        self._move(opened, newest)
+        self._containers.leave(newest)
         if before is not opened.container:
             await self._kernel.invalidate_inode(opened.file.inode)
 
@@ -641,6 +724,8 @@ class WholeFiles:
             await copy_into(newest, old)
             self._containers.settle(old, newest.version, newest.checksum)
             self._containers.prefer(old)
+            for opened in self._movable(newest):
+                self._move(opened, old)
 
     async def before_unlock(self, file: File) -> None:
         for container in self._containers.changed(file.inode):
@@ -656,8 +741,7 @@ class WholeFiles:
     def start(self, nursery: trio.Nursery) -> None:
         """Renew leases, publish what an earlier mount has left, and name containers."""
         self._leases.confirm_in(nursery)
-        if self._local is not None:
-            nursery.start_soon(self._send_tails_forever)
+        nursery.start_soon(self._send_tails_forever)
         self._recovery.start(nursery)
         nursery.start_soon(self.publisher.name_forever)
         self._pages.start(nursery)
@@ -667,9 +751,11 @@ class WholeFiles:
             file = self._files.peek(container.inode)
             if file is not None:
                 try:
-                    await self.publisher.publish(file, container)
+                    await self._publish_or_retain(file, container)
                 except TideError as error:
                     file.report_loss(error)
+                    with suppress(TideError):
+                        await self.publisher.retain(file, container)
         failures = await self._pages.close()
         await self.publisher.name_containers()
         return failures

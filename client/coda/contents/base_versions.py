@@ -12,7 +12,7 @@ from ....fs.attributes import Attributes, was_only_invalidated
 from ....fs.errors import Code, TideError
 from ...vfs.core import Core
 from ...wholefile.container import Container
-from ...wholefile.session import Session
+from ...wholefile.session import has_copy
 from ..disconnected.records import LOCAL_VERSIONS
 
 
@@ -30,7 +30,7 @@ class BaseVersions:
         session."""
         self._known = {one: known for one, known in self._known.items() if one.openings}
         for opened in self._handles.all():
-            if not isinstance(opened, Session):
+            if not has_copy(opened):
                 continue
             container = opened.container
             cached = self._metadata.attributes.peek(container.inode)

@@ -1,8 +1,7 @@
-"""Tracks the data appended to containers in mode ``coda``.
+"""Tracks the data appended to containers.
 
-In this mode a file opened with O_APPEND is cached whole, so that programs can append offline. While
-connected, however, several clients may append to one file. So only the *tail*, the locally appended
-data, is sent, and it is written at the end of the remote file.
+Several clients may append to one file. So if a container was only appended to, only its *tail*, the
+locally appended data, is sent, and it is written at the end of the remote file.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ class Tails:
 
     def of(self, container: Container) -> Tail | None:
         """The tail, if nothing else was changed."""
-        return self._of.get(container) if container.changed else None
+        return self._of.get(container) if container.changed and container.is_append else None
 
     def before_append(self, container: Container) -> None:
         """Record the start of the tail before an append."""
@@ -74,7 +73,7 @@ class Tails:
         return {
             container.path: (start, "" if checksum is None else f"{checksum:x}")
             for container, (start, checksum, _) in self._of.items()
-            if container.changed
+            if self.of(container) is not None
         }
 
     def inherit(self, container: Container, start: int, checksum: str) -> None:
