@@ -5,6 +5,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.conflicts import Kind as Why
 from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.disconnected.records import Doubt
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Rename, RenameFlags
@@ -86,7 +87,7 @@ async def test_writes_to_an_open_file_without_a_name_are_discarded(autojump_cloc
         file = await anna.user.open((b"f",))
         await anna.leave()
         emulated = anna.servers._emulated
-        anna.servers._emulated = lambda request: emulated(request, was_sent=True)
+        anna.servers._emulated = lambda request: emulated(request, Doubt())
         await (anna.remove("/f") if way == "removed" else anna.move("/g", "/f"))
         del anna.servers._emulated
         ((_, change),) = anna.local.log.all()

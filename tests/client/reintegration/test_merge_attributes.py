@@ -2,6 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.disconnected.records import Doubt
 from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.tests.client.reintegration.test_merge_table import F
@@ -76,7 +77,7 @@ async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
         await anna.put("/d/old", b"old")
         await anna.leave()
         emulated = anna.servers._emulated
-        anna.servers._emulated = lambda request: emulated(request, was_sent=True)
+        anna.servers._emulated = lambda request: emulated(request, Doubt())
         await getattr(anna, way)(*arguments.get(way, ("/d/new",)))
         del anna.servers._emulated
         ((_, change),) = anna.local.log.all()

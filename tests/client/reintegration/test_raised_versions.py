@@ -1,7 +1,6 @@
 """A data version that the servers raise after a lost session is not a change by another client."""
 
 import pytest
-from tidefs.client.coda.reintegration.batch import Batches
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.metaserver.state.entries import DoubtChunks
 
@@ -25,16 +24,7 @@ def raise_version(cluster, inode):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-async def test_a_write_after_a_ctime_change_does_not_conflict(
-    autojump_clock, two, monkeypatch, change
-):
-    """The unchanged ctime identifies a raised version, so the merger must compare the versions
-    before it applies the first change."""
-
-    async def send_no_batch(self, is_due):
-        return 0
-
-    monkeypatch.setattr(Batches, "send", send_no_batch)
+async def test_a_write_after_a_ctime_change_does_not_conflict(autojump_clock, two, change):
     async with two() as (anna, bert):
         await anna.put("/file", OLD)
         await anna.link("/file", "/second")
