@@ -74,7 +74,7 @@ class File:
         it."""
         self.kernel_version = 0
         self.seen_change = attributes.change
-        self._seen = attributes
+        self.seen = attributes
         self.inline = _is_inline(attributes)
         """Whether the data is stored in the inode, as of ``version``. None: unknown."""
         self.sync_all = attributes.size > 0
@@ -221,7 +221,7 @@ class File:
         if attributes.change < self.seen_change:
             return
         self.seen_change = attributes.change
-        before, self._seen = self._seen, attributes
+        before, self.seen = self.seen, attributes
         self.server_mtime_ns = attributes.mtime_ns
         if attributes.data_version != self.version:
             if recorder.is_on:

@@ -79,6 +79,7 @@ class KernelDriver:
         root: int = ROOT,
         numbering: Numbering = st_ino_of,
         open_device: Callable[[int], Device] = Device,
+        passthrough: bool = False,
         opens_directories: bool = True,
         is_immutable: bool = False,
     ) -> None:
@@ -88,6 +89,7 @@ class KernelDriver:
         ``ServedMode``."""
         self.negotiated: Negotiated | None = None
         self.mode = mode
+        self._wants_passthrough = passthrough
         self.descriptor = device
         self.on_serving: Callable[[], None] = lambda: None
         """Called before the first request is read."""
@@ -145,7 +147,7 @@ class KernelDriver:
             InitFlag.DIRECT_IO_ALLOW_MMAP not in self.negotiated.flags
         )
         if self._passthrough is not None and InitFlag.PASSTHROUGH in self.negotiated.flags:
-            self._passthrough.enabled = self.caches.reads_files = True
+            self._passthrough.enabled = self.caches.reads_files = self._wants_passthrough
         if self.own_mode.mappings.through_pages:
             log.info("before Linux 6.6, files opened with O_RDWR go through the page cache")
         log.info("the kernel speaks FUSE 7.%d: %s", self.negotiated.minor, self.negotiated.flags)

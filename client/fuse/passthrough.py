@@ -9,6 +9,10 @@ or has another backing file. Such an open therefore gets another *node* (`nodeid
 fails with ESTALE, and Linux restarts open(2) and looks up the name again. An open of /proc/PID/fd/N
 has no name to look up. If it is read-only, its second attempt gets the same backing file as the
 others, but the client serves its read(2).
+
+A backed file misses the stores to a mapping of another node until they are written back, and its
+own mappings outlive its RELEASE. So only read-only mounts use passthrough by default. Without it,
+readers and writers of one version share a node, and only a later version gets another.
 """
 
 from __future__ import annotations
@@ -41,23 +45,41 @@ _BACKING_OPEN, _BACKING_CLOSE = 0x4010_E501, 0x4004_E502
 
 class _NodeUse:
     """How the open files of a node are served. ``backing`` is their backing file, which the kernel
-    knows as ``number``; None if the client serves the reads. ``handles`` are the open files."""
+    knows as ``number``; None if the client serves the reads. ``handles`` are the open files.
+    ``reader``: without a backing file, the first of them if it is read-only."""
 
-    __slots__ = ("backing", "handles", "number")
+    __slots__ = ("backing", "handles", "number", "reader")
 
-    def __init__(self, backing: BackingFile | None, number: int) -> None:
+    def __init__(
+        self, backing: BackingFile | None, number: int, reader: LocalFile | None = None
+    ) -> None:
+        self.reader = reader
+        if reader is not None:
+            reader.backing_file.has_own_node = True
         self.backing = backing
         self.number = number
         self.handles: set[int] = set()
 
     def suits(self, local: LocalFile | None) -> bool:
-        return self.backing is None or (local is not None and local.backing_file is self.backing)
+        if self.backing is not None:
+            return local is not None and local.backing_file is self.backing
+        if self.reader is None or not self.reader.backing_file.has_own_node:
+            return True
+        if local is None:
+            return not self.reader.is_outdated
+        return local.backing_file is self.reader.backing_file
+
+    def end_version(self) -> None:
+        """Let the node serve any version."""
+        if self.reader is not None:
+            self.reader.backing_file.has_own_node, self.reader = False, None
 
 
 class _Deleted:
     """A backing file that only the kernel still has."""
 
     path = ""
+    has_own_node = False
     on_deleted: Callable[[BackingFile], None] | None = None
 
 
@@ -82,7 +104,9 @@ class Passthrough:
     def refuse_other(self, header: Header) -> None:
         """Raise STALE_HANDLE if an open that writes or truncates needs another node."""
         use = self._uses.get(node_of(header))
-        if use is not None and use.backing is not None:
+        if use is None or use.suits(None):
+            return
+        if use.backing is not None or header[PID] not in self._reopening:
             self._use_other_node(header, None)
 
     def opened(self, header: Header, opened: Opened) -> Opened:
@@ -91,6 +115,8 @@ class Passthrough:
         use = self._uses.get(node)
         if use is None:
             use = self._uses[node] = self._begin(local)
+        if not use.suits(local) and (local is None or header[PID] in self._reopening):
+            use.end_version()  # the open has taken effect, or cannot be restarted again
         if use.suits(local):
             if self._reopening:
                 self._reopening.discard(header[PID])
@@ -110,7 +136,7 @@ class Passthrough:
         known, opened = both
         inode = known.attributes.inode
         use = self._uses.get(self._nodes.of(inode))
-        if use is not None and use.backing is not None:
+        if use is not None and not use.suits(None):
             self._next_node(inode)
             use = None
         if use is None:
@@ -146,6 +172,7 @@ class Passthrough:
         use = self._uses[node]
         if not use.handles:
             del self._uses[node]
+            use.end_version()
             if use.backing is not None:
                 self._unused[use.backing] = use.number
                 if len(self._unused) > BACKING_FILES_IDLE_MAX:
@@ -186,7 +213,7 @@ class Passthrough:
 
     def inherit(self, record: PassthroughRecord, files: Mapping[str, BackingFile]) -> None:
         """Adopt the backed files of a predecessor. ``files`` is keyed by path."""
-        self.enabled, self._reopening = record.enabled, set(record.reopening)
+        self.enabled, self._reopening = self.enabled and record.enabled, set(record.reopening)
         for one in record.uses:
             backing = None if one.path is None else files.get(one.path) or _Deleted()
             if backing is not None:
@@ -214,7 +241,7 @@ class Passthrough:
 
     def _begin(self, local: LocalFile | None) -> _NodeUse:
         if local is None or not self.enabled:
-            return _NodeUse(None, 0)
+            return _NodeUse(None, 0, local)
         backing = local.backing_file
         number = self._unused.pop(backing, 0)
         if not number:
@@ -224,7 +251,7 @@ class Passthrough:
                 number = fcntl.ioctl(self._device.descriptor, _BACKING_OPEN, request)
             except OSError as error:
                 self._refused(error)
-                return _NodeUse(None, 0)
+                return _NodeUse(None, 0, local)
             backing.on_deleted = self._close_backing
         return _NodeUse(backing, number)
 

@@ -88,17 +88,21 @@ def survey(
     directories: Iterable[Path] | None = None, *, reads_mounted: bool = False
 ) -> list[Cache]:
     """Scan the caches in ``directories``, or all of this user's caches if None. Unless
-    ``reads_mounted`` is set, the counts of a mounted cache are zero: querying its mount is faster
-    than reading its journal."""
+    ``reads_mounted`` is set, the counts of a mounted ``coda`` cache are zero: querying its mount is
+    faster than reading its journal."""
     locked = _locked_inodes()
     caches = [
         _identify(one, locked)
         for one in (all_directories() if directories is None else directories)
     ]
-    return [
-        one if (one.is_mounted and not reads_mounted) or _ended_clean(one.directory) else _read(one)
-        for one in caches
-    ]
+
+    def is_skipped(cache: Cache) -> bool:
+        has_journal = cache.directory.name.endswith(OFFLINE_SUFFIX)
+        if cache.is_mounted and not reads_mounted:
+            return has_journal or not _has_retained(cache.directory)
+        return _ended_clean(cache.directory)
+
+    return [one if is_skipped(one) else _read(one) for one in caches]
 
 
 def _identify(directory: Path, locked: set[int]) -> Cache:
@@ -124,10 +128,12 @@ def _locked_inodes() -> set[int]:
 def _ended_clean(directory: Path) -> bool:
     """Whether the last mount left nothing, so that the journal need not be read."""
     before = remembered_in(directory)
-    if (before.kept_changes, before.conflicts) != (0, 0):
-        return False
+    return (before.kept_changes, before.conflicts) == (0, 0) and not _has_retained(directory)
+
+
+def _has_retained(directory: Path) -> bool:
     patterns = (f"{QUARANTINE}/*", "c/kept.*", "c/open.*")
-    return not any(next(directory.glob(pattern), None) for pattern in patterns)
+    return any(next(directory.glob(pattern), None) for pattern in patterns)
 
 
 def _read(cache: Cache) -> Cache:

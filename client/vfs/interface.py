@@ -53,6 +53,8 @@ class BackingFile(Protocol):
     """A file on the local disk."""
 
     path: str
+    has_own_node: bool
+    """Set by the driver: no other version is open on the kernel's node of this one."""
     on_deleted: "Callable[[BackingFile], None] | None"
     """Called when the file is deleted, which happens only after all its users have closed it."""
 
@@ -67,6 +69,11 @@ class LocalFile(Protocol):
     @property
     def backing_file(self) -> BackingFile:
         """The file on the local disk. All open files share one object."""
+        ...
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether another client is known to have published a later version."""
         ...
 
     def descriptor(self) -> int:

@@ -13,7 +13,7 @@ from typing import Protocol, TypeVar
 
 import msgspec
 
-from ...fs.attributes import Attributes, Kind
+from ...fs.attributes import Attributes, Kind, was_only_invalidated
 from ...fs.codec import Buffer
 from ...fs.errors import Code, TideError
 from ...fs.limits import (
@@ -99,6 +99,10 @@ class FileCache(Protocol):
     def outdate(self, inode: int) -> None:
         """Mark the newest copy as possibly outdated, so that only existing opens continue to use
         it."""
+        ...
+
+    def invalidated(self, inode: int, before: int, version: int) -> None:
+        """Record that a file has a new data version, although no client has changed it."""
         ...
 
     def inodes(self) -> list[int]:
@@ -192,8 +196,16 @@ class Metadata:
                 self.names.forget_parent(inode)
                 self._forget_kernel_listing(inode)
         elif attributes.kind is Kind.FILE:
+            self._note_invalidation(attributes)
             self._files.see(attributes)
         return cached
+
+    def _note_invalidation(self, now: Attributes) -> None:
+        if self._file_cache is None:
+            return
+        file = self._files.peek(now.inode)
+        if file is not None and file.openings and was_only_invalidated(file.seen, now):
+            self._file_cache.invalidated(now.inode, file.seen.data_version, now.data_version)
 
     def is_in(self, parent: int, attributes: Attributes) -> None:
         """Record that an inode was found in a directory, which is its ``..`` if it is a

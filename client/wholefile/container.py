@@ -82,6 +82,7 @@ class Container:
         ),
         "_watchers",
         "is_append",
+        "has_own_node",
     )
 
     def __init__(self, space: Space, inode: int, version: int, size: int, path: str) -> None:
@@ -108,6 +109,7 @@ class Container:
         self.kept = False
         """The container has a name under which it survives a restart, with its changes."""
         self.verified = True
+        self.has_own_node = False
         self.on_deleted: Callable[[BackingFile], None] | None = None
         self.write_lock = trio.Lock()
         """Held by a task that needs the data to stay unchanged."""

@@ -47,6 +47,13 @@ class Session(OpenFile):
     def backing_file(self) -> Container:
         return self.container
 
+    @property
+    def is_outdated(self) -> bool:
+        file, container = self.file, self.container
+        return not (
+            container.changed or file.has_deferred or file.version in (0, container.version)
+        )
+
     def descriptor(self) -> int:
         return self.container.descriptor()
 

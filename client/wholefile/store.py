@@ -82,6 +82,8 @@ class Containers:
         """Called with the quarantine path and the reason when writes cannot be published."""
         self._abandoned: dict[Container, str] = {}
         """The open containers whose writes cannot be published, with the reason."""
+        self._invalidated: dict[Container, int] = {}
+        """The open containers whose version was raised without a change, with the earlier one."""
         self.checked: Callable[[], None] = _nothing
         """Called when all local-only data has been verified once."""
         self._broken: set[Container] = set()
@@ -262,6 +264,8 @@ class Containers:
         container.openings -= 1
         if container.openings or container.changed:
             return
+        if (before := self._invalidated.pop(container, 0)) and not self.is_offline():
+            container.version = before
         if container not in self._unsynced or container.size <= SMALL_BYTES:
             container.close()  # otherwise ``sync`` does
         if container in self._broken:
@@ -324,6 +328,14 @@ class Containers:
         if newest is not None and not newest.changed and not is_local_only(newest):
             self.settle(newest, 0, None)
 
+    def invalidated(self, inode: int, before: int, version: int) -> None:
+        """Let an open container remain the current one until its last close, although the servers
+        have raised the version of the unchanged file."""
+        newest = self.newest(inode)
+        if newest is not None and newest.openings and newest.version == before:
+            self._invalidated.setdefault(newest, before)
+            newest.version = version
+
     def lose_changes(self, inode: int) -> None:
         """Never publish what was written to the file."""
         for container in self.changed(inode):
@@ -342,6 +354,7 @@ class Containers:
         """Mark a container as clean at ``version``; with 0, only existing handles use it. Without a
         checksum it does not survive a restart."""
         self._unsent.pop(container, None)
+        self._invalidated.pop(container, None)
         self._changed.pop(container, None)
         self._unsynced.pop(container, None)
         if version:
@@ -438,6 +451,7 @@ class Containers:
         self.by_size.discard(container)
         self._idle.discard(container)
         self._unsent.pop(container, None)
+        self._invalidated.pop(container, None)
         self._changed.pop(container, None)
         self.files.named_later.pop(container, None)
         found = self._of.get(container.inode, [])

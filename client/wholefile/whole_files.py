@@ -99,7 +99,8 @@ class WholeFiles:
         if not has_copy(opened):
             return known
         container = opened.container
-        if not opened.is_passthrough and container.openings < opened.file.openings:
+        has_own_node = opened.is_passthrough or container.has_own_node
+        if not has_own_node and container.openings < opened.file.openings:
             return known
 
         def own(known: Known) -> Known:
@@ -144,12 +145,22 @@ class WholeFiles:
             raise TideError(Code.FILE_TOO_LARGE, f"a size of {new.size} bytes")
         if not has_copy(opened):
             return self._truncate_by_name(inode, new, new.size)
+        if opened.append and not self._metadata.is_unlinked(inode):
+            return self._truncate_log(opened, new, new.size)
         truncated = self._change(opened, partial(self._truncate, opened, new.size))
         return then(truncated, lambda _: self._set_rest(inode, new, handle))
 
     def _truncate(self, opened: Session, size: int) -> None:
         opened.container.truncate(size, self._clock.wall_ns())
         opened.written_by(None)
+
+    async def _truncate_log(self, opened: Session, new: NewAttributes, size: int) -> Known:
+        """Publish an appender's truncation at once, so that its later writes remain appends."""
+        opened.written_by(None)
+        known = await self._truncate_by_name(opened.file.inode, new, size)
+        if opened.needs_copy and not opened.container.changed:
+            await self._fetch_for(opened)
+        return known
 
     def _set_rest(
         self, inode: int, new: NewAttributes, handle: int | None
@@ -185,6 +196,8 @@ class WholeFiles:
         self._files.opened(file)
         try:
             await self._open_files.closing.wait_none(inode)
+            if size and not self._is_offline:
+                await self._send_tails(file)
             await self._opening.wait_none(inode)
             if self._fetcher.shared(file) is None and not self._is_resized_locally(inode, size):
                 return await settled(self._bypass(inode, self._pages.setattr(inode, new, None)))
@@ -238,11 +251,14 @@ class WholeFiles:
         ):
             return self._open_later(file, flags, kills=kills)
         if empties:
-            if self._fetcher.shared(file) is not None:
+            if flags & os.O_APPEND or self._fetcher.shared(file) is not None:
                 return self._open_later(file, flags)
             return self._begin(file, self._fetcher.blank(file), flags)
         if not self._needs_copy(flags):
             return self._begin(file, None, flags)
+        return self._open_current(file, flags)
+
+    def _open_current(self, file: File, flags: int) -> MaybeAwaitable[Opened]:
         found = self._fetcher.find(file)
         if self._needs_servers(file, found):
             return self._open_later(file, flags)
@@ -270,6 +286,9 @@ class WholeFiles:
             await self._recovery.ended(file.inode)
             if kills:
                 await self._privileges.kill(file.inode)
+            if empties and flags & os.O_APPEND:  # see ``_truncate_log``
+                await self._truncate_by_name(file.inode, NewAttributes(size=0), 0)
+                flags, empties = flags & ~os.O_TRUNC, False
             if self._tails and not empties:
                 await self._send_tails(file)
             # The hoard opens with O_NOATIME, and wants only the files on its list.
@@ -395,6 +414,7 @@ class WholeFiles:
         if container is not None:
             self._containers.enter(container)
         if before is not None:
+            before.has_own_node &= container in (before, None)
             self._containers.leave(before)
 
     def _follow(self, opened: OpenFile) -> None:

@@ -1,5 +1,4 @@
-"""Mounts give the results of a local disk. `tests/known_bugs/test_local_disk.py` has the sites and
-the calls that do not."""
+"""Mounts give the results of a local disk."""
 
 import pytest
 from tidefs.client.modes import MODES
@@ -15,6 +14,13 @@ from tidefs.tests.tiers import full
 
 pytestmark = [pytest.mark.mount, pytest.mark.smoke]
 
+WHOLE_FILES = "afs", "coda", "traveller"
+
+
+def repeated(text, count=5):
+    """Whether a bug shows can depend on what the mount has already sent."""
+    return [program(text)] * count
+
 
 @pytest.fixture(scope="module")
 def sites(_clean_machine):
@@ -23,7 +29,13 @@ def sites(_clean_machine):
 
 
 @pytest.mark.parametrize(
-    "site", ["strict", "strict+strict", "nfs", full("uncached"), full("uncached+uncached")]
+    "site",
+    [
+        "strict",
+        "strict+strict",
+        "nfs",
+        *map(full, ["uncached", "uncached+uncached", "afs", "coda"]),
+    ],
 )
 def test_random_programs(sites, site):
     sites.check(site, random_programs(deep(60)))
@@ -50,10 +62,10 @@ def test_a_commit_does_not_change_the_times(sites, site):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "site", ["strict", "strict+strict", "nfs", "uncached", "uncached+uncached"]
+    "site", ["strict", "strict+strict", "nfs", "uncached", "uncached+uncached", *WHOLE_FILES]
 )
 def test_all_sequences_of_four_calls(sites, site):
-    sites.check(site, all_sequences())
+    sites.check(site, all_sequences(["disconnect"] * (site == "traveller")))
 
 
 @pytest.mark.parametrize("flags", ["O_RDWR", "O_RDWR|O_APPEND", "O_RDONLY", "O_RDONLY|O_DIRECT"])
@@ -82,3 +94,58 @@ def test_an_offline_change_of_a_hard_link_arrives(sites, offline):
 def test_the_traveller_saves_before_each_event(sites):
     saves = (f"p0 put new A*{at}; p0 rename new f{at}; {event}" for at, event in enumerate(EVENTS))
     sites.check("traveller", [program(";".join(saves))])
+
+
+@pytest.mark.parametrize("mode", ["afs", "coda", full("afs-passthrough")])
+@pytest.mark.parametrize("call", ["read f 9", "write f C*1"])
+def test_an_open_file_follows_a_rewrite(sites, mode, call):
+    sites.check(mode, repeated(f"p0 put a A*8; p0 open f a O_RDWR; p0 put a B*3; p0 {call}"))
+
+
+@pytest.mark.parametrize("call", ["append a B*3", "truncate a 3"])
+def test_a_write_retains_a_change_through_the_name(sites, call):
+    sites.check("afs", repeated(f"p0 put a A*7; p0 open f a O_RDWR; p0 {call}; p0 write f C*1"))
+
+
+def test_an_offline_append_retains_a_rewrite(sites):
+    text = "p0 put a A*3; disconnect; p0 open f a O_WRONLY|O_APPEND; p0 put a B*2; p0 write f C*1"
+    sites.check("traveller", repeated(text))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "text",
+    [
+        "p0 open f a O_RDWR; p1 truncate a 0; p0 write f B*1; disconnect",
+        "p0 open f a O_RDWR|O_APPEND; disconnect; p0 write f B*1; p1 open g a O_WRONLY|O_TRUNC",
+    ],
+    ids=["conflict", "EIO"],
+)
+def test_a_truncation_beside_an_open_file_survives_a_disconnection(sites, text):
+    sites.check("traveller", repeated(f"p0 put a A*3; {text}", 10))
+
+
+@pytest.mark.full
+def test_an_append_before_a_truncation_applies_once(sites):
+    sites.check("coda", repeated("p0 put c C*1; p0 append a A*7; p0 truncate a 2", 100))
+
+
+@pytest.mark.full
+def test_an_open_directory_outlives_its_removal(sites):
+    text = """p0 mkdir d; p0 open f d O_RDONLY; p0 fsync f; disconnect; p0 rmdir d; reconnect;
+        p0 fstat f"""
+    sites.check("traveller", repeated(text))
+
+
+@pytest.mark.slow
+def test_a_locked_file_is_usable_after_a_suspension(sites):
+    text = "p0 put a A*3; p0 open f a O_RDWR; p0 flock f LOCK_EX; suspend; p0 write f B*1"
+    for _ in range(3):
+        sites.check("traveller", repeated(text))
+
+
+@pytest.mark.parametrize("mode", ["afs", "coda"])
+def test_an_earlier_reader_sees_a_store_to_a_mapping(sites, mode):
+    text = """p0 put a A*7; p0 open r a O_RDONLY; p1 open f a O_RDWR;
+        p1 map f m MAP_SHARED PROT_READ|PROT_WRITE; p1 store m B*1 2; p0 read r 9"""
+    sites.check(mode, repeated(text, 2))

@@ -134,7 +134,7 @@ def open_to_read(path):
 
 
 def test_read_only_opens_cause_no_read_requests(mount):
-    point = mount("one")
+    point = mount("one", "-opassthrough=on")
     data = os.urandom(3_000_000)
     (point / "file").write_bytes(data)
     before = requests(point).get("read", 0)
@@ -144,8 +144,9 @@ def test_read_only_opens_cause_no_read_requests(mount):
     assert requests(point).get("read", 0) == before
 
 
-def test_each_version_keeps_its_data_and_its_passthrough(mount):
-    one, two = mount("one"), mount("two")
+@pytest.mark.parametrize("passthrough", ["on", "off"])
+def test_each_version_keeps_its_data_and_its_passthrough(mount, passthrough):
+    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
     path, contents = one / "file", [b"%d" % n * (n + 1) * 1_000 for n in range(5)]
     readers = []
     for content in contents:
@@ -157,15 +158,16 @@ def test_each_version_keeps_its_data_and_its_passthrough(mount):
             mapping = mmap.mmap(reader.fileno(), len(expected), access=mmap.ACCESS_READ)
             assert mapping[:] == expected
     assert len({os.stat(reader.fileno()).st_ino for reader in readers}) == 1
-    assert "read" not in requests(one)
+    assert ("read" in requests(one)) == (passthrough == "off")
     with open_to_read(f"/proc/self/fd/{readers[0].fileno()}") as again:
         assert again.read() == contents[-1]
     for reader in readers:
         reader.close()
 
 
-def test_local_writes_are_seen_by_open_readers_and_published(mount, wait_until):
-    one, two = mount("one"), mount("two")
+@pytest.mark.parametrize("passthrough", ["on", "off"])
+def test_local_writes_are_seen_by_open_readers_and_published(mount, passthrough, wait_until):
+    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
     path = one / "file"
     path.write_bytes(b"." * 10_000)
     with open_to_read(path) as reader:
@@ -178,16 +180,17 @@ def test_local_writes_are_seen_by_open_readers_and_published(mount, wait_until):
             assert os.pread(reader.fileno(), 6, 9_000) == b"mapped"
         with open(path, "ab", 0) as log:
             log.write(b"appended")
-        assert len(os.pread(reader.fileno(), 1 << 20, 0)) == 10_000
+        assert os.pread(reader.fileno(), 1 << 20, 10_000) == b"appended"
         path.unlink()
         path.write_bytes(b"another file")
         assert os.pread(reader.fileno(), 7, 0) == b"written"
     wait_until(lambda: (two / "file").read_bytes() == b"another file")
 
 
-def test_an_open_reader_sees_the_size_of_local_writes(mount):
+@pytest.mark.parametrize("passthrough", ["on", "off"])
+def test_an_open_reader_sees_the_size_of_local_writes(mount, passthrough):
     """With passthrough, the reader and the writer have different nodes in the kernel."""
-    path = mount("one") / "file"
+    path = mount("one", f"-opassthrough={passthrough}") / "file"
     path.write_bytes(b"old")
     with open_to_read(path) as reader:
         assert os.fstat(reader.fileno()).st_size == 3
@@ -197,8 +200,9 @@ def test_an_open_reader_sees_the_size_of_local_writes(mount):
                 assert os.fstat(reader.fileno()).st_size == size
 
 
-def test_acquiring_a_lock_switches_to_the_newest_version(mount):
-    one, two = mount("one"), mount("two")
+@pytest.mark.parametrize("passthrough", ["on", "off"])
+def test_acquiring_a_lock_switches_to_the_newest_version(mount, passthrough):
+    one, two = mount("one", f"-opassthrough={passthrough}"), mount("two")
     (one / "file").write_bytes(b"old and longer")
     with open_to_read(one / "file") as reader:
         assert reader.read() == b"old and longer"

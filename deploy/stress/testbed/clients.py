@@ -21,19 +21,20 @@ from .recordings import RINGS
 class Client(Process):
     """The client of one mount of ``source``. Its cache survives a restart."""
 
-    def __init__(self, name: str, mode: str, source: str, layout: Layout) -> None:
+    def __init__(self, name: str, mode: str, source: str, layout: Layout, *options: str) -> None:
         super().__init__(name, layout.clients / name)
         self.mount = Mount(name, str(layout.point(name)), mode)
         self.disturbed_s = -math.inf
         """When the last fault of this client ended."""
         self._source = source
+        self._options = options
         self.directory.mkdir(mode=0o700, parents=True)
         (self.directory / RINGS).mkdir()
         layout.point(name).mkdir()
 
     async def start(self) -> None:
         """Mount, in place of the mount of a killed client. Failure with the client's reason."""
-        arguments = [self._source, self.mount.point, "--mode", self.mount.mode]
+        arguments = [self._source, self.mount.point, "--mode", self.mount.mode, *self._options]
         child, ready = start_client([*arguments, f"-ocache_dir={self.directory}/cache"], self.log)
         try:
             await trio.lowlevel.wait_readable(ready)

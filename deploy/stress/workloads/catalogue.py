@@ -16,8 +16,6 @@ MIXED = "mixed"
 """The workload that needs ``Setting.laptop``."""
 WATCHERS = "watchers"
 REFERENCE = "reference"
-LIKE_A_LOCAL_DISK = ("strict", "nfs", "uncached")
-"""The modes in which REFERENCE passes (`tests/known_bugs/test_local_disk.py` has the others)."""
 
 
 class Entry(NamedTuple):
@@ -73,8 +71,6 @@ def exclusion(name: str, plan: Plan) -> str:
         return ""
     if plan.paths:
         reason = "other file systems can differ"
-    elif plan.mode not in LIKE_A_LOCAL_DISK:
-        reason = f"bugs make mode {plan.mode} differ"
     elif not plan.is_temporary:
         reason = "the clocks of several machines can make timestamps differ"
     else:

@@ -12,11 +12,16 @@ from tidefs.fs.errors import TideError
 HEADER = (0, 0, 0, 5, 0, 0, 77, 0, 0)
 
 
+class Backing:
+    has_own_node = False
+
+
 class Local:
     """A file of a local disk, open for reading."""
 
     is_passthrough = False
-    backing_file = None
+    is_outdated = False
+    backing_file = Backing()
 
     def descriptor(self):
         return 0

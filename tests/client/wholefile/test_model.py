@@ -60,7 +60,7 @@ class Run:
         flags = os.O_RDWR | (os.O_TRUNC if empties else 0)
         handle = (await self.mounts[at].open(self.inode, flags)).handle
         copy = self.newest[at]
-        if copy is None or (not copy.changed and (copy.version != self.version or empties)):
+        if copy is None or (not copy.changed and copy.version != self.version):
             copy = self.newest[at] = Copy(self.content, self.version)
         if empties:
             copy.content, copy.changed = b"", True

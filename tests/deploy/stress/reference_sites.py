@@ -48,7 +48,8 @@ def all_sequences(events=()):
 
 
 class Sites:
-    """A site is named by the modes of its mounts, as in ``strict+strict``, or ``traveller``."""
+    """A site is named by the modes of its mounts, as in ``strict+strict``, or ``traveller``. The
+    suffix ``-passthrough`` turns that option on."""
 
     def __init__(self, top, stack):
         self._top, self._stack = top, stack
@@ -60,13 +61,19 @@ class Sites:
 
     def __getitem__(self, name):
         if name not in self._sites:
-            self._sites[name] = self._traveller() if name == "traveller" else self._mounts(name)
+            kind = name.removesuffix("-passthrough")
+            options = ["-opassthrough=on"] * (kind != name)
+            self._sites[name] = (
+                self._traveller(name, options)
+                if kind == "traveller"
+                else self._mounts(name, kind.split("+"), options)
+            )
         return self._sites[name]
 
-    def _mounts(self, name):
+    def _mounts(self, name, modes, options):
         points = [
-            self._cluster.mount(f"{name}-{number}", "--mode", mode)
-            for number, mode in enumerate(name.split("+"))
+            self._cluster.mount(f"{name}-{number}", "--mode", mode, *options)
+            for number, mode in enumerate(modes)
         ]
         (points[0] / name).mkdir()
         return Site(
@@ -74,10 +81,12 @@ class Sites:
             is_unleased=name == "uncached+uncached",
         )
 
-    def _traveller(self):
-        traveller = Traveller(str(self._cluster.directory), self._top, PurePath("volume"), 1)
+    def _traveller(self, name, options):
+        traveller = Traveller(
+            str(self._cluster.directory), self._top, PurePath(name), len(self._sites), *options
+        )
         self._stack.callback(traveller.stop)
-        traveller.start("volume")
+        traveller.start(name)
         return Site([View(*traveller.on_mount)], traveller)
 
     def check(self, name, programs):
