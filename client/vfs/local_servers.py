@@ -8,7 +8,7 @@ from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
 from ..coda.disconnected.doubts import Doubts
-from ..coda.disconnected.records import Extent, Origin
+from ..coda.disconnected.records import Doubt, Extent, Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..modlog.log import Record, SentBatch
 from ..servers.interface import HeldLocks
@@ -69,6 +69,7 @@ class LocalServers(Protocol):
         always: bool = False,
         was_sent: bool = False,
         tail: Extent | None = None,
+        doubt: Doubt | None = None,
         is_append: bool = False,
     ) -> Node | None:
         """Log that a file's contents are those of its newest container, until the servers have

@@ -34,7 +34,7 @@ async def forked(stage, mode, before_restore=None):
     """The laptop caches a diary. After the restore, other data has its number and version."""
     office = await stage.mount("office", "uncached")
     await create(office, (b"common",), b"common")
-    server = stage.leader()
+    server = stage.cluster.servers()[0]
     copy = await restart(stage, server)
     await create(office, (b"diary",), b"diary")
     laptop = await stage.mount("laptop", mode)
@@ -70,7 +70,7 @@ def test_cached_files_are_preserved_and_not_served(mode):
         assert await all_contents(await remounted(stage)) == [b"common", b"bills"]
         kept = quarantined(stage)
         assert b"diary" in kept.values()
-        await restart(stage, stage.leader())
+        await restart(stage, stage.cluster.servers()[0])
         await remounted(stage)
         assert quarantined(stage) == kept
         if mode == "coda":

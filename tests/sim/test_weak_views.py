@@ -11,7 +11,7 @@ from tidefs.tests.sim.test_lost_replies import DOCUMENT, laptop_and_office
 def test_a_file_in_the_trash_is_copied_and_removed():
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)
-        await office.vfs.core.meta.call(SetTrash(ROOT, 86_400_000))
+        await office.vfs.core.meta.call(SetTrash(ROOT, 86_400))
         await office.unlink(DOCUMENT)
         stage.cluster.mounts["laptop"].disconnection.order(Order.WEAK)
         (hour,) = await laptop.entries((b".trash",))

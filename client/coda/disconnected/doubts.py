@@ -46,22 +46,18 @@ class Doubts:
         """The stored record to which such an attempt belongs, with its key."""
 
     def begin_upload(self, inode: int, upload: Doubt, *, is_kept: bool) -> None:
-        """Record the requests that send a container. ``is_kept``: it survives a kill."""
+        """Record the requests that send a container. ``is_kept``: it survives a kill. The
+        caller excludes other uploads of the file."""
         self._uploads[inode] = upload
-        if is_kept:
-            self._kept.add(inode)
+        (self._kept.add if is_kept else self._kept.discard)(inode)
 
-    def end_upload(self, inode: int) -> None:
+    def end_upload(self, inode: int, upload: Doubt) -> None:
         """Forget an upload, after its container was settled or logged."""
-        self._uploads.pop(inode, None)
-        self._kept.discard(inode)
-        if self._storage.delete(keys.numbered(UPLOAD, inode)):
-            self._commit()
-
-    def of_upload(self, inode: int) -> Doubt | None:
-        """The upload of a file, if any of its requests was sent."""
-        upload = self._uploads.get(inode)
-        return upload if upload is not None and upload.attempts else None
+        if self._uploads.get(inode) is upload:
+            del self._uploads[inode]
+            self._kept.discard(inode)
+            if self._storage.delete(keys.numbered(UPLOAD, inode)):
+                self._commit()
 
     def logged(self, number: int, doubt: Doubt) -> None:
         """Store late replies for a logged change, because the next request in the slot replaces the

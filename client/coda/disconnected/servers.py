@@ -642,6 +642,7 @@ class DisconnectableServers:
         always: bool = False,
         was_sent: bool = False,
         tail: Extent | None = None,
+        doubt: Doubt | None = None,
         is_append: bool = False,
     ) -> Node | None:
         """Log the newest container as the contents of a file. ``base``: the version from which it
@@ -654,7 +655,7 @@ class DisconnectableServers:
             self._enter(State.REINTEGRATING)
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
-        doubt, number = self.doubts.of_upload(inode), self._emulator.log.end
+        number = self._emulator.log.end
         if doubt is None and was_sent:
             doubt = Doubt([Attempt(Mutation(0, 0, 0), Publish.METHOD)])
         reply = self._emulator.store(

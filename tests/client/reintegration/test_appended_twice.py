@@ -63,6 +63,9 @@ def test_the_link_breaks_during_an_append(arrives, theirs, later):
 def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
     monkeypatch.setattr(publish, "MERGED_MAX_BYTES", 2)
 
+    async def wait_space(size):
+        await trio.sleep(3 * WRITE_BEHIND_AGE_MS / 1000)
+
     async def scene(stage):
         laptop, office = await laptop_and_office(stage)
         file = await written(laptop, b"abcd")
@@ -70,7 +73,7 @@ def test_the_rest_of_a_partly_committed_append_follows(monkeypatch, theirs):
             await write(office, theirs)
         writer = laptop.vfs.core.writer
         writer.has_space = lambda size: False
-        writer.wait_space = lambda size: trio.sleep(3 * WRITE_BEHIND_AGE_MS / 1000)
+        writer.wait_space = wait_space
         async with unanswered(stage, file.close, "Commit"):
             assert await all_contents(office) == [b"old" + theirs + b"ab"]
         await check(stage, office, b"old" + theirs + b"abcd")
@@ -150,7 +153,7 @@ def test_the_write_back_log_states_whether_it_appends(monkeypatch, flags):
 
     async def scene(stage):
         laptop = await stage.mount("laptop", "coda")
-        for name in (b"1", b"2", b"3", *DOCUMENT):  # the mount acquires write leases
+        for name in (*(b"%d" % one for one in range(20)), *DOCUMENT):  # it acquires write leases
             await create(laptop, (name,), name)
             await trio.sleep(0.1)
         await laptop.sync_directory(())

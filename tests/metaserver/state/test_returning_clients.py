@@ -53,7 +53,8 @@ def test_other_sessions_are_neither_shown_nor_ended(cluster):
         assert ask(cluster, *asked) == UNKNOWN
 
 
-def test_the_session_that_ended_first_is_forgotten_first(cluster, monkeypatch):
+def test_the_session_that_ended_first_is_forgotten_first(monkeypatch):
+    cluster = Cluster()
     monkeypatch.setattr(sessions, "RETAINED_SESSIONS_MAX", 1)
     live, last, first = (used_session(cluster, letter) for letter in (b"a", b"b", b"c"))
     cluster.do(EndSession(first, True))
@@ -62,7 +63,8 @@ def test_the_session_that_ended_first_is_forgotten_first(cluster, monkeypatch):
     assert check(cluster.state) == []
 
 
-def test_a_history_contains_its_own_positions(cluster):
+def test_a_history_contains_its_own_positions():
+    cluster = Cluster()
     cluster.do(NameTerm(b"name"))
     terms, totals = cluster.state.tables.terms, cluster.state.totals
     term, index = totals.applied_term, totals.applied_index
