@@ -68,6 +68,7 @@ from ....fs.messages.prefetch import GetLayouts, Layouts, Listings, ReadTree
 from ....fs.messages.trash import Restore
 from ....fs.ports.clock import Clock
 from ....fs.ports.disk import Disk
+from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state import keys
 from ....metaserver.state.effects import Context
 from ....metaserver.state.entries import Reap
@@ -371,6 +372,8 @@ class Emulator:
     def fetched(self, remote: Attributes) -> Attributes:
         """Record the remote attributes of a file whose data was fetched. Return its attributes,
         with local changes preserved."""
+        if is_in_snapshot(remote.inode):  # the tree has neither snapshots nor the trash
+            return remote
         inode = self.tree.inode(remote.inode)
         if inode is None or not self.log.touches(remote.inode):
             self.tree.node(remote)
