@@ -135,6 +135,10 @@ LOG_INODES_MIN = 1_024
 LOG_INODES_GROWTH = 8
 """From cluster version 3 on, a write-back log gets this many times the inode numbers that its
 predecessor used."""
+DURABLE_LOG_RETENTION_MS = 366 * 24 * 3_600_000
+"""How long the servers remember the last transaction of a ``coda`` cache."""
+GUARDS_MAX = 2_048
+"""The inodes and names in the guards of one transaction."""
 REINTEGRATED_AT_ONCE_MAX = 256
 """The maximum number of changes in one batch from a write-back log or an offline log. A batch takes
 a few milliseconds of CPU on the leader."""

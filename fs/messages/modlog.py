@@ -29,8 +29,10 @@ from .meta import (
     MakeSymlink,
     Publish,
     RemoveDirectory,
+    RemoveXattr,
     Rename,
     SetAttributes,
+    SetXattr,
     Unlink,
 )
 
@@ -41,6 +43,10 @@ LOGGABLE_CHANGES = (
 """The changes that a client may make before it reports them."""
 
 CREATING_CHANGES = (Create, MakeDirectory, MakeSymlink)
+XATTR_CHANGES = (SetXattr, RemoveXattr)
+"""The further changes that a transaction may have."""
+TRANSACTIONS_VERSION = 4
+"""The cluster version that has transactions and durable logs."""
 
 
 class Ancestor(Message):
@@ -87,7 +93,7 @@ class BatchedChange(Embedded, dict=True):
         Raises MALFORMED if such a request is not allowed in a write-back log.
         """
         kind = METHODS.get(self.method)
-        if kind not in LOGGABLE_CHANGES:
+        if kind is None or kind not in LOGGABLE_CHANGES + XATTR_CHANGES:
             raise TideError(Code.MALFORMED, f"method {self.method:#06x} in a write-back log")
         request: Change[Any] = convert(kind, self.fields)
         return request
@@ -99,6 +105,22 @@ class BatchedClose(Message):
 
     before: int
     inode: int
+
+
+class Guard(Message):
+    """A condition of a transaction: the inode has a name, and this ``revision``, which counts the
+    changes other than those of its contents. ``data_version``: 0 for any. ``entries``: names in a
+    directory, each with its inode or 0."""
+
+    inode: int
+    revision: int
+    data_version: int
+    entries: list[tuple[bytes, int]]
+
+    def admits(self, now: Attributes) -> bool:
+        """Whether the condition holds, apart from ``entries``."""
+        is_same = now.change - now.data_version == self.revision
+        return is_same and now.links > 0 and self.data_version in (0, now.data_version)
 
 
 class LogBegun(Message):
@@ -130,9 +152,12 @@ class BeginLog(Change[LogBegun]):
     """Begin a write-back log. ``ended``: an earlier log that is no longer needed, or 0.
 
     From cluster version 3 on, the count of inode numbers depends on how many ``ended`` has used.
+    ``is_durable``: the client stores the log's number on its disk, so the log also outlives a
+    session that is closed cleanly, for DURABLE_LOG_RETENTION_MS.
     """
 
     ended: int
+    is_durable: Since2[bool] = False
 
 
 @method(0x0151)
@@ -145,6 +170,9 @@ class Reintegrate(Change[Reintegrated]):
     ``overwritten``: the files whose data the client may from now on overwrite and sync in place
     before it reports the change. Each batch has the complete list. TOO_LARGE: it exceeds
     OVERWRITTEN_MAX. ``closes``: for change feeds; at most FEED_CLOSES_MAX.
+
+    With ``guards``, the batch is a *transaction*: it applies all changes or none, and the reply has
+    only the first refusal. A guard that does not hold is refused at the end of the batch.
     """
 
     log: int
@@ -152,3 +180,4 @@ class Reintegrate(Change[Reintegrated]):
     changes: list[BatchedChange]
     overwritten: list[int] = msgspec.field(default_factory=list)
     closes: list[BatchedClose] = msgspec.field(default_factory=list)
+    guards: Since2[list[Guard] | None] = None

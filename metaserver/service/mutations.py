@@ -299,6 +299,8 @@ def _steps(request: Change[Any], reply: Message | None = None) -> list[Change[An
     if not isinstance(request, Reintegrate):
         return [request]
     refused = {one.at for one in reply.refused} if isinstance(reply, Reintegrated) else ()
+    if refused and request.guards is not None:
+        return []
     return [step.request for at, step in enumerate(request.changes) if at not in refused]
 
 

@@ -175,6 +175,9 @@ class PathAuthorization:
                 _REFUSED.METHOD, fields, logged.time_ns, logged.payload_bytes
             )
 
+        for guard in request.guards or ():
+            if not has_path(guard.inode):
+                raise TideError(Code.STALE_HANDLE, f"inode {guard.inode}")
         return replace(
             request,
             changes=[*map(admitted, changes)],

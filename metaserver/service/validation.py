@@ -25,14 +25,15 @@ from ...fs.messages.access import Access
 from ...fs.messages.base import Message, Request
 from ...fs.messages.check import ListDamage
 from ...fs.messages.meta import Change, Publish, ReturnGrants
-from ...fs.messages.modlog import BatchedChange, Reintegrate
+from ...fs.messages.modlog import XATTR_CHANGES, BatchedChange, Reintegrate
 from ...fs.messages.replace import Replace
 from ...fs.messages.snapshots import CreateSnapshot
+from ...fs.replicated_limits import GUARDS_MAX
 from ..state.machine import State
 from ..state.operations.checks import TIME_END, check_not_in_trash, writes_to_trash
 from ..state.operations.feeds import check_closes
 from ..state.operations.replace import check_available
-from ..state.versions import CHANGE_FEEDS, UNCHANGED_IN_TRASH
+from ..state.versions import CHANGE_FEEDS, TRANSACTIONS, UNCHANGED_IN_TRASH
 
 SIGNED = frozenset({(ListDamage, "number"), (Access, "volume"), (BatchedChange, "base")})
 """The numbers that may be negative, besides times (``*_ns``) and those with a negative default."""
@@ -62,6 +63,8 @@ def for_log(state: State, request: Change[Any]) -> Change[Any]:
         check_available(state.tables)  # even if the precheck was not conclusive
     if not isinstance(request, Reintegrate):
         return request
+    if request.guards is not None and state.totals.version < TRANSACTIONS:
+        raise TideError(Code.NOT_SUPPORTED, "a transaction needs release 0.4 on all metaservers")
     if request.closes and state.totals.version < CHANGE_FEEDS:  # members may not know the field
         request = replace(request, closes=[])
     if state.totals.version >= UNCHANGED_IN_TRASH:
@@ -97,12 +100,21 @@ def _check_batch(batch: Reintegrate) -> None:
             " that are overwritten",
         )
     check_closes(len(batch.closes))
+    names = [name for guard in batch.guards or () for name, _ in guard.entries]
+    if len(batch.guards or ()) + len(names) > GUARDS_MAX:
+        raise TideError(
+            Code.TOO_LARGE, f"a transaction guards at most {GUARDS_MAX} inodes and names"
+        )
+    if any(len(name) > NAME_MAX_BYTES for name in names):
+        raise TideError(Code.NAME_TOO_LONG, "a name in a guard")
     for logged in batch.changes:
         if not 0 <= logged.time_ns < TIME_END:
             raise TideError(
                 Code.INVALID, f"the time {logged.time_ns} ns since 1970 is out of range"
             )
         change = logged.request
+        if batch.guards is None and isinstance(change, XATTR_CHANGES):
+            raise TideError(Code.MALFORMED, f"{type(change).__name__} outside a transaction")
         for name in (getattr(change, "name", b""), getattr(change, "new_name", b"")):
             if len(name) > NAME_MAX_BYTES:
                 raise TideError(Code.NAME_TOO_LONG, f"a name of {len(name)} bytes in a batch")

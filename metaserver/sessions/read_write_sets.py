@@ -176,6 +176,7 @@ def _reintegration(state: State, request: modlog.Reintegrate) -> Inodes:
     created = [one.inode for one in request.changes if one.inode]
     return (
         *created,
+        *(guard.inode for guard in request.guards or ()),
         *(inode for one in request.changes for inode in write_set(state, one.request)),
     )
 

@@ -174,7 +174,13 @@ NEEDS: dict[type[Request[Any]], Callable[[Any], Needs]] = {
     meta.Publish: _publish,
     meta.NoteReadings: _atime_updates,
     modlog.BeginLog: _nothing,
-    modlog.Reintegrate: lambda request: [Needed(one, Need.WRITE) for one in request.overwritten],
+    modlog.Reintegrate: lambda request: [
+        *(Needed(one, Need.WRITE) for one in request.overwritten),
+        *(
+            Needed(one.inode, Need.SEARCH if one.entries else Need.VISIBLE)
+            for one in request.guards or ()
+        ),
+    ],
     locks.SetLock: _set_lock,
     locks.Unlock: _of_inode(Need.VISIBLE),
     locks.Withdraw: _of_inode(Need.VISIBLE),

@@ -73,3 +73,5 @@ APPENDS_CONFLICT = 4
 session holds the append lock."""
 WRITE_TIMES = 4
 """``Commit`` and ``Publish`` set the ctime to the time of the write, which they state."""
+TRANSACTIONS = 4
+"""A batch with guards applies all of its changes or none, and a log can be durable."""

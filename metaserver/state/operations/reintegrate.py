@@ -1,6 +1,7 @@
 """BeginLog and Reintegrate: apply the changes in a client's write-back log to the state."""
 
 from collections.abc import Iterator, Sequence
+from copy import copy
 from typing import Any
 
 from ....fs.attributes import Attributes
@@ -23,6 +24,7 @@ from ....fs.messages.modlog import (
     BatchedChange,
     BatchedClose,
     BeginLog,
+    Guard,
     LogBegun,
     Refused,
     Reintegrate,
@@ -32,13 +34,18 @@ from ....fs.replicated_limits import OVERWRITTEN_MAX, REINTEGRATED_AT_ONCE_MAX
 from ....fs.snapshot_inodes import is_in_trash
 from ..effects import Context
 from ..feed.recording import Recorder
+from ..kv_overlay import Overlay
 from ..rights import check_rights
 from ..tables.catalog import Tables
+from ..tables.quotas import ReservedError
 from ..tables.sessions import cacheable
 from ..tables.write_back_logs import WriteBackLogRecord, last_reply
 from ..versions import APPENDS_CONFLICT, STATED_ANCESTORS
 from .feeds import check_closes
 from .registry import Perform, decide, operation, session_operation
+
+_Result = tuple[list[tuple[int, TideError]], list[tuple[int, int, int]]]
+"""The refusals with their positions, and ``Reintegrated.versions``."""
 
 
 @session_operation(BeginLog)
@@ -52,7 +59,8 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
         log = tables.write_back_logs.begin(context.log_index, session, context.cluster_ns, count)
         if ended is not None and ended.session == session:
             log.overwritten = ended.overwritten
-            tables.write_back_logs.put(log)
+        log.is_durable = request.is_durable
+        tables.write_back_logs.put(log)
         return LogBegun(log.number, log.next_inode, count)
 
     return perform
@@ -60,10 +68,49 @@ def begin_log(tables: Tables, request: BeginLog, session: int) -> Perform:
 
 @operation(Reintegrate)
 def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perform:
-    """Apply a batch of changes in order. A refused change does not stop the others."""
+    """Apply a batch of changes in order. A refused change stops the others only in a
+    transaction."""
     log = tables.write_back_logs.require(request.log)
     if request.batch == log.batch and log.batch:
         return lambda context: last_reply(log)
+    _check(log, request, payload)
+    todo = [(batched, batched.request) for batched in request.changes]
+
+    def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
+        with tables.quotas.drawing_on(log.session):
+            return _apply_batch(tables, log, todo, request.closes, memoryview(payload), context)
+
+    def run_transaction(guards: list[Guard], context: Context) -> _Result:
+        """Operations cannot be undone, so they first run on a scratch copy of the state."""
+        for guard in guards:
+            if not _holds(tables, guard):
+                detail = f"inode {guard.inode} was changed by others meanwhile"
+                return [(len(todo), TideError(Code.STALE_VERSION, detail))], []
+        errors, _ = run(Tables(Overlay(tables.kv)), copy(log), context._replace(effects=[]))
+        return (errors[:1], []) if errors else run(tables, log, context)
+
+    def perform(context: Context) -> Message | TideError:
+        if request.guards is None:
+            errors, versions = run(tables, log, context)
+        else:
+            errors, versions = run_transaction(request.guards, context)
+            if errors and isinstance(errors[0][1], ReservedError):
+                return errors[0][1]
+        reply = Reintegrated(
+            [Refused(at, int(one.code), one.detail) for at, one in errors], versions
+        )
+        log.batch, log.used_ns = request.batch, context.cluster_ns
+        log.overwritten = request.overwritten
+        answer = cacheable(reply, tables.totals.version)
+        assert not isinstance(answer, TideError)
+        log.reply = list(answer)
+        tables.write_back_logs.put(log)
+        return reply
+
+    return perform
+
+
+def _check(log: WriteBackLogRecord, request: Reintegrate, payload: Buffer) -> None:
     if request.batch != log.batch + 1:
         raise TideError(
             Code.INVALID,
@@ -76,20 +123,15 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
     check_closes(len(request.closes))
     if sum(batched.payload_bytes for batched in request.changes) != len(payload):
         raise TideError(Code.MALFORMED, f"the payload of a batch has {len(payload)} bytes")
-    todo = [(batched, batched.request) for batched in request.changes]
 
-    def perform(context: Context) -> Message:
-        with tables.quotas.drawing_on(log.session):
-            reply = _apply_batch(tables, log, todo, request.closes, memoryview(payload), context)
-        log.batch, log.used_ns = request.batch, context.cluster_ns
-        log.overwritten = request.overwritten
-        answer = cacheable(reply, tables.totals.version)
-        assert not isinstance(answer, TideError)
-        log.reply = list(answer)
-        tables.write_back_logs.put(log)
-        return reply
 
-    return perform
+def _holds(tables: Tables, guard: Guard) -> bool:
+    inode = tables.inodes.get(guard.inode)
+    return (
+        inode is not None
+        and guard.admits(inode.attributes())
+        and all(tables.names.resolve(guard.inode, name) == one for name, one in guard.entries)
+    )
 
 
 def _apply_batch(
@@ -99,8 +141,8 @@ def _apply_batch(
     closes: Sequence[BatchedClose],
     payload: memoryview,
     context: Context,
-) -> Reintegrated:
-    refused: list[Refused] = []
+) -> _Result:
+    refused: list[tuple[int, TideError]] = []
     versions: dict[int, tuple[int, int, int]] = {}
     taken = 0
     ancestors: dict[int, Ancestor] = {}
@@ -112,7 +154,7 @@ def _apply_batch(
     def record_closes(at: int) -> None:
         """A file with a refused change is incomplete."""
         if recorder is not None and at in closed:
-            incomplete = {getattr(todo[one.at][1], "inode", 0) for one in refused}
+            incomplete = {getattr(todo[one][1], "inode", 0) for one, _ in refused}
             recorder.record_closes(
                 (one for one in closed[at] if one not in incomplete), log.machine
             )
@@ -133,7 +175,7 @@ def _apply_batch(
                 _check_unchanged(tables, batched, request, context.session)
             perform = decide(tables, request, piece)
         except TideError as error:
-            refused.append(Refused(at, int(error.code), error.detail))
+            refused.append((at, error))
             continue
         if not isinstance(request, Unlink | RemoveDirectory) or is_in_trash(request.parent):
             tables.trash.tree.forget_paths()
@@ -148,7 +190,7 @@ def _apply_batch(
     if recorder is not None:
         record_closes(len(todo))
         recorder.finish()
-    return Reintegrated(refused, list(versions.values()))
+    return refused, list(versions.values())
 
 
 def _add_ancestors(tables: Tables, ancestors: dict[int, Ancestor], batched: BatchedChange) -> None:

@@ -2,7 +2,8 @@
 
 A log outlives an expired session, so that a batch whose reply was lost with the session is not
 applied again in the next session. The logs of a session that is closed cleanly are deleted with it.
-The logs of clients that never return are deleted a day after the end of their session.
+The logs of clients that never return are deleted a day after the end of their session. A durable
+log is retained for a year, however its session ends.
 """
 
 from bisect import bisect_left, bisect_right
@@ -15,6 +16,7 @@ from ....fs.codec import pack, unpack
 from ....fs.errors import Code, TideError
 from ....fs.messages.modlog import Reintegrated
 from ....fs.replicated_limits import (
+    DURABLE_LOG_RETENTION_MS,
     LOG_INODES,
     LOG_INODES_GROWTH,
     LOG_INODES_MIN,
@@ -45,6 +47,7 @@ class WriteBackLogRecord(msgspec.Struct):
     """The session's machine, if its access is limited: its changes are checked (`rights.py`)."""
     count: int = LOG_INODES
     """The size of its range of inode numbers."""
+    is_durable: bool = False
 
     @property
     def first_inode(self) -> int:
@@ -70,6 +73,7 @@ class _Summary(NamedTuple):
     end_inode: int
     session: int
     used_ns: int
+    is_durable: bool
 
 
 class WriteBackLogs:
@@ -129,8 +133,9 @@ class WriteBackLogs:
     def put(self, log: WriteBackLogRecord) -> None:
         """Write a log."""
         summaries = self._summaries
-        fields = msgspec.structs.astuple(log)[1:]
-        if log.count == LOG_INODES:  # as in the cluster versions that have no such fields
+        fields = msgspec.structs.astuple(log)[1 : None if log.is_durable else -1]
+        # as in the cluster versions that have no such fields
+        if log.count == LOG_INODES and not log.is_durable:
             fields = fields[: -1 if log.machine else -2]
         self._kv.put(keys.numbered(keys.MODLOG, log.number), pack(fields))
         at = bisect_left(summaries, log.number, key=_number_of)
@@ -170,10 +175,12 @@ class WriteBackLogs:
     def end(self, session: int, time_ns: int, *, expired: bool) -> None:
         """Delete the logs of a session that was closed cleanly. The logs of an expired session can
         be continued in another session for a day."""
-        retention_ns = WRITE_BACK_LOG_RETENTION_MS * _NS_PER_MS
         keeps_all = self._totals.version >= LOGS_RETAINED_WITH_SESSION
         for summary in list(self._summaries):
-            if summary.session == session and not expired:
+            retention_ns = _NS_PER_MS * (
+                DURABLE_LOG_RETENTION_MS if summary.is_durable else WRITE_BACK_LOG_RETENTION_MS
+            )
+            if summary.session == session and not (expired or summary.is_durable):
                 self.drop(summary.number)
             elif summary.session == session and keeps_all:
                 log = self.require(summary.number)
@@ -191,7 +198,7 @@ class WriteBackLogs:
 
 
 def _summary_of(log: WriteBackLogRecord) -> _Summary:
-    return _Summary(log.number, log.end_inode, log.session, log.used_ns)
+    return _Summary(log.number, log.end_inode, log.session, log.used_ns, log.is_durable)
 
 
 def _number_of(summary: _Summary) -> int:
