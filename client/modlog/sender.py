@@ -2,17 +2,7 @@
 
 The servers keep a record for each sender, its *log*: a range of inode numbers, the number of the
 last batch, and the reply to that batch. The write-back log (`reintegrate.py`) and the offline log
-(`client/coda/reintegration/batch.py`) both use this protocol. For a single batch:
-
-    sender = BatchSender(meta)
-    inodes = await sender.reserve(count)   # begins a log if need be, also for a count of 0
-    request = sender.request(changes)      # a durable caller stores request.log and request.batch
-    try:
-        reply = await meta.call(request, payload)
-    except TideError:
-        reply = await sender.probe(request.log, request.batch)   # None: it was not applied
-    else:
-        sender.answered(request.log, request.batch)
+(`client/coda/reintegration/channel.py`) both use this protocol.
 
 The caller transmits the request, because it controls the session and the write leases. One batch is
 in flight at a time. INVALID from a batch or a probe means that the servers have forgotten the log:
@@ -50,9 +40,9 @@ class BatchSender:
 
     # --- the log
 
-    async def begin(self) -> None:
+    async def begin(self, *, is_durable: bool = False) -> None:
         """Begin a log that replaces the current one, with new inode numbers."""
-        self._use(await self._meta.call(BeginLog(self.log)))
+        self._use(await self._meta.call(BeginLog(self.log, is_durable)))
 
     async def replace_forgotten(self) -> int:
         """Begin a log for the unsent changes of one that the servers have forgotten. Returns the
@@ -80,17 +70,10 @@ class BatchSender:
         if self.next_inode >= self._end_inode:
             self.next_inode = 0
 
-    async def reserve(self, count: int) -> range:
-        """Numbers for the inodes that the next batch creates, from a new log if need be. No earlier
-        batch may be unanswered."""
-        left = self._end_inode - self.next_inode if self.next_inode else 0
-        if not self.log or count > left:
-            ended = self.log
-            self.abandon()  # the request may end the log although its reply is lost
-            self._use(await self._meta.call(BeginLog(ended)))
-        first = self.next_inode
-        self.take_inodes(count)
-        return range(first, first + count)
+    @property
+    def inodes_left(self) -> int:
+        """The count of unused numbers."""
+        return self._end_inode - self.next_inode if self.next_inode else 0
 
     # --- batches
 

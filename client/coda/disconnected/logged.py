@@ -52,6 +52,12 @@ def entry_freed_by(request: Change[Any]) -> tuple[int, bytes] | None:
     return None
 
 
+def entry_given_by(request: Change[Any]) -> EntryKey | None:
+    """The directory entry that a change gives to its inode."""
+    entries = entries_of(request)
+    return entries[-1] if entries and not isinstance(request, Unlink | RemoveDirectory) else None
+
+
 def entries_of(request: Change[Any]) -> list[EntryKey]:
     """The names that a change creates, removes or replaces."""
     if isinstance(request, Rename):

@@ -7,10 +7,11 @@ remote state at the first local change. Reintegration uses the base to detect re
 All writes of one change are in one journal commit.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from ....fs.attributes import Attributes, Kind
@@ -30,10 +31,25 @@ from ....metaserver.state.tables.inode import Inode
 from . import optimise, records
 from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
-from .logged import entry_freed_by, inodes_of, request_of
+from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, Extent, LoggedChange, NewFile, Sending, Settings
+from .records import Base, Extent, LoggedChange, Sending, Settings
 from .tree import Tree, decoded
+
+CHANNEL = b"\xe1"
+COMMON_SIZE = b"\xe2"
+
+
+class ChannelRecord(msgspec.Struct, array_like=True, frozen=True):
+    """The cache's log on the servers. ``effects``: of the transaction ``batch`` while it is in
+    doubt, packed. ``changes``: those that it completes. ``refused_until``: the end of the offline
+    log when the servers last refused file data for good."""
+
+    log: int = 0
+    batch: int = 0
+    changes: list[int] = []
+    effects: bytes = b""
+    refused_until: int = 0
 
 
 class Fill(NamedTuple):
@@ -73,6 +89,8 @@ class OfflineLog:
         self._settings = Settings() if packed is None else decoded(Settings, packed)
         self._count = 0
         self._bytes = 0
+        self.in_doubt: set[int] = set()
+        """The changes with ``is_in_doubt``."""
         self._deleted: set[int] = set()
         """Inodes that may have been deleted since ``skip_superseded``."""
         for number, change in self.all():
@@ -80,7 +98,7 @@ class OfflineLog:
             if change.displaced:
                 self._deleted.add(change.target)
         sending = self.sending
-        self._frozen = set(() if sending is None else sending.changes)
+        self._frozen = {*(() if sending is None else sending.changes), *self.channel.changes}
         """The changes in flight, which must not be modified."""
         tree.has_local_changes = self.touches
 
@@ -109,6 +127,14 @@ class OfflineLog:
         requests = map(request_of, map(self.change, trail.own))
         return any(entry_freed_by(request) == (directory, name) for request in requests)
 
+    def inode_before(self, dentry: tuple[int, bytes], done: Container[int] = ()) -> int:
+        """The inode that had a name before all changes except those ``done``; 0: none."""
+        first = min((one for one in self.trails.at(dentry) if one not in done), default=0)
+        if not first:
+            return self._tree.find(*dentry) or 0
+        change = self.change(first)
+        return change.displaced if entry_given_by(request_of(change)) == dentry else change.target
+
     def stores(self, inode: int) -> bool:
         """Whether the file has unsent data."""
         return bool(self.trails.of(inode).stores)
@@ -122,10 +148,10 @@ class OfflineLog:
         for key, packed in self._kv.scan(records.LOGGED, keys.numbered(records.LOGGED, after)):
             yield keys.last_number(key), decoded(LoggedChange, packed)
 
-    def behind(self, first: int, count: int) -> list[LoggedChange]:
+    def behind(self, first: int, count: int) -> dict[int, LoggedChange]:
         """At most ``count`` changes, skipping ``first`` changes."""
         found = islice(self._kv.scan(records.LOGGED), first, first + count)
-        return [decoded(LoggedChange, packed) for _, packed in found]
+        return {keys.last_number(key): decoded(LoggedChange, packed) for key, packed in found}
 
     def base(self, inode: int) -> Base | None:
         """The base of an inode; None if it has no local change or was created locally."""
@@ -246,10 +272,11 @@ class OfflineLog:
 
     def is_open(self, number: int) -> bool:
         """Whether a change may still be replaced."""
-        is_free = number not in self._frozen and self._has(number)
+        is_free = number not in self._frozen and self.has(number)
         return is_free and not self.change(number).is_in_doubt
 
-    def _has(self, number: int) -> bool:
+    def has(self, number: int) -> bool:
+        """Whether a change is in the log."""
         return self._kv.get(keys.numbered(records.LOGGED, number)) is not None
 
     def is_last(self, number: int) -> bool:
@@ -267,7 +294,7 @@ class OfflineLog:
 
     def put(self, number: int, change: LoggedChange) -> None:
         """Store a change under a number, replacing any existing change."""
-        if self._has(number):
+        if self.has(number):
             self.remove(number)
         self._write(number, change)
 
@@ -285,6 +312,8 @@ class OfflineLog:
 
     def _note(self, number: int, change: LoggedChange, request: Change[Any]) -> None:
         self.trails.added(number, change, request)
+        if change.is_in_doubt:
+            self.in_doubt.add(number)
         self._count += 1
         self._bytes += _size(change)
 
@@ -292,6 +321,7 @@ class OfflineLog:
         """Delete a change. Return the inodes that it affected."""
         self._kv.delete(keys.numbered(records.LOGGED, number))
         self._frozen.discard(number)
+        self.in_doubt.discard(number)
         self._count -= 1
         self._bytes -= _size(change)
         return self.trails.removed(number, change, request_of(change))
@@ -312,7 +342,18 @@ class OfflineLog:
     def sent(self) -> None:
         """Record that the outcome of the batch is known, and unfreeze the remaining changes."""
         self._kv.delete(records.SENDING)
+        self.note_channel(changes=[], effects=b"")
         self._frozen.clear()
+
+    @property
+    def channel(self) -> ChannelRecord:
+        """The state of the transactions."""
+        packed = self._kv.get(CHANNEL)
+        return ChannelRecord() if packed is None else decoded(ChannelRecord, packed)
+
+    def note_channel(self, **fields: Any) -> None:
+        """Change fields of ``channel``."""
+        self._kv.put(CHANNEL, pack(replace(self.channel, **fields)))
 
     @property
     def sender(self) -> int:
@@ -339,18 +380,6 @@ class OfflineLog:
                 self._kv.delete(keys.numbered(records.BASE, inode))
         return settled
 
-    def spare(self, number: int) -> dict[int, Base | None]:
-        """Make a change replace nothing, so that the inode it displaced locally stays on the
-        servers. Return the same as ``done``."""
-        change = self.change(number)
-        inode = change.displaced
-        self.put(number, replace(change, displaced=0))
-        if inode in self.trails:
-            return {}
-        base = self.base(inode)
-        self._kv.delete(keys.numbered(records.BASE, inode))
-        return {inode: base}
-
     def rebase(
         self,
         attributes: Attributes,
@@ -362,12 +391,24 @@ class OfflineLog:
         inode = attributes.inode
         base = self.base(inode) or Base(attributes, *(self._tree.entry(inode) or (0, b"")))
         parent, name = dentry or (base.parent, base.name)
-        known = base.xattrs if xattrs is None else xattrs
-        new = Base(attributes, parent, name, known, sent_version=base.sent_version)
-        if attributes.data_version == base.attributes.data_version:
-            new = new.with_sent(*base.sent) if base.sent else new
-            new = replace(new, is_placeholder=base.is_placeholder)
+        before, key = base.attributes, keys.numbered(COMMON_SIZE, inode)
+        if attributes.data_version > before.data_version:
+            self._kv.delete(key)
+        elif (
+            attributes.data_version == before.data_version
+            and before.kind is Kind.FILE
+            and attributes.size > before.size
+        ):
+            self._kv.put(key, pack((before.data_version, self.common_size(before))))
+        new = Base(attributes, parent, name, base.xattrs if xattrs is None else xattrs)
         self._kv.put(keys.numbered(records.BASE, inode), pack(new))
+
+    def common_size(self, base: Attributes) -> int:
+        """The size that the remote file had at the version of a base. The size of the base also
+        counts the local appends that have arrived behind those of other clients."""
+        packed = self._kv.get(keys.numbered(COMMON_SIZE, base.inode))
+        found: Any = (0, 0) if packed is None else unpack(packed)
+        return int(found[1]) if found[0] == base.data_version else base.size
 
     def rebase_directory(self, directory: int, now: Attributes, own: int = 1) -> bool:
         """Update the base of a directory after this mount changed ``own`` of its entries. Return
@@ -384,25 +425,6 @@ class OfflineLog:
         if base is not None and sent[-1].length > 0:
             self._kv.put(keys.numbered(records.BASE, inode), pack(base.with_sent(*sent)))
 
-    def was_sent(self, inode: int, version: int) -> None:
-        """Record that the servers have the contents of this local data version."""
-        base = self.base(inode)
-        if base is not None:
-            new = replace(base, sent_version=version)
-            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
-
-    def was_created(self, inode: int) -> None:
-        """Record that a batch has created an inode, possibly without its data."""
-        base = self.base(inode)
-        if base is not None and self.stores(inode) and not base.attributes.size:
-            new = replace(base, is_placeholder=True)
-            self._kv.put(keys.numbered(records.BASE, inode), pack(new))
-
-    def sends_as(self, file: NewFile) -> None:
-        """Record that the first change is about to give its name to this remote file."""
-        number, change = next(self.all())
-        self.put(number, replace(change, is_in_doubt=True, sent_as=file))
-
     # --- remote names of local entries
 
     def renamed(self, directory: int, name: bytes, remote: bytes) -> None:
@@ -417,12 +439,6 @@ class OfflineLog:
     def remote_name(self, directory: int, name: bytes) -> bytes:
         """The remote name of a local entry."""
         return self._kv.get(keys.named(records.RENAMED, directory, name)) or name
-
-    def is_renamed(self, request: Change[Any]) -> bool:
-        """Whether a name in the request maps to a different remote name."""
-        entries = [("parent", "name"), ("new_parent", "new_name")]
-        named = [(getattr(request, one, 0), getattr(request, other, b"")) for one, other in entries]
-        return any(self.remote_name(*dentry) != dentry[1] for dentry in named if dentry[0])
 
     def _forget_renamed(self) -> None:
         """Drop the name mappings. The mount has used the remote names since the log became

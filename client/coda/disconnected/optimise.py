@@ -30,10 +30,7 @@ from msgspec.structs import astuple, replace
 from ....fs.attributes import Kind
 from ....fs.messages.meta import (
     Change,
-    Create,
     Link,
-    MakeDirectory,
-    MakeSymlink,
     Publish,
     RemoveDirectory,
     RemoveXattr,
@@ -48,6 +45,7 @@ from .logged import (
     EntryKey,
     directories_of,
     entries_of,
+    entry_given_by,
     inodes_of,
     request_of,
     subject_of,
@@ -353,7 +351,7 @@ def _forget(log: Log, number: int, parent: int, name: bytes) -> int | None:
             inode = log.inode(directory)
             if inode is not None and inode.mtime_ns == change.time_ns:
                 _keep_time(log, directory)
-        if remote is None and _name_given(request) == (parent, name):
+        if remote is None and entry_given_by(request) == (parent, name):
             remote = change.displaced
         elif isinstance(request, Rename) and change.displaced:
             _remove_instead(log, at, change, request)
@@ -386,16 +384,6 @@ def skip_superseded(log: Log, number: int) -> None:
     else:
         return
     log.put(at, with_request(replace(change, displaced=0), Unlink(rename.parent, rename.name)))
-
-
-def _name_given(request: Change[Any]) -> tuple[int, bytes] | None:
-    """The directory entry that a change gives to its inode."""
-    match request:
-        case Rename():
-            return request.new_parent, request.new_name
-        case Create() | MakeDirectory() | MakeSymlink() | Link():
-            return request.parent, request.name
-    return None
 
 
 def _is_exchange(request: Change[Any]) -> bool:

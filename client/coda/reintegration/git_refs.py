@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from itertools import count
 
+from msgspec.structs import replace
+
 from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import MIB
@@ -19,18 +21,20 @@ from ....fs.messages.meta import Create, CreateUnnamed, Link, MakeDirectory, Pub
 from ...vfs.core import Core
 from ...wholefile.container import checksum_of_all, exactly
 from ...wholefile.store import Containers
+from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.git_directory import PACKED, REFS, Name, git_directory_of, parse_packed
 from ..disconnected.local import Local
 from ..disconnected.logged import entries_of, request_of
 from ..disconnected.records import LoggedChange, Origin
 from ..disconnected.servers import DisconnectableServers
-from .batch import Settle
-from .group_sender import GroupSender
-from .groups import inode_before
-from .namespace import RemoteNamespace
+from ..planner.conflict_names import conflict_name_at
+from ..planner.draft import is_unchanged
+from ..planner.reports import CHANGED_TOO, path_of
+from ..planner.units import LocalState
+from .ledger import Ledger
 from .owners import create_inode
-from .remote import UNREACHABLE, Remote
+from .queries import UNREACHABLE, Queries
 
 READ_MAX_BYTES = 16 * MIB
 """About 200,000 references."""
@@ -45,18 +49,18 @@ class GitReferences:
         servers: DisconnectableServers,
         containers: Containers,
         local: Local,
-        namespace: RemoteNamespace,
-        sender: GroupSender,
-        settle: Settle,
+        ledger: Ledger,
+        host: str,
     ) -> None:
-        self._settle = settle
+        self._ledger = ledger
         self._core = core
         self._servers, self._numbers = servers, servers.numbers
         self._containers = containers
         self._log, self._tree = local.log, local.tree
-        self._namespace = namespace
-        self._sender = sender
-        self._remote = Remote(core.meta, servers.numbers)
+        self._local = local
+        self._host = host
+        self._time_ns = 0
+        self._remote = Queries(core.meta)
         self._protected: set[int] = set()
         self._found: dict[int, tuple[int, list[bytes]] | None] = {}
         """The result of ``git_directory_of``, by directory."""
@@ -72,24 +76,25 @@ class GitReferences:
                 return git
         return 0
 
-    async def protect(self, git: int) -> None:
-        """Protect the references of a repository."""
+    async def protect(self, git: int, time_ns: int) -> None:
+        """Protect the references of a repository, which were changed locally at ``time_ns``."""
+        self._time_ns = time_ns
         try:
             await self._protect(git)
         except TideError as error:
             if error.code in UNREACHABLE:
                 raise
             detail = f"the references of both sides could not be compared ({error}): check them"
-            self._namespace.report(ConflictKind.UPDATE_UPDATE, (git, PACKED), detail)
+            self._local.conflicts.add(self._conflict(git, (PACKED,), detail))
         self._protected.add(git)
 
     async def _protect(self, git: int) -> None:
         dentry = git, PACKED
         old, remote = (
-            inode_before(self._log, self._tree, dentry),
+            self._log.inode_before(dentry),
             await self._lookup(git, (PACKED,)),
         )
-        they_packed = not self._sender.is_unchanged(old, remote)
+        they_packed = not self._is_unchanged(old, remote)
         we_packed = bool(self._log.trails.at(dentry))
         if not (they_packed or we_packed):
             return
@@ -105,7 +110,7 @@ class GitReferences:
             before = await self._read_base(old) if old else base.get(name)
             their_file = await self._lookup(git, name)
             their_value = await self._read_theirs(their_file) if their_file else theirs.get(name)
-            is_same_file = self._sender.is_unchanged(old, their_file)
+            is_same_file = self._is_unchanged(old, their_file)
             is_untouched = is_same_file and bool(old or not they_packed)
             is_theirs_new = not is_untouched and their_value not in (None, value, before)
             if is_theirs_new and their_file is None and their_value is not None:
@@ -127,7 +132,7 @@ class GitReferences:
             request = request_of(change)
             if isinstance(request, Unlink):
                 self._tree.mark_incomplete(request.parent)
-                self._settle(self._log.done(number, change))
+                self._ledger.settle(self._log.done(number, change))
 
     # --- local side
 
@@ -144,7 +149,7 @@ class GitReferences:
 
     def _inode_before(self, directory: int, name: Name) -> int:
         for part in name:
-            directory = inode_before(self._log, self._tree, (directory, part))
+            directory = self._log.inode_before((directory, part))
         return directory
 
     async def _read_ours(self, inode: int) -> bytes:
@@ -180,7 +185,9 @@ class GitReferences:
             directory = found
         last = name[-1]
         for attempt in count(1) if is_conflict else ():
-            last = self._namespace.conflict_name(directory, name[-1], attempt)
+            last = conflict_name_at(
+                self._tree, (directory, name[-1]), self._host, self._time_ns, attempt
+            )
             inode = self._tree.find(directory, last)
             if inode and await self._read_ours(inode) == value:
                 return  # an interrupted reintegration has created it
@@ -203,13 +210,28 @@ class GitReferences:
             self._containers.leave(container)
         self._servers.corrected([directory])
         if is_conflict:
-            dentry, theirs = (directory, name[-1]), await self._lookup(git, name)
-            detail = "another client changed it as well"
-            self._namespace.report(
-                ConflictKind.UPDATE_UPDATE, dentry, detail, theirs=theirs, logged=last
+            ours = self._conflict(git, (*name[:-1], last), "")
+            conflict = replace(
+                self._conflict(git, name, CHANGED_TOO),
+                ours=ours.path,
+                our_entry=ours.entry,
+                their_version=await self._lookup(git, name),
+                is_pending=True,
             )
+            self._local.conflicts.add(conflict)
+
+    def _conflict(self, git: int, name: Name, detail: str) -> Conflict:
+        entry = RemoteEntry(self._numbers.to_remote(git), b"/".join(name))
+        path = path_of(self._tree, (git, entry.name))
+        return Conflict(ConflictKind.UPDATE_UPDATE, path, "", detail, self._time_ns, entry=entry)
 
     # --- remote side
+
+    def _is_unchanged(self, inode: int, now: Attributes | None) -> bool:
+        """Whether ``now`` is this inode with the contents of its base; 0 matches None."""
+        if now is None or now.inode != self._numbers.to_remote(inode):
+            return not inode and now is None
+        return is_unchanged(LocalState(self._local), self._containers.newest(inode), inode, now)
 
     async def _lookup(self, git: int, name: Name) -> Attributes | None:
         found = await self._remote.lookup(self._numbers.to_remote(git), name[0])

@@ -73,3 +73,15 @@ def _note_sent(log: OfflineLog, request: Change[Any]) -> None:
     if base is not None and not base.sent:
         before_bytes = base.attributes.size
         log.may_be_sent(request.inode, Extent(before_bytes, request.size - before_bytes))
+
+
+async def settle(meta: MetaServers, local: Any, numbers: InodeNumbers) -> dict[int, Any]:
+    """Resolve the changes in doubt."""
+    log, settled = local.log, {}
+    for number in sorted(log.in_doubt):
+        change = log.change(number)
+        if await was_applied(meta, log, numbers, change):
+            settled |= log.done(number, change)
+        else:
+            log.put(number, replace(change, is_in_doubt=False))
+    return settled

@@ -11,9 +11,10 @@ from ...wholefile.store import Containers
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
-from .group_rules import GroupRules
-from .group_sender import GroupSender
+from ..planner.draft import is_unchanged
+from ..planner.units import LocalState
 from .queries import Queries
+from .sender import Sender
 
 
 class OpenFileReview:
@@ -23,6 +24,7 @@ class OpenFileReview:
         self, local: Local, servers: DisconnectableServers, containers: Containers
     ) -> None:
         self._log, self._tree = local.log, local.tree
+        self._local = local
         self._servers = servers
         self._containers = containers
         self._reviewed: set[int] = set()
@@ -47,11 +49,11 @@ class OpenFileReview:
                 pending[inode] = None
         return pending
 
-    async def run(self, queries: Queries, sender: GroupSender, rules: GroupRules) -> None:
+    async def run(self, queries: Queries, sender: Sender) -> None:
         """Review the pending files. This may add changes to the log."""
         pending, reviewed = self.pending(), self._reviewed
         for files in sorted({one for one in pending.values() if one is not None}):
-            await rules.check_open(files, self._servers.clock.wall_ns())
+            await sender.compare_open(files)
         numbers, log_writes = self._servers.numbers, self._servers.log_writes
         written = [one for one in pending if self._containers.changed(one)]
         now = await queries.attributes({numbers.to_remote(inode): inode for inode in written})
@@ -59,7 +61,13 @@ class OpenFileReview:
             remote = now.get(inode)
             is_gone = remote is None or not remote.links
             # Writes under a lock would be dropped if another client holds the lock by now.
-            is_safe = sender.is_unchanged(inode, remote) and not self._servers.is_locked(inode)
+            is_safe = (
+                remote is not None
+                and is_unchanged(
+                    LocalState(self._local), self._containers.newest(inode), inode, remote
+                )
+                and not self._servers.is_locked(inode)
+            )
             if log_writes is not None and (is_gone or not is_safe):
                 await log_writes(inode, appends=is_gone)
         reviewed.update(pending)

@@ -26,10 +26,16 @@ async def create_inode(meta: MetaServers, request: Change[R]) -> R:
     except TideError as error:
         if error.code is not Code.NOT_PERMITTED:
             raise
-    # The leader assigns an unlinkable file to the machine's user
-    # (`metaserver/service/authorization.py`), and deletes it when the session ends.
-    probe = CreateUnnamed(wanted.parent, 0o600, wanted.uid, wanted.gid, 0, linkable=False)
-    own = (await meta.call(probe)).attributes
+    uid, gid = await limited_owner(meta, wanted.parent, request)
     if not isinstance(request, MakeSymlink):
         wanted = replace(wanted, mode=wanted.mode & ~(stat.S_ISUID | stat.S_ISGID))
-    return cast("R", await meta.call(replace(wanted, uid=own.uid, gid=own.gid)))
+    return cast("R", await meta.call(replace(wanted, uid=uid, gid=gid)))
+
+
+async def limited_owner(meta: MetaServers, directory: int, request: Any) -> tuple[int, int]:
+    """The user and group that this machine may assign in place of those of a request."""
+    # The leader assigns an unlinkable file to the machine's user
+    # (`metaserver/service/authorization.py`), and deletes it when the session ends.
+    probe = CreateUnnamed(directory, 0o600, request.uid, request.gid, 0, linkable=False)
+    own = (await meta.call(probe)).attributes
+    return own.uid, own.gid

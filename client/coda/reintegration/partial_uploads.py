@@ -19,7 +19,7 @@ from ...wholefile.frozen import Frozen
 from ..disconnected.local import Local
 from ..disconnected.records import PARTIAL_UPLOAD, PartialUpload
 from ..disconnected.tree import decoded
-from .remote import UNREACHABLE
+from .queries import UNREACHABLE
 
 log = logging.getLogger(__name__)
 

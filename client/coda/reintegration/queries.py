@@ -1,27 +1,37 @@
 """Queries the metaservers about many inodes and names with few requests."""
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
 import trio
 
-from ....fs.attributes import Attributes
+from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.limits import LEASE_BATCH_MAX, READDIR_ENTRIES_MAX
 from ....fs.messages.leases import Confirm
-from ....fs.messages.meta import GetAttributes, GetSpace, Lookup, ReadDirectory
+from ....fs.messages.meta import GetAttributes, GetXattr, ListXattrs, Lookup, ReadDirectory
+from ....fs.messages.names import GetNames
 from ...servers.interface import MetaServers
+from ..disconnected.tree import DEPTH_MAX
 
-MISSED = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY})
-"""The errors for inodes and names that do not exist."""
+GONE = frozenset({Code.STALE_HANDLE, Code.NO_ENTRY, Code.NOT_A_DIRECTORY})
+
+UNREACHABLE = frozenset(
+    {
+        *(Code.BUSY, Code.TIMED_OUT, Code.DISCONNECTED, Code.NOT_LEADER, Code.UNAVAILABLE),
+        *(Code.SESSION_EXPIRED, Code.STALE_SEQUENCE, Code.NOT_CACHED),
+    }
+)
+"""Errors after which a change must be retried when the servers are reachable."""
+AT_ONCE = 64
 
 
 class Queries:
     """The queries of one client."""
 
     def __init__(self, meta: MetaServers) -> None:
-        self._meta = meta
-        self._limited: dict[int, bool] = {}
+        self.meta = meta
 
     async def attributes(self, local_numbers: Mapping[int, int]) -> dict[int, Attributes]:
         """The attributes of the inodes that exist. ``to_local`` maps remote numbers to the local
@@ -29,13 +39,13 @@ class Queries:
         found: dict[int, Attributes] = {}
         wanted = sorted(local_numbers)
         for start in range(0, len(wanted), LEASE_BATCH_MAX):
-            reply = await self._meta.call(Confirm(wanted[start : start + LEASE_BATCH_MAX]))
+            reply = await self.meta.call(Confirm(wanted[start : start + LEASE_BATCH_MAX]))
             found.update((one.inode, one) for one in reply.attributes)
 
         async def query(inode: int) -> None:
             """Query an inode that is deleted, or on which another client holds a write lease."""
             try:
-                found[inode] = (await self._meta.call(GetAttributes(inode))).attributes
+                found[inode] = (await self.meta.call(GetAttributes(inode))).attributes
             except TideError as error:
                 if error.code is not Code.STALE_HANDLE:
                     raise
@@ -43,48 +53,61 @@ class Queries:
         await each(query, [inode for inode in wanted if inode not in found])
         return {local_numbers[inode]: attributes for inode, attributes in found.items()}
 
-    async def lookup(self, directory: int, name: bytes) -> int:
-        """The inode of a name; 0: there is none."""
+    async def lookup(self, directory: int, name: bytes) -> Attributes | None:
+        """The inode of a name, if this machine can see one."""
         try:
-            return (await self._meta.call(Lookup(directory, name))).attributes.inode
+            return (await self.meta.call(Lookup(directory, name))).attributes
         except TideError as error:
-            if error.code not in MISSED:
+            if error.code not in (*GONE, Code.ACCESS_DENIED):
                 raise
-            return 0
+            return None
 
-    async def names(self, directory: int) -> list[bytes]:
-        """All names in a directory; none if it does not exist."""
-        names: list[bytes] = []
+    async def listing(self, directory: int) -> dict[bytes, Attributes] | None:
+        """All entries of a directory; None if it cannot be read."""
+        found: dict[bytes, Attributes] = {}
         cookie = 0
         while True:
             try:
-                page = await self._meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
+                page = await self.meta.call(ReadDirectory(directory, cookie, READDIR_ENTRIES_MAX))
             except TideError as error:
-                if error.code not in (*MISSED, Code.ACCESS_DENIED):
+                if error.code not in (*GONE, Code.ACCESS_DENIED):
                     raise
-                return names
-            names += [entry.name for entry in page.entries]
+                return None
+            found.update((entry.name, entry.attributes) for entry in page.entries)
             if page.end:
-                return names
+                return found
             cookie = page.entries[-1].cookie
 
-    async def limited(self, directories: Iterable[int]) -> set[int]:
-        """The directories that are in a volume with a quota."""
-        wanted = set(directories)
-
-        async def query(inode: int) -> None:
+    async def xattrs(self, inode: int) -> dict[bytes, bytes]:
+        """The extended attributes that this machine can read."""
+        found = {}
+        for name in (await self.meta.call(ListXattrs(inode))).names:
             try:
-                self._limited[inode] = (await self._meta.call(GetSpace(inode))).by_quota
+                found[name] = (await self.meta.call(GetXattr(inode, name))).value
             except TideError as error:
-                if error.code not in MISSED:
+                if error.code in UNREACHABLE:
                     raise
-                self._limited[inode] = False
+        return found
 
-        await each(query, [inode for inode in wanted if inode not in self._limited])
-        return {inode for inode in wanted if self._limited[inode]}
+    async def is_below(self, now: Attributes, top: int, parent: int) -> bool:
+        """Whether all names of an inode are below ``top``. ``parent``: a directory that is, or 0.
+        A machine with limited access can only find the names there."""
+        beside = (await self.listing(parent) if parent else None) or {}
+        count = 1 if now.kind is Kind.DIRECTORY else now.links
+        if sum(one.inode == now.inode for one in beside.values()) == count:
+            return True
+        left = [now.inode]
+        for inode in islice(left, DEPTH_MAX):
+            reply = await self.meta.call(GetNames([inode]))
+            if not (reply.found and reply.done):
+                return False
+            left += [one.directory for one in reply.found if one.directory != top]
+        return len(left) <= DEPTH_MAX
 
 
-async def each(function: Callable[[Any], Any], values: Sequence[Any], at_once: int = 64) -> None:
+async def each(
+    function: Callable[[Any], Any], values: Sequence[Any], at_once: int = AT_ONCE
+) -> None:
     """Call an async function for each value, several at a time. The first error cancels the
     rest."""
     left = iter(values)

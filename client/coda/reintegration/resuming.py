@@ -25,7 +25,7 @@ from ..disconnected.local import Local
 from ..disconnected.servers import DisconnectableServers
 from .bases import LoggedBases
 from .partial_uploads import PartialUploads, Progress
-from .remote import UNREACHABLE
+from .queries import UNREACHABLE
 from .step_size import NS_PER_MS, StepSize
 
 log = logging.getLogger(__name__)

@@ -19,7 +19,7 @@ from ...servers.interface import MetaServers
 from ..disconnected.conflicts import Conflict, RemoteEntry
 from ..disconnected.inode_numbers import InodeNumbers
 from ..disconnected.local import Local
-from ..reintegration.remote import GONE, UNREACHABLE
+from ..reintegration.queries import GONE, UNREACHABLE
 
 _END = 1 << 63
 

@@ -17,7 +17,7 @@ from ....fs.messages.mount import Located
 from ..disconnected.conflicts import RemoteEntry
 from ..disconnected.servers import DisconnectableServers
 from ..disconnected.tree import DEPTH_MAX, Tree
-from ..reintegration.remote import GONE
+from ..reintegration.queries import GONE
 from .digests import entries, lookup
 
 _ESCAPED = re.compile(rb"\\x([89a-f][0-9a-f])")

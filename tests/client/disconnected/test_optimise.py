@@ -5,13 +5,15 @@ import random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec.structs import replace
 from tidefs.client.coda.disconnected.logged import request_of
 from tidefs.client.coda.disconnected.records import FIRST_LOCAL_INODE
-from tidefs.client.coda.reintegration.batch import to_send
+from tidefs.client.modlog.log import renumbered
 from tidefs.fs.attributes import Kind
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages import meta
-from tidefs.fs.messages.modlog import CREATING_CHANGES, BeginLog, Reintegrate
+from tidefs.fs.messages.base import to_wire
+from tidefs.fs.messages.modlog import CREATING_CHANGES, BatchedChange, BeginLog, Reintegrate
 from tidefs.metaserver.state.check.invariants import check
 from tidefs.tests.client.conftest import FakeCluster
 from tidefs.tests.client.disconnected.offline import Offline, copied, tree_of
@@ -57,11 +59,14 @@ class Sent:
                 return  # the file's data has been deleted
             payload = self.machine.bytes[request.inode]
             request = meta.Publish(request.inode, 0, len(payload), request.mtime_ns, 0)
-        made = to_send(
-            change,
-            request,
-            lambda inode: self.numbers.get(inode, inode),
-            payload_bytes=len(payload),
+        request = renumbered(request, lambda inode: self.numbers.get(inode, inode))
+        if isinstance(request, meta.Create):
+            request = replace(request, exclusive=True)
+        elif isinstance(request, meta.Rename) and not change.displaced:
+            request = replace(request, flags=request.flags | meta.RenameFlags.NOREPLACE)
+        inode = self.numbers.get(change.made or change.target, change.target)
+        made = BatchedChange(
+            request.METHOD, list(to_wire(request)), change.time_ns, len(payload), inode
         )
         if isinstance(request, meta.SetXattr | meta.RemoveXattr):
             self.cluster.clock_ns = change.time_ns

@@ -17,7 +17,10 @@ def meta(cluster):
 
 
 async def mkdir_batch(sender, name):
-    (inode,) = await sender.reserve(1)
+    if not sender.inodes_left:
+        await sender.begin()
+    inode = sender.next_inode
+    sender.take_inodes(1)
     request = MakeDirectory(ROOT, name, 0o755, 0, 0, 0)
     return sender.request([BatchedChange(request.METHOD, list(to_wire(request)), 1, inode=inode)])
 
@@ -41,25 +44,25 @@ async def test_a_probed_batch_cannot_arrive_late(autojump_clock, cluster, meta):
     assert names(cluster) == [b"next"]
 
 
-async def test_an_exhausted_inode_range_starts_a_new_log(autojump_clock, cluster, meta):
+async def test_an_inode_range_is_exhausted(autojump_clock, cluster, meta):
     sender = BatchSender(meta)
-    await sender.reserve(0)
-    log = sender.log
-    await sender.reserve(sender._end_inode - sender.next_inode)
-    assert not await sender.reserve(0)
-    assert sender.log == log
-    assert len(await sender.reserve(LOG_INODES_MIN)) == LOG_INODES_MIN
-    assert sender.log != log
+    await sender.begin()
+    sender.take_inodes(LOG_INODES_MIN - 1)
+    assert sender.inodes_left == 1
+    sender.take_inodes(1)
+    assert sender.inodes_left == sender.next_inode == 0
 
 
 async def test_a_forgotten_log_is_replaced_at_the_same_offset(autojump_clock, cluster, meta):
     sender = BatchSender(meta)
-    taken = await sender.reserve(3)
+    await sender.begin()
+    sender.take_inodes(3)
+    unused = sender.next_inode
     await meta.call(BeginLog(sender.log))
     with pytest.raises(TideError) as caught:
         await sender.probe(sender.log, sender.batch)
     assert caught.value.code is Code.INVALID
     shift = await sender.replace_forgotten()
-    assert sender.next_inode == taken.stop + shift
+    assert sender.next_inode == unused + shift
     reply = await meta.call(await mkdir_batch(sender, b"new"))
     assert (reply.refused, names(cluster)) == ([], [b"new"])

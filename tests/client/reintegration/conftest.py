@@ -4,6 +4,7 @@ Tests disconnect and reconnect the clients explicitly. Everything else is produc
 and containers on a disk, the offline emulation, and the reintegration.
 """
 
+import os
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -159,6 +160,12 @@ class Laptop:
             file = await self.user.create(names, 0o644)
         if data:
             await file.write(at, data)
+        await file.close()
+
+    async def append(self, path, data):
+        """Write to a file with O_APPEND."""
+        file = await self.user.open(_names(path), os.O_WRONLY | os.O_APPEND)
+        await file.write(0, data)
         await file.close()
 
     async def remove(self, path):

@@ -1,7 +1,7 @@
 """The record of a conflict between file sets, and what an inspection finds later."""
 
 import pytest
-from tidefs.client.coda.reintegration.namespace import RemoteNamespace
+from tidefs.client.coda.planner import content_rules
 from tidefs.client.coda.resolution.inspection import Inspector
 from tidefs.client.coda.resolution.locator import Locator
 from tidefs.fs.ids import ROOT
@@ -15,12 +15,12 @@ async def inspected(laptop):
 
 @pytest.mark.parametrize("change", ["write", "remove", "create", "create ours"])
 async def test_a_changed_companion_is_noticed(autojump_clock, two, monkeypatch, change):
-    report = RemoteNamespace.report
+    report = content_rules.report
 
-    def with_companions(self, *arguments, **options):
-        report(self, *arguments, **options | {"companions": [b".x", b".y"]})
+    def with_companions(*arguments, **options):
+        report(*arguments, **options | {"companions": [b".x", b".y"]})
 
-    monkeypatch.setattr(RemoteNamespace, "report", with_companions)
+    monkeypatch.setattr(content_rules, "report", with_companions)
     async with two() as (anna, bert):
         await anna.put("/db", b"old")
         await anna.leave()

@@ -3,7 +3,7 @@
 import itertools
 
 import pytest
-from tidefs.client.coda.reintegration import remote_sets
+from tidefs.client.coda.reintegration import survey
 from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.messages.meta import Change
 from tidefs.fs.messages.volumes import Settings, SetVolume
@@ -180,7 +180,7 @@ async def test_a_set_is_refused_as_a_whole(autojump_clock, two):
 async def test_a_companion_that_only_the_servers_have(
     autojump_clock, two, monkeypatch, listed_max, edit, ours
 ):
-    monkeypatch.setattr(remote_sets, "LISTED_MAX", listed_max)
+    monkeypatch.setattr(survey, "LISTED_PER_QUESTION", listed_max)
     async with two() as (anna, bert):
         await anna.put(DB, b"base")
         await anna.leave()

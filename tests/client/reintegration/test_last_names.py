@@ -5,7 +5,7 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.conflicts import Kind as Why
 from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Rename, RenameFlags
 from tidefs.tests.client.conftest import FakeCluster
@@ -17,11 +17,7 @@ from tidefs.tests.client.reintegration.test_merge_table import play
 @pytest.fixture(params=["in batches", "one by one"])
 def sending(request, monkeypatch):
     if request.param == "one by one":
-
-        async def nothing(self, is_due):
-            return 0
-
-        monkeypatch.setattr(Batches, "send", nothing)
+        monkeypatch.setattr(Channel, "is_atomic", False)
 
 
 async def test_a_file_stays_if_each_machine_removes_another_name_of_it(
@@ -142,10 +138,10 @@ async def test_a_refused_change_does_not_let_its_batch_replace_a_new_file(
 ):
     """Bert takes a name after Anna has checked her batch. The servers would refuse her change that
     creates the name, and still apply her rename onto the name."""
-    send = Batches._send
+    send = Channel.send
 
     async def send_after_bert(self, run, staged):
-        monkeypatch.setattr(Batches, "_send", send)
+        monkeypatch.setattr(Channel, "send", send)
         await bert.put("/g", b"bert")
         await send(self, run, staged)
 
@@ -153,9 +149,9 @@ async def test_a_refused_change_does_not_let_its_batch_replace_a_new_file(
         await anna.put("/f", b"old")
         await anna.leave()
         await play(anna, [(way, "/f", "/g"), ("put", "/n", b"anna"), ("move", "/n", "/g")])
-        monkeypatch.setattr(Batches, "_send", send_after_bert)
+        monkeypatch.setattr(Channel, "send", send_after_bert)
         await anna.come_back()
-        assert Batches._send is send, "no batch was prepared"
+        assert Channel.send is send, "no batch was prepared"
         found = await bert.tree()
         assert found["/g"] == b"bert"
         assert b"anna" in found.values()

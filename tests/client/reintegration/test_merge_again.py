@@ -3,19 +3,16 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.reintegration.batch import Batches
-from tidefs.client.coda.reintegration.merge import Merger
+from tidefs.client.coda.reintegration import sender
+from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.client.coda.reintegration.ledger import Ledger
 from tidefs.tests.client.reintegration.test_merge_table import ROWS, play
 
 
-@pytest.fixture(autouse=True)
-def one_by_one(monkeypatch):
-    """Disable batches, which have their own duplicate detection."""
-
-    async def nothing(self, is_due):
-        return 0
-
-    monkeypatch.setattr(Batches, "send", nothing)
+@pytest.fixture(autouse=True, params=["transactions", "change by change"])
+def one_by_one(monkeypatch, request):
+    monkeypatch.setattr(sender, "UNITS_MAX", 1)
+    monkeypatch.setattr(Channel, "is_atomic", request.param == "transactions")
 
 
 class Interruption:
@@ -25,16 +22,16 @@ class Interruption:
     def __init__(self, monkeypatch):
         self.left = 0
         self.is_there = trio.Event()
-        carry_out = Merger.apply
+        record = Ledger.record
 
-        async def interrupted(merger, change):
-            await carry_out(merger, change)
+        async def interrupted(*arguments):
             self.left -= 1
             if not self.left:
                 self.is_there.set()
                 await trio.sleep_forever()
+            await record(*arguments)
 
-        monkeypatch.setattr(Merger, "apply", interrupted)
+        monkeypatch.setattr(Ledger, "record", interrupted)
 
 
 CASES = [(row.cases[at], at) for row in ROWS for at in {0, len(row.cases) - 1}]

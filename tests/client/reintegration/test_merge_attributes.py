@@ -2,7 +2,7 @@
 
 import pytest
 from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.tests.client.reintegration.test_merge_table import F
 
@@ -91,10 +91,7 @@ async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
 async def test_the_time_that_was_set_last_is_sent(autojump_clock, two, monkeypatch):
     """This applies even if the file was opened between its last write and the time change."""
 
-    async def nothing(self, is_due):
-        return 0
-
-    monkeypatch.setattr(Batches, "send", nothing)
+    monkeypatch.setattr(Channel, "is_atomic", False)
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()

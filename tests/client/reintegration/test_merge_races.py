@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import TideError
 from tidefs.fs.messages.meta import Open, Publish, Unlink
 from tidefs.tests.client.conftest import FakeCluster
@@ -37,11 +37,7 @@ class Calls(list):
 @pytest.fixture(params=["in batches", "one by one"])
 def sending(request, monkeypatch):
     if request.param == "one by one":
-
-        async def nothing(self, is_due):
-            return 0
-
-        monkeypatch.setattr(Batches, "send", nothing)
+        monkeypatch.setattr(Channel, "is_atomic", False)
 
 
 async def meet(mine, moment):

@@ -2,7 +2,7 @@
 
 import pytest
 import trio
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Publish
 from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
@@ -93,10 +93,7 @@ async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monke
             raise TideError(Code.NO_SPACE, "no chunkserver has room")
         return await exchange(self, request, payload, session=session)
 
-    async def nothing(self, is_due):
-        return 0
-
-    monkeypatch.setattr(Batches, "send", nothing)
+    monkeypatch.setattr(Channel, "is_atomic", False)
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/new", b"anna")

@@ -163,8 +163,8 @@ ROWS = [
             Case(
                 "appended",
                 [("put", F, b"old\n")],
-                [("put", F, b"one\n", 4)],
-                [("put", F, b"other\n", 4)],
+                [("append", F, b"one\n")],
+                [("append", F, b"other\n")],
                 ({F: b"old\none\nother\n"}, {F: b"old\nother\none\n"}),
             )
         ],
@@ -193,7 +193,12 @@ ROWS = [
         [
             Case("file", OLD, [("move", F, G)], [("remove", F)], same({G: b"old"}), STAYS),
             Case(
-                "directory", IN_D, [("move", D, "/e")], [("remove", D)], same({"/e": None}), STAYS
+                "directory",
+                IN_D,
+                [("move", D, "/e")],
+                [("remove", D)],
+                ({"/e": None, "/e/a": b"old"}, {"/e": None}),
+                STAYS,
             ),
         ],
     ),

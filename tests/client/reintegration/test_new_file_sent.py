@@ -2,7 +2,7 @@
 file."""
 
 import pytest
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.messages.meta import Link
 from tidefs.tests.client.conftest import FakeMeta
@@ -20,11 +20,8 @@ def lost(monkeypatch):
             raise TideError(Code.NOT_CACHED, "the answer is lost")
         return reply
 
-    async def nothing(self, is_due):
-        return 0
-
     monkeypatch.setattr(FakeMeta, "exchange", exchanged)
-    monkeypatch.setattr(Batches, "send", nothing)
+    monkeypatch.setattr(Channel, "is_atomic", False)
     return actions
 
 

@@ -1,7 +1,7 @@
 """A data version that the servers raise after a lost session is not a change by another client."""
 
 import pytest
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.metaserver.state.entries import DoubtChunks
 
@@ -31,10 +31,7 @@ async def test_a_write_after_a_ctime_change_does_not_conflict(
     """The unchanged ctime identifies a raised version, so the merger must compare the versions
     before it applies the first change."""
 
-    async def send_no_batch(self, is_due):
-        return 0
-
-    monkeypatch.setattr(Batches, "send", send_no_batch)
+    monkeypatch.setattr(Channel, "is_atomic", False)
     async with two() as (anna, bert):
         await anna.put("/file", OLD)
         await anna.link("/file", "/second")

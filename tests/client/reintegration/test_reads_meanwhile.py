@@ -2,7 +2,7 @@
 
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.messages.meta import GetLayout
 from tidefs.tests.client.conftest import FakeMeta
@@ -16,7 +16,7 @@ async def test_a_read_of_a_remotely_written_file_does_not_busy_loop(
 ):
     """The file's attributes were changed locally, and that change is not reintegrated yet."""
     asked, may_send = [], trio.Event()
-    exchange, send = FakeMeta.exchange, Batches.send
+    exchange, send = FakeMeta.exchange, Sender.send
 
     async def exchanged(self, request, payload=(), *, session=None):
         if isinstance(request, GetLayout):
@@ -28,7 +28,7 @@ async def test_a_read_of_a_remotely_written_file_does_not_busy_loop(
         await may_send.wait()
         return await send(self, is_due)
 
-    monkeypatch.setattr(Batches, "send", sent_later)
+    monkeypatch.setattr(Sender, "send", sent_later)
     monkeypatch.setattr(FakeMeta, "exchange", exchanged)
     async with two() as (anna, bert):
         await anna.put(F, OLD)

@@ -5,7 +5,9 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.reintegration import batch
+from tidefs.client.coda.reintegration import sender
+from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.limits import KIB
 from tidefs.fs.messages import meta
@@ -79,7 +81,7 @@ async def test_a_file_rewritten_during_a_failed_send(autojump_clock, two, caplog
 
 
 async def test_a_lost_connection_costs_few_bytes_of_large_files(autojump_clock, two, monkeypatch):
-    monkeypatch.setattr(batch, "UPLOADED_MAX_BYTES", 3 * len(LARGE))
+    monkeypatch.setattr(sender, "UPLOADED_MAX_BYTES", 3 * len(LARGE))
     async with two() as (anna, bert):
         await anna.leave()
         for number in range(8):
@@ -306,10 +308,7 @@ async def test_a_batch_whose_reply_is_lost_with_the_session(autojump_clock):
 async def test_the_last_request_of_a_killed_sender_has_no_effect(autojump_clock, monkeypatch):
     """The request may be blocked on the servers until other clients answer a ``Recall``."""
 
-    async def nothing(self, is_due):
-        return 0
-
-    monkeypatch.setattr(batch.Batches, "send", nothing)
+    monkeypatch.setattr(Channel, "is_atomic", False)
     cluster = FakeCluster()
 
     async def kill(anna):
@@ -346,7 +345,7 @@ async def test_power_fails_after_a_batch(autojump_clock):
 
 async def test_a_bug_does_not_end_the_mount(autojump_clock, two, monkeypatch, caplog):
     """Changes that cannot be sent stay in the log and are retried."""
-    real, calls = batch.Batches.send, []
+    real, calls = Sender.send, []
 
     async def send(self, is_due):
         calls.append(None)
@@ -354,7 +353,7 @@ async def test_a_bug_does_not_end_the_mount(autojump_clock, two, monkeypatch, ca
             raise LookupError("a bug")
         return await real(self, is_due)
 
-    monkeypatch.setattr(batch.Batches, "send", send)
+    monkeypatch.setattr(Sender, "send", send)
     async with two() as (anna, bert):
         await anna.leave()
         await anna.put("/new", b"new")

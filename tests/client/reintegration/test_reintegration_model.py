@@ -7,7 +7,7 @@ from contextlib import suppress
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.reintegration import batch
+from tidefs.client.coda.reintegration import sender
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import TideError
@@ -87,7 +87,7 @@ def names(path):
 
 @pytest.mark.parametrize("at_once", [4, 256])
 async def test_the_servers_have_what_this_machine_had(autojump_clock, monkeypatch, at_once):
-    monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", at_once)
+    monkeypatch.setattr(sender, "CHANGES_MAX", at_once)
     for seed in range(deep(10)):
         async with laptops("anna") as (anna,):
             worker = Worker(anna, random.Random(seed))
@@ -107,7 +107,7 @@ async def test_the_servers_have_what_this_machine_had(autojump_clock, monkeypatc
 
 async def test_the_servers_get_the_local_tree_despite_kills(autojump_clock, monkeypatch):
     """The client is killed both during offline work and during reintegration."""
-    monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", 10)
+    monkeypatch.setattr(sender, "CHANGES_MAX", 10)
     for seed in range(deep(10)):
         draw = random.Random(seed)
         async with laptops("anna") as (anna,):

@@ -3,7 +3,7 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
-from tidefs.client.coda.reintegration import batch
+from tidefs.client.coda.reintegration import sender
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.errors import Code, TideError
 from tidefs.fs.ids import ROOT
@@ -55,7 +55,7 @@ async def chown(user):
 async def test_new_data_is_never_visible_under_the_old_permissions(
     autojump_clock, close, is_new, monkeypatch
 ):
-    monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", 2)
+    monkeypatch.setattr(sender, "CHANGES_MAX", 2)
     cluster = Guarded()
     async with laptops("anna", cluster=cluster) as (anna,):
         if not is_new:
@@ -103,7 +103,7 @@ async def test_a_file_whose_permissions_were_restricted_locally_can_still_be_wri
 @pytest.mark.parametrize("more", [False, True])
 async def test_a_file_that_is_written_anew_is_never_missing(autojump_clock, monkeypatch, more):
     """An editor renames the old file, and writes a new one."""
-    monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", 3)
+    monkeypatch.setattr(sender, "CHANGES_MAX", 3)
     cluster = FakeCluster()
     async with laptops("anna", cluster=cluster) as (anna,):
         for name in "abf":

@@ -3,7 +3,8 @@
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.coda.reintegration import batch
+from tidefs.client.coda.reintegration import sender
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.volumes import Settings, SetVolume
 
@@ -36,8 +37,8 @@ async def save(laptop, data):
 async def test_a_save_is_superseded_while_it_is_being_sent(
     autojump_clock, two, monkeypatch, at_once, has_quota, is_killed, later
 ):
-    monkeypatch.setattr(batch, "REINTEGRATED_AT_ONCE_MAX", at_once)
-    unchanged, is_sending, may_send = batch.Batches._unchanged, trio.Event(), trio.Event()
+    monkeypatch.setattr(sender, "CHANGES_MAX", at_once)
+    unchanged, is_sending, may_send = Channel.send, trio.Event(), trio.Event()
 
     async def delayed(*arguments):
         is_sending.set()
@@ -51,7 +52,7 @@ async def test_a_save_is_superseded_while_it_is_being_sent(
         await anna.leave()
         await save(anna, LARGE)
         sizes = sizes_of_file(anna.cluster, monkeypatch)
-        monkeypatch.setattr(batch.Batches, "_unchanged", delayed)
+        monkeypatch.setattr(Channel, "send", delayed)
         anna.servers.connectivity.order = Order.NONE
         await is_sending.wait()
         if "save" in later:

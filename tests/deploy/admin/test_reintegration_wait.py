@@ -7,7 +7,7 @@ import trio
 from tidefs.client.client import Disconnection
 from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
 from tidefs.client.coda.disconnected.overview import Overview
-from tidefs.client.coda.reintegration.batch import Batches
+from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
 from tidefs.deploy.admin.reintegration import send_all
 from tidefs.deploy.exits import Exit, Failure
@@ -64,7 +64,7 @@ async def test_the_wait_ends_with_the_reason_when_sending_fails(autojump_clock, 
         await anna.put("/file", b"12345")
         mount.parts.order(Order.NONE)
         with monkeypatch.context() as patch:
-            patch.setattr(Batches, "send", fail)
+            patch.setattr(Sender, "send", fail)
             with pytest.raises(Failure, match="no chunkserver is up") as failure:
                 await send_all(mount, said.append)
         assert failure.value.exit_code == Exit.UNREACHABLE

@@ -1,6 +1,11 @@
 """The names of conflict copies. Pure."""
 
+from datetime import UTC, datetime
+
 from ....fs.limits import NAME_MAX_BYTES
+from ..disconnected.git_directory import git_directory_of
+from ..disconnected.logged import EntryKey
+from ..disconnected.tree import Tree
 
 
 def conflict_name(
@@ -24,6 +29,17 @@ def conflict_name(
         note = f" (conflict, {' '.join([clean, date, *again])})".encode()
     space = max(1, NAME_MAX_BYTES - len(note) - len(dot) - len(suffix) - reserved)
     return _shortened(stem, space) + note + dot + suffix
+
+
+def conflict_name_at(
+    tree: Tree, entry: EntryKey, host: str, time_ns: int, attempt: int, reserved: int = 0
+) -> bytes:
+    """The ``conflict_name`` for an entry of the local tree."""
+    is_ref = git_directory_of(tree, entry[0]) is not None
+    # Git may have packed an earlier copy of the same day, which a file of its name would hide.
+    form = "%Y-%m-%d-%H%M%S" if is_ref else "%Y-%m-%d"
+    date = datetime.fromtimestamp(time_ns // 10**9, UTC).strftime(form)
+    return conflict_name(entry[1], host, date, attempt, reserved=reserved, is_ref=is_ref)
 
 
 def is_conflict_name(name: bytes) -> bool:

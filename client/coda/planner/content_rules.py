@@ -1,0 +1,214 @@
+"""The rules for the data of files, and for file sets (`disconnected/file_sets.py`)."""
+
+from collections.abc import Container
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.limits import MERGED_MAX_BYTES
+from ....fs.messages.meta import SetAttributes
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.file_sets import SUFFIXES, FileSet
+from ..disconnected.logged import EntryKey
+from .draft import Draft
+from .facts import Ask
+from .permissions import may_still_write
+from .placement import Placement
+from .privacy import may_receive
+from .reports import CHANGED_TOO, REMOVED, entry_of, report
+from .units import Item
+
+
+class ContentRules:
+    """The rules, for one plan. ``contended``: changes that keep losing a race with other writers.
+    ``is_atomic``: the servers apply a unit at once."""
+
+    def __init__(
+        self, draft: Draft, placement: Placement, contended: Container[int], *, is_atomic: bool
+    ) -> None:
+        self._draft = draft
+        self._placement = placement
+        self._contended = contended
+        self._is_atomic = is_atomic
+        self._compared: set[EntryKey] = set()
+        self._sets: list[FileSet] = []
+
+    def publish(self, item: Item) -> None:
+        """Publish."""
+        draft, inode = self._draft, item.subject
+        entry, now = entry_of(draft, inode), draft.remote(inode)
+        if not draft.local.is_linked(inode):
+            return
+        if draft.contents(inode) is None:
+            if not draft.local.has_listed_version(inode):
+                report(
+                    draft,
+                    ConflictKind.REFUSED,
+                    entry,
+                    "the local writes are lost: the file cache was damaged",
+                )
+        elif now is None:
+            self._placement.revive(inode, entry)
+        elif (
+            draft.is_changed(inode)
+            and not self._is_append(inode)
+            and self._placement.is_equal(inode, now)
+        ):
+            draft.rebase(inode, data_version=now.data_version, size=now.size, mtime_ns=now.mtime_ns)
+            draft.consume_writes(inode)
+        elif cause := self._obstacle(inode, now):
+            ancestor = draft.base(inode).attributes
+            self._placement.make_writable(entry[0])
+            self._placement.make_free(entry)
+            self._placement.copy(inode, entry)
+            report(draft, cause[0], entry, cause[1], has_ours=True, ancestor=ancestor)
+        else:
+            if not self._is_atomic:
+                self._restrict(inode, now)
+            draft.publish(inode, appends=draft.is_changed(inode))
+
+    def _obstacle(self, inode: int, now: Attributes) -> tuple[ConflictKind, str] | None:
+        """Why the local data must not go to its remote inode."""
+        draft, entries = self._draft, self._draft.entries(inode)
+        is_moved = not any(draft.is_at(inode, one) for one in entries)
+        is_superseded = is_moved and any(map(draft.lookup, entries))  # it may be a backup now
+        if is_superseded or (draft.is_changed(inode) and not self._may_append(inode, now)):
+            return ConflictKind.UPDATE_UPDATE, CHANGED_TOO
+        if not may_still_write(draft.base(inode).attributes, now):
+            return ConflictKind.REFUSED, "another client revoked the permission to write it"
+        if now.inode not in draft.progress.created and not may_receive(draft, inode, inode):
+            return ConflictKind.UPDATE_UPDATE, "another client gave more users access to it"
+        return None
+
+    def _is_append(self, inode: int) -> bool:
+        draft, held = self._draft, self._draft.contents(inode)
+        writes = map(draft.local.item, draft.log.trails.of(inode).stores)
+        return (
+            held is not None
+            and (held.is_append or not held.changed)
+            and all(one.change.is_append for one in writes)
+        )
+
+    def _may_append(self, inode: int, now: Attributes) -> bool:
+        """Whether the local calls were appends, and the remote file still has what they follow."""
+        draft = self._draft
+        held, base = draft.contents(inode), draft.base(inode).attributes
+        if held is None or not self._is_append(inode) or draft.change in self._contended:
+            return False
+        if base.size > min(held.size, now.size) or held.size + now.size > MERGED_MAX_BYTES:
+            return False
+        return draft.facts.ask(
+            (Ask.STARTS_ALIKE, now.inode, inode, 0, draft.log.common_size(base)), False
+        )
+
+    def _restrict(self, inode: int, now: Attributes) -> None:
+        """Take readers away before the data arrives, because the later changes arrive singly."""
+        draft = self._draft
+        later = [one.request for one in draft.pending(inode)]
+        sets_mode = any(isinstance(one, SetAttributes) and one.mode is not None for one in later)
+        mode = draft.permissions(now).within(draft.last_permissions(inode))
+        if sets_mode and mode != now.mode:
+            draft.set_attributes(SetAttributes(inode, mode=mode))
+
+    # --- file sets
+
+    def compare_sets(self, item: Item) -> None:
+        """Compare the sets that a change affects. A journal may exist only on the servers."""
+        draft = self._draft
+        is_file = draft.local.is_kind(item.subject, Kind.FILE)
+        for entry in draft.local.entries_affected(item) if is_file else ():
+            directory = draft.number(entry[0])
+            if (files := draft.local.set_of(entry)) is not None:
+                self.compare_set(files)
+            elif directory not in draft.facts.as_cached:
+                files = FileSet(*entry, SUFFIXES)
+                if draft.remote_name(entry) == entry[1] and any(
+                    map(draft.lookup, files.companions)
+                ):
+                    self.compare_set(files)
+
+    def compare_set(self, files: FileSet) -> None:
+        """Guard a set that nobody else has changed. Give any other set a conflict name."""
+        draft = self._draft
+        if files.main in self._compared:
+            return
+        self._compared.add(files.main)
+        self._sets.append(files)
+        exists = self._placement.find_directory(files.directory)
+        ours = {entry: inode for entry in files.entries if (inode := draft.occupant(entry))}
+        if not all(draft.local.is_kind(inode, Kind.FILE) for inode in ours.values()):
+            return
+        if all(self._is_unchanged(ours.get(one, 0), one, files) for one in files.entries):
+            for entry in files.entries if exists else ():
+                draft.guard_entry(entry)
+        elif any(
+            one in ours or draft.tree.find(*one) or draft.lookup(one) for one in files.companions
+        ):
+            self._fork(files, ours)
+
+    def _is_unchanged(self, inode: int, entry: EntryKey, files: FileSet) -> bool:
+        """A companion that both sides have removed does not count, nor does equal data."""
+        draft, theirs = self._draft, self._draft.lookup(entry)
+        if theirs is None:
+            return not draft.number(inode) or (
+                entry != files.main and not draft.local.is_linked(inode)
+            )
+        if not draft.is_at(inode, entry):
+            return False
+        is_written = draft.log.stores(inode) and not self._is_append(inode)
+        return not draft.is_changed(inode) or (
+            is_written and self._placement.is_equal(inode, theirs)
+        )
+
+    def _fork(self, files: FileSet, ours: dict[EntryKey, int]) -> None:
+        """Copy the local set to free names. Its logged changes then apply to the copy."""
+        draft, placement = self._draft, self._placement
+        theirs, is_taken = draft.lookup(files.main), any(map(draft.lookup, files.entries))
+        remains = any(draft.tree.find(*one) for one in files.entries)
+        if is_taken:
+            name = placement.conflict_name(files.main, files.suffixes)
+            for entry in files.entries:
+                draft.set_remote_name(entry, name + entry[1].removeprefix(files.name))
+            draft.effects.forked += files.entries
+        for entry, inode in ours.items():
+            if draft.local.is_linked(inode) and placement.can_copy(inode):
+                placement.make_writable(files.directory)
+                placement.copy(inode, entry)
+            else:
+                draft.bind(inode, None)
+        if not remains:
+            kind = ConflictKind.REMOVE_UPDATE
+            detail = (
+                "it was removed or moved locally, and another client changed it or its journal:"
+                " it is kept"
+            )
+        elif not is_taken:
+            kind, detail = ConflictKind.UPDATE_REMOVE, REMOVED
+        else:
+            kind = ConflictKind.UPDATE_UPDATE if files.main in ours else ConflictKind.NAME_NAME
+            detail = "another client changed it or its journal too; each version has its journal"
+        if remains or is_taken:
+            report(
+                draft,
+                kind,
+                files.main,
+                detail,
+                has_ours=remains,
+                their_version=theirs,
+                companions=list(files.suffixes),
+            )
+
+    def complete_sets(self) -> bool:
+        """Send the writes to open members too, so that each set is that of one instant. Return
+        whether the last unit had a set."""
+        draft, sets, self._sets = self._draft, self._sets, []
+        for inode in (draft.occupant(entry) for files in sets for entry in files.entries):
+            held = draft.contents(inode)
+            is_sent = any(step.source == inode for one in draft.outcomes for step in one.steps)
+            if (
+                held
+                and held.changed
+                and not is_sent
+                and draft.remote(inode)
+                and not draft.is_changed(inode)
+            ):
+                draft.publish(inode)
+        return bool(sets)

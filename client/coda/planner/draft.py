@@ -1,0 +1,411 @@
+"""The planner's working copy: the remote state and the bases, as the steps so far leave them.
+
+Arguments are local inode numbers and entries. Remote inodes are passed as their attributes.
+"""
+
+from collections.abc import Callable, Iterable
+from copy import copy
+from dataclasses import dataclass, field, fields
+from typing import Any, Protocol
+
+from msgspec.structs import replace
+
+from ....fs import acl
+from ....fs.attributes import Attributes, Kind, was_only_invalidated
+from ....fs.messages.meta import Change, Publish, RemoveXattr, SetAttributes, SetXattr
+from ....fs.messages.modlog import Guard
+from ..disconnected.inode_numbers import InodeNumbers
+from ..disconnected.logged import EntryKey, entries_of
+from ..disconnected.records import FIRST_LOCAL_INODE, Base
+from .facts import Ask, Facts
+from .outcomes import Effects, Outcome, Step
+from .permissions import Permissions
+from .units import Item, LocalState
+
+Xattrs = dict[bytes, bytes]
+FIRST_VERSION = 1
+"""The ``change`` and the data version of a new inode."""
+
+
+class Contents(Protocol):
+    """The local data of a file: see ``Container``."""
+
+    size: int
+    version: int
+    changed: bool
+    is_append: bool
+    mtime_ns: int | None
+
+
+@dataclass
+class Progress:
+    """What a plan has changed. A prediction passes it to the plan of the next changes."""
+
+    next_inode: int
+    done: set[int] = field(default_factory=set)
+    numbers: dict[int, int] = field(default_factory=dict)
+    names: dict[EntryKey, bytes] = field(default_factory=dict)
+    bases: dict[int, Base] = field(default_factory=dict)
+    # by remote numbers
+    inodes: dict[int, Attributes] = field(default_factory=dict)
+    xattrs: dict[int, Xattrs] = field(default_factory=dict)
+    entries: dict[EntryKey, int] = field(default_factory=dict)
+    created: dict[int, int] = field(default_factory=dict)
+    """The new inodes, each with its directory."""
+
+    def copy(self) -> "Progress":
+        """An independent copy."""
+        return Progress(*(copy(getattr(self, one.name)) for one in fields(self)))
+
+
+class Draft:
+    """One plan under construction."""
+
+    def __init__(
+        self,
+        local: LocalState,
+        numbers: InodeNumbers,
+        contents: Callable[[int], Contents | None],
+        facts: Facts,
+        progress: Progress,
+    ) -> None:
+        self.local, self.log, self.tree = local, local.log, local.tree
+        self.contents = contents
+        self.facts = facts
+        self.progress = progress
+        self.to_local = numbers.to_local
+        self.outcomes: list[Outcome] = []
+        self.effects = Effects()
+        self.change = self.time_ns = 0
+        """The number and the time of the change that is being planned."""
+        self._numbers = numbers
+        self._steps: list[Step] = []
+        self._rebased: dict[int, None] = {}
+        self._guards: dict[int, Guard] = {}
+        self._renamed: set[EntryKey] = set()
+        """The remote entries that steps have changed."""
+
+    def finish(self, unit: int) -> None:
+        """Complete the outcome of a change."""
+        for inode in self._rebased:
+            now, base = self.remote(inode), self.base(inode)
+            parent, name = self.entry(inode) or (base.parent, base.name)
+            is_same = now is not None and self.permissions(now) == self.base_permissions(inode)
+            self.effects.bases.append((replace(base, parent=parent, name=name), is_same))
+        self.outcomes.append(Outcome(unit, self._steps, self.effects))
+        self._steps, self.effects, self._rebased = [], Effects(), {}
+
+    # --- the local state before the changes that are not planned yet
+
+    def pending(self, inode: int) -> list[Item]:
+        """The remaining changes of an inode."""
+        return [one for one in self.local.own(inode) if one.number not in self.progress.done]
+
+    def consume(self, items: Iterable[Item]) -> None:
+        """Let changes leave the log with this outcome."""
+        numbers = [one.number for one in items if one.number not in self.progress.done]
+        self.progress.done.update(numbers)
+        self.effects.changes += numbers
+
+    def occupant(self, entry: EntryKey) -> int:
+        """The inode of a name, or 0."""
+        return self.log.inode_before(entry, self.progress.done)
+
+    def entries(self, inode: int) -> list[EntryKey]:
+        """The cached names of an inode."""
+        used = (entry for one in self.local.own(inode) for entry in entries_of(one.request))
+        base = self.progress.bases.get(inode) or self.log.base(inode)
+        first = [(base.parent, base.name)] if base else []
+        candidates = dict.fromkeys([*first, *self.tree.names_of(inode), *used])
+        return [entry for entry in candidates if self.occupant(entry) == inode]
+
+    def entry(self, inode: int) -> EntryKey | None:
+        """A name of an inode, or a former name."""
+        if found := self.entries(inode):
+            return found[0]
+        base = self.log.base(inode)
+        return (base.parent, base.name) if base and base.parent else self.tree.entry(inode)
+
+    def last(self, inode: int) -> tuple[Attributes, Xattrs]:
+        """The local state of an inode after all changes."""
+        known = self.tree.tables.inodes.require(inode)
+        if not self.tree.has_xattrs(known):
+            return known.attributes(), self.base(inode).xattrs
+        return known.attributes(), dict(self.tree.tables.xattrs.of(inode)) if known.xattrs else {}
+
+    def last_permissions(self, inode: int) -> Permissions:
+        """The local permissions of an inode after all changes."""
+        return Permissions.of(*self.last(inode))
+
+    # --- the bases
+
+    def base(self, inode: int) -> Base:
+        """The state of an inode on which its remaining changes are based."""
+        if inode not in self.progress.bases:
+            base, now = _stored_base(self.local, self.contents(inode), inode), self.remote(inode)
+            if now is not None and was_only_invalidated(base.attributes, now):
+                base = replace(
+                    base, attributes=replace(base.attributes, data_version=now.data_version)
+                )
+            if now is not None and base.attributes.has_xattrs and not base.xattrs:  # not cached
+                base = replace(base, xattrs=self.xattrs(now))
+            self.progress.bases[inode] = base
+        return self.progress.bases[inode]
+
+    def base_permissions(self, inode: int) -> Permissions:
+        """The permissions of ``base``."""
+        base = self.base(inode)
+        return Permissions.of(base.attributes, base.xattrs)
+
+    def rebase(self, inode: int, **values: Any) -> None:
+        """Change attributes of a base."""
+        base = self.base(inode)
+        self.progress.bases[inode] = replace(base, attributes=replace(base.attributes, **values))
+        self._rebased[inode] = None
+
+    def bind(self, inode: int, now: Attributes | None) -> None:
+        """Let a local inode stand for another remote inode, or for none."""
+        self.progress.numbers[inode] = number = 0 if now is None else now.inode
+        self.effects.numbers.append((inode, number))
+        if now is not None:
+            self.progress.bases[inode] = Base(replace(now, inode=inode), xattrs=self.xattrs(now))
+            self._rebased[inode] = None
+
+    def remote_name(self, entry: EntryKey) -> bytes:
+        """The name that stands for a local name on the servers."""
+        return self.progress.names.get(entry) or self.log.remote_name(*entry)
+
+    def set_remote_name(self, entry: EntryKey, name: bytes) -> None:
+        """Change ``remote_name``."""
+        if name != self.remote_name(entry):
+            self.progress.names[entry] = name
+            self.effects.names.append((*entry, name))
+
+    # --- the remote state
+
+    def number(self, inode: int) -> int:
+        """The remote number of an inode; 0: the servers do not know the inode."""
+        if inode in self.progress.numbers:
+            return self.progress.numbers[inode]
+        number = self._numbers.to_remote(inode)
+        return 0 if number >= FIRST_LOCAL_INODE or self._numbers.is_local_only(inode) else number
+
+    def remote(self, inode: int) -> Attributes | None:
+        """The remote inode for which a local one stands, if it has a name."""
+        return self._attributes(self.number(inode))
+
+    def existing(self, inode: int) -> Attributes:
+        """Like ``remote``, for an inode that is known to exist."""
+        now = self.remote(inode)
+        assert now is not None, f"inode {inode} is on the servers"
+        return now
+
+    def _attributes(self, number: int) -> Attributes | None:
+        if not number:
+            return None
+        now = self.progress.inodes.get(number) or self.facts.ask((Ask.ATTRIBUTES, number), None)
+        return now if now is not None and now.links else None
+
+    def lookup(self, entry: EntryKey, name: bytes = b"") -> Attributes | None:
+        """The remote inode at a local entry, or under another ``name`` beside it."""
+        directory = self.remote(entry[0])
+        if directory is None:
+            return None
+        key = directory.inode, name or self.remote_name(entry)
+        if key not in self.progress.entries and directory.inode not in self.progress.created:
+            in_base = self._numbers.to_remote(self.log.inode_before((entry[0], key[1])))
+            self.progress.entries[key] = self.facts.entry(key, in_base)
+        return self._attributes(self.progress.entries.get(key, 0))
+
+    def is_at(self, inode: int, entry: EntryKey) -> bool:
+        """Whether an inode has a local entry on the servers too."""
+        found = self.lookup(entry)
+        return found is not None and found.inode == self.number(inode)
+
+    def xattrs(self, now: Attributes) -> Xattrs:
+        """The extended attributes of a remote inode."""
+        if now.inode in self.progress.xattrs or not now.has_xattrs:
+            return self.progress.xattrs.get(now.inode, {})
+        base = self.log.base(self.to_local(now.inode))
+        if base is not None and base.xattrs and base.attributes.change == now.change:
+            return base.xattrs
+        return self.facts.ask((Ask.XATTRS, now.inode), {})
+
+    def permissions(self, now: Attributes) -> Permissions:
+        """The permissions of a remote inode."""
+        return Permissions.of(now, self.xattrs(now))
+
+    def is_changed(self, inode: int) -> bool:
+        """Whether another client has changed the data or the entries of an existing inode."""
+        now = self.remote(inode)
+        return now is not None and now.data_version != self.base(inode).attributes.data_version
+
+    # --- guards
+
+    @property
+    def guards(self) -> list[Guard]:
+        """The facts that must still hold when the steps are applied. The steps themselves check
+        the names that they remove or create, and the version that a Publish replaces."""
+        return list(self._guards.values())
+
+    def guard(self, now: Attributes, *, contents: bool = False) -> None:
+        """Rely on the permissions and names of a remote inode, and perhaps on its contents."""
+        seen: Attributes | None = self.facts.answers.get((Ask.ATTRIBUTES, now.inode))
+        if seen is not None:
+            guard = self._guards.get(now.inode) or Guard(
+                now.inode, seen.change - seen.data_version, 0, []
+            )
+            self._guards[now.inode] = (
+                replace(guard, data_version=seen.data_version) if contents else guard
+            )
+
+    def guard_entry(self, entry: EntryKey) -> None:
+        """Rely on the remote inode at an entry, and on its contents."""
+        directory, found = self.existing(entry[0]), self.lookup(entry)
+        self.guard(directory)
+        if found is not None:
+            self.guard(found, contents=True)
+        name = self.remote_name(entry)
+        if directory.inode in self._guards and (directory.inode, name) not in self._renamed:
+            self._guards[directory.inode].entries.append((name, found.inode if found else 0))
+
+    # --- steps
+
+    def step(self, request: Change[Any], inode: int = 0) -> None:
+        """Add a request. The caller describes its result."""
+        self._steps.append(Step(self.change, self.time_ns, request, inode))
+
+    def update(self, inode: int, **values: Any) -> None:
+        """Change attributes of an inode on the servers and in its base."""
+        self.rebase(inode, **values)
+        self._update_remote(self.existing(inode), **values)
+
+    def _update_remote(self, now: Attributes, **values: Any) -> None:
+        self.guard(now)
+        self.progress.inodes[now.inode] = replace(now, **values)
+
+    def add_links(self, inode: int, count: int) -> None:
+        """Describe a step that gives an inode a name (1), moves one (0) or removes one (-1)."""
+        now, before = self.existing(inode), self.base(inode).attributes
+        is_gone = now.kind is Kind.DIRECTORY and count < 0
+        self.rebase(inode, links=0 if is_gone else max(0, before.links + count))
+        self._update_remote(now, links=0 if is_gone else now.links + count)
+
+    def set_entry(self, entry: EntryKey, inode: int) -> None:
+        """Describe a step that gives an entry to an inode, or frees it (0)."""
+        now, growth = self.existing(entry[0]), bool(inode) - (self.lookup(entry) is not None)
+        values = {"data_version": now.data_version + 1, "size": now.size + growth}
+        self.rebase(entry[0], **({} if self.is_changed(entry[0]) else values))
+        self._update_remote(now, **values)
+        self._renamed.add(key := (now.inode, self.remote_name(entry)))
+        self.progress.entries[key] = self.number(inode)
+
+    def create(self, inode: int, entry: EntryKey, request: Any) -> None:
+        """Create the remote inode for a local one, with the permissions that the servers derive
+        (``make_inode`` in `metaserver/state/operations/`)."""
+        directory, made = self.existing(entry[0]), self.last(inode)[0]
+        number, self.progress.next_inode = self.progress.next_inode, self.progress.next_inode + 1
+        self.step(replace(request, parent=directory.inode, name=self.remote_name(entry)), number)
+        is_directory, inherited = made.kind is Kind.DIRECTORY, directory.mode & acl.SET_GROUP_ID
+        initial = acl.InitialPermissions(made.mode, None, None)
+        if made.kind is not Kind.SYMLINK:
+            default = self.xattrs(directory).get(acl.DEFAULT)
+            initial = acl.initial_permissions(
+                request.mode | inherited * is_directory,
+                request.umask,
+                acl.decode(default) if default else None,
+                is_directory=is_directory,
+            )
+        acls = zip(acl.NAMES, initial[1:], strict=True)
+        self.progress.xattrs[number] = {name: acl.encode(one) for name, one in acls if one}
+        self.progress.created[number] = directory.inode
+        self.progress.inodes[number] = made = replace(
+            made,
+            inode=number,
+            mode=initial.mode,
+            links=1 + is_directory,
+            uid=request.uid,
+            gid=directory.gid if inherited else request.gid,
+            size=made.size * (made.kind is Kind.SYMLINK),
+            change=FIRST_VERSION,
+            data_version=FIRST_VERSION,
+        )
+        self.bind(inode, made)
+        self.set_entry(entry, inode)
+
+    def set_attributes(self, request: SetAttributes) -> None:
+        """Change attributes. Only an owner may state a time, so the time of the change is sent as
+        "now" (utimensat(2))."""
+        inode, mode, xattrs = request.inode, request.mode, self.xattrs(self.existing(request.inode))
+        values = {
+            one: getattr(request, one) for one in ("mode", "uid", "gid", "atime_ns", "mtime_ns")
+        }
+        self.update(inode, **{one: value for one, value in values.items() if value is not None})
+        if mode is not None and acl.ACCESS in xattrs:
+            self._note_xattr(
+                inode, acl.ACCESS, acl.encode(acl.with_mode(acl.decode(xattrs[acl.ACCESS]), mode))
+            )
+        if request.atime_ns == self.time_ns:
+            request = replace(request, atime_ns=None, atime_now=True)
+        if request.mtime_ns == self.time_ns:
+            request = replace(request, mtime_ns=None, mtime_now=True)
+        self.step(replace(request, inode=self.number(inode)))
+
+    def set_xattr(self, request: SetXattr | RemoveXattr) -> None:
+        """Set or remove an extended attribute."""
+        inode, mode, value = request.inode, self.existing(request.inode).mode, None
+        self.update(inode)
+        if isinstance(request, SetXattr):
+            request, value = replace(request, flags=0), request.value
+        if request.name == acl.ACCESS and value and (entries := acl.decode(value)):
+            self.update(inode, mode=mode & ~acl.PERMISSIONS | acl.mode_bits(entries))
+            value = None if acl.is_minimal(entries) else value
+        self._note_xattr(inode, request.name, value)
+        self.step(replace(request, inode=self.number(inode)))
+
+    def _note_xattr(self, inode: int, name: bytes, value: bytes | None) -> None:
+        def updated(xattrs: Xattrs) -> Xattrs:
+            return {key: one for key, one in {**xattrs, name: value}.items() if one is not None}
+
+        now, base = self.existing(inode), self.base(inode)
+        self.progress.xattrs[now.inode] = updated(self.xattrs(now))
+        self.progress.bases[inode] = replace(base, xattrs=updated(base.xattrs))
+
+    def publish(self, inode: int, *, appends: bool = False) -> None:
+        """Send the newest data of a file, which completes all its logged writes. ``appends``: add
+        the unsent data to another client's version, which the base then still lacks."""
+        now, held, mtime_ns = (
+            self.existing(inode),
+            self.contents(inode),
+            self.last(inode)[0].mtime_ns,
+        )
+        assert held is not None, f"inode {inode} is cached"
+        if held.changed and held.mtime_ns is not None:
+            mtime_ns = held.mtime_ns
+        start = self.base(inode).attributes.size if appends else None
+        size = held.size if start is None else now.size + held.size - start
+        request = Publish(now.inode, 0, size, mtime_ns, now.data_version)
+        self._steps.append(Step(self.change, self.time_ns, request, 0, inode, start))
+        values = {"size": size, "mtime_ns": mtime_ns, "data_version": now.data_version + 1}
+        self.rebase(inode, **({"size": held.size} if appends else values))
+        self._update_remote(now, **values)
+        self.consume_writes(inode)
+
+    def consume_writes(self, inode: int) -> None:
+        """Let the logged writes of a file leave the log."""
+        self.consume(map(self.local.item, self.log.trails.of(inode).stores))
+
+
+def is_unchanged(local: LocalState, held: Contents | None, inode: int, now: Attributes) -> bool:
+    """Whether a remote file has the contents on which the local file is based."""
+    base = _stored_base(local, held, inode).attributes
+    return now.data_version == base.data_version or was_only_invalidated(base, now)
+
+
+def _stored_base(local: LocalState, held: Contents | None, inode: int) -> Base:
+    if (base := local.log.base(inode)) is not None:
+        return base
+    known = local.tree.tables.inodes.require(inode).attributes()
+    if held is not None and 0 < held.version < known.data_version:
+        known = replace(known, data_version=held.version)
+    return Base(known, xattrs=dict(local.tree.tables.xattrs.of(inode)))

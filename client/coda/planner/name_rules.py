@@ -1,0 +1,423 @@
+"""The rules for changes of directory entries. `docs/reference/offline.md` has their outcomes.
+
+A *save* gives the name of a file to a new file, in one change or in several. It has the outcomes
+of a write in place, so the rule that frees a name leaves the verdict to the rule that gives it.
+"""
+
+from enum import Enum, auto
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.messages.meta import (
+    Create,
+    Link,
+    RemoveDirectory,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    Unlink,
+)
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.logged import EntryKey
+from .draft import FIRST_VERSION, Draft
+from .permissions import may_still_write
+from .placement import Placement
+from .privacy import has_remote_work, leaves_private, may_receive
+from .reports import CHANGED_TOO, REMOVED, TAKEN, path_of, report
+from .units import Item
+
+
+class Fate(Enum):
+    """What other clients have done to an inode that loses a name locally."""
+
+    NOTHING = auto()
+    CHANGED = auto()
+    """Removing the name would lose their work, or the last name of an inode that is in use."""
+    REPLACED = auto()
+    MOVED = auto()
+    REMOVED = auto()
+    ABSENT = auto()
+    """The local inode stands for no remote inode."""
+
+
+class Former(NamedTuple):
+    """The inode that had a name before a save, with its base and its remote state then."""
+
+    inode: int
+    fate: Fate
+    base: Attributes
+    now: Attributes | None
+
+
+class NameRules:
+    """The rules, for one plan."""
+
+    def __init__(self, draft: Draft, placement: Placement) -> None:
+        self._draft, self._local = draft, draft.local
+        self._placement = placement
+        self._former: dict[EntryKey, Former] = {}
+
+    def _examine(self, inode: int, entry: EntryKey) -> Former:
+        draft = self._draft
+        self._placement.find_directory(entry[0])
+        base, now = draft.base(inode).attributes, draft.remote(inode)
+        if not draft.number(inode):
+            fate = Fate.ABSENT
+        elif now is not None and draft.is_at(inode, entry):
+            is_last = now.links == 1 and (draft.is_changed(inode) or self._local.is_linked(inode))
+            fate = (
+                Fate.CHANGED
+                if (now.size if now.kind is Kind.DIRECTORY else is_last)
+                else Fate.NOTHING
+            )
+        elif draft.lookup(entry) is not None:
+            fate = Fate.REPLACED
+        else:
+            is_moved = now is not None and (now.kind is Kind.DIRECTORY or now.links >= base.links)
+            fate = Fate.MOVED if is_moved else Fate.REMOVED
+        return Former(inode, fate, base, now)
+
+    # --- giving a name
+
+    def create(self, item: Item) -> None:
+        """Create, MakeDirectory and MakeSymlink."""
+        draft, placement, inode = self._draft, self._placement, item.subject
+        request: Any = item.request
+        entry = request.parent, request.name
+        placement.make_writable(request.parent)
+        if self._stays(inode, entry) and (self._opens(item, entry) or self._joins(inode, entry)):
+            return
+        is_taken = placement.make_free(entry)
+        if placement.needs_copy(inode, request.parent):
+            placement.copy(inode, entry)
+        else:
+            draft.create(
+                inode,
+                entry,
+                replace(request, exclusive=True, open=False)
+                if isinstance(request, Create)
+                else request,
+            )
+        self._arrived(inode, entry, is_taken=is_taken)
+
+    def link(self, item: Item) -> None:
+        """Link."""
+        draft, request, inode = self._draft, item.request, item.subject
+        assert isinstance(request, Link)
+        entry = request.parent, request.name
+        if draft.remote(inode) is None:
+            if self._local.is_linked(inode):
+                self._placement.revive(inode, entry)
+                draft.rebase(inode, links=len(draft.entries(inode)) + 1)
+            return
+        self._placement.make_writable(request.parent)
+        if draft.is_at(inode, entry):
+            draft.rebase(inode, links=draft.base(inode).attributes.links + 1)
+        elif not self._exposes(inode, draft.entry(inode) or entry, entry):
+            is_taken = self._placement.make_free(entry)
+            draft.step(Link(draft.number(inode), *self._remote(entry)))
+            draft.set_entry(entry, inode)
+            draft.add_links(inode, 1)
+            self._arrived(inode, entry, is_taken=is_taken)
+
+    def _remote(self, entry: EntryKey) -> EntryKey:
+        return self._draft.number(entry[0]), self._draft.remote_name(entry)
+
+    def _stays(self, inode: int, entry: EntryKey) -> bool:
+        """Whether no later change moves, links or removes an inode that gets this name."""
+        draft = self._draft
+        is_linked = any(isinstance(one.request, Link) for one in draft.pending(inode))
+        return not is_linked and self._local.next_at(entry, draft.change) is None
+
+    def _opens(self, item: Item, entry: EntryKey) -> bool:
+        """Adopt a remote file that nobody has written, if open(2) would have opened it."""
+        draft, request, theirs = self._draft, item.request, self._draft.lookup(entry)
+        if theirs is None or not isinstance(request, Create) or request.exclusive:
+            return False
+        is_blank = (theirs.kind, theirs.data_version) == (Kind.FILE, FIRST_VERSION)
+        if not is_blank or draft.permissions(theirs).exceeds(draft.last_permissions(item.subject)):
+            return False
+        draft.bind(item.subject, theirs)
+        return True
+
+    def _joins(self, inode: int, entry: EntryKey, source: EntryKey | None = None) -> bool:
+        """Let an existing remote inode stand for one that gets a name: an equal inode under that
+        name, or the saved file if another client has moved it. ``source``: the name to remove."""
+        draft, theirs, former = self._draft, self._draft.lookup(entry), self._former.get(entry)
+        follows = theirs is None and former is not None and self._may_follow(inode, former)
+        target = former.now if former and follows else theirs
+        if target is None or not (follows or self._placement.is_equal(inode, target)):
+            return False
+        if source is not None:
+            self._unlink(inode, source)
+        if former is not None and draft.number(former.inode) == target.inode:
+            self._set_aside(former.inode, entry)
+        self._placement.adopt(inode, target)
+        self._former.pop(entry, None)
+        if former is not None and follows:
+            draft.publish(inode)
+            if target.mode == former.base.mode != (mode := draft.last(inode)[0].mode):
+                draft.set_attributes(SetAttributes(inode, mode=mode))
+        return True
+
+    def _may_follow(self, inode: int, former: Former) -> bool:
+        draft, now = self._draft, former.now
+        if former.fate is not Fate.MOVED or now is None or draft.remote(former.inode) is None:
+            return False
+        return (
+            (now.kind, now.links) == (Kind.FILE, 1)
+            and draft.log.stores(inode)
+            and draft.contents(inode) is not None
+            and not draft.is_changed(former.inode)
+            and may_still_write(former.base, now)
+            and may_receive(draft, inode, former.inode)
+        )
+
+    def _set_aside(self, inode: int, entry: EntryKey) -> None:
+        """Part the former file of a save from its remote inode. A backup becomes a new file."""
+        draft, placement = self._draft, self._placement
+        names = [one for one in draft.entries(inode) if one != entry]
+        if any(draft.is_at(inode, one) for one in names):
+            return
+        draft.bind(inode, None)
+        if names and self._local.is_linked(inode) and placement.can_copy(inode):
+            placement.revive(inode, names[0])
+
+    def _arrived(self, inode: int, entry: EntryKey, *, is_taken: bool) -> None:
+        """Report the conflict of an inode that has got a name, if there is one."""
+        draft, former = self._draft, self._former.pop(entry, None)
+        later = self._local.next_at(entry, draft.change)
+        if former is None or former.fate is Fate.ABSENT:
+            is_temporary = later is not None and not draft.tree.find(*entry)
+            if is_taken and not is_temporary:
+                report(draft, ConflictKind.NAME_NAME, entry, TAKEN, has_ours=True)
+        elif is_taken or former.fate is Fate.MOVED:
+            detail = (
+                CHANGED_TOO if is_taken else "another client moved it, and it was replaced locally"
+            )
+            report(
+                draft,
+                ConflictKind.UPDATE_UPDATE,
+                entry,
+                detail,
+                has_ours=True,
+                ancestor=former.base,
+            )
+        elif former.fate is Fate.REMOVED:
+            if self._local.item(draft.change).change.displaced:  # else both have removed it
+                report(draft, ConflictKind.UPDATE_REMOVE, entry, REMOVED, has_ours=True)
+        elif former.now is not None and former.now.kind is draft.existing(inode).kind is Kind.FILE:
+            self._inherit(inode, entry, former.base, former.now)
+        if former is not None and former.fate not in (Fate.NOTHING, Fate.ABSENT):
+            self._set_aside(former.inode, entry)
+
+    def _inherit(self, inode: int, entry: EntryKey, before: Attributes, now: Attributes) -> None:
+        """Give a saved file the permissions that another client has set on the former file."""
+        draft = self._draft
+        theirs = {
+            one: getattr(now, one)
+            for one in ("mode", "uid", "gid")
+            if getattr(now, one) != getattr(before, one)
+        }
+        if not theirs or not draft.log.stores(inode):
+            return
+        ours, last = draft.last_permissions(inode), draft.last(inode)[0]
+        merged = ours._replace(**theirs)
+        if merged.exceeds(ours):
+            detail = (
+                "another client gave more users access: the saved file has its local permissions"
+            )
+            report(draft, ConflictKind.UPDATE_UPDATE, entry, detail)
+            return
+        draft.consume(one for one in draft.pending(inode) if isinstance(one.request, SetAttributes))
+        draft.set_attributes(
+            SetAttributes(
+                inode, merged.mode, merged.uid, merged.gid, None, last.atime_ns, last.mtime_ns
+            )
+        )
+
+    def _exposes(self, inode: int, old: EntryKey, new: EntryKey) -> bool:
+        """Report a new name that would let more users read the work of another client."""
+        draft = self._draft
+        if not (leaves_private(draft, inode, old[0], new[0]) and has_remote_work(draft, inode)):
+            return False
+        self._not_moved(inode, old, new, "changed it in a private directory")
+        return True
+
+    # --- freeing a name
+
+    def remove(self, item: Item) -> None:
+        """Unlink and RemoveDirectory."""
+        draft, request, inode = self._draft, item.request, item.subject
+        assert isinstance(request, Unlink | RemoveDirectory)
+        entry = request.parent, request.name
+        if self._is_rescued(request.parent):
+            return
+        if isinstance(request, RemoveDirectory) and draft.number(inode):
+            self._placement.find_directory(inode)
+        former = self._examine(inode, entry)
+        if former.fate is Fate.NOTHING:
+            self._unlink(inode, entry)
+        elif former.fate is Fate.REMOVED and former.now is not None:
+            draft.rebase(inode, links=former.base.links - 1)
+        if self._is_reused(entry):
+            self._former[entry] = former
+        else:
+            self._report_kept(entry, former)
+
+    def _unlink(self, inode: int, entry: EntryKey) -> None:
+        draft, now = self._draft, self._draft.existing(inode)
+        self._placement.make_writable(entry[0])
+        draft.guard(now, contents=True)
+        draft.step(
+            (RemoveDirectory if now.kind is Kind.DIRECTORY else Unlink)(*self._remote(entry)),
+            now.inode,
+        )
+        draft.set_entry(entry, 0)
+        draft.add_links(inode, -1)
+        self._placement.vacated(entry)
+
+    def _is_reused(self, entry: EntryKey) -> bool:
+        return bool(
+            self._local.next_at(entry, self._draft.change) and self._draft.tree.find(*entry)
+        )
+
+    def _is_rescued(self, directory: int) -> bool:
+        """Whether another client has moved a directory of a tree that was removed locally."""
+        draft = self._draft
+        for inode in self._local.upwards(directory):
+            entry = None if self._local.is_linked(inode) else draft.entry(inode)
+            if entry is None:
+                break
+            former = self._examine(inode, entry)
+            if former.now is not None and former.fate in (Fate.MOVED, Fate.REPLACED):
+                self._report_kept(entry, former._replace(fate=Fate.MOVED))
+                return True
+        return False
+
+    def _report_kept(self, entry: EntryKey, former: Former) -> None:
+        theirs = former.now
+        if former.fate is Fate.REPLACED:
+            cause, theirs = "replaced it: the new one is kept", self._draft.lookup(entry)
+        elif former.fate is Fate.MOVED:
+            cause = "moved it: it is kept"
+        elif former.fate is not Fate.CHANGED:
+            return
+        elif former.base.kind is Kind.DIRECTORY:
+            cause = "has entries in it: it is kept"
+        elif self._draft.is_changed(former.inode):
+            cause = "changed it: it is kept"
+        else:
+            cause = "removed its other names: it is kept"
+        detail = f"it was removed locally, and another client {cause}"
+        report(self._draft, ConflictKind.REMOVE_UPDATE, entry, detail, their_version=theirs)
+
+    # --- both
+
+    def rename(self, item: Item) -> None:
+        """Rename."""
+        draft, request, inode = self._draft, item.request, item.subject
+        assert isinstance(request, Rename)
+        old, new = (request.parent, request.name), (request.new_parent, request.new_name)
+        if self._local.is_kind(inode, Kind.DIRECTORY) and draft.number(inode):
+            self._placement.find_directory(inode)
+        self._placement.find_directory(new[0])
+        source, displaced = self._examine(inode, old), item.change.displaced
+        is_here, is_linked = draft.is_at(inode, old), self._local.is_linked(inode)
+        is_intact = is_here and not (source.base.kind is Kind.FILE and draft.is_changed(inode))
+        if request.flags & RenameFlags.EXCHANGE:
+            self._exchange(inode, old, displaced, new)
+        elif not is_here and draft.is_at(inode, new):
+            draft.rebase(inode)
+        elif self._begins_save(source, old, new):
+            self._former[old] = source._replace(fate=Fate.NOTHING) if is_intact else source
+            if is_intact or source.fate is Fate.NOTHING:
+                self._move(inode, old, displaced, new)
+            else:
+                self._displace(displaced, new)
+        elif is_intact or (is_here and is_linked):
+            self._move(inode, old, displaced, new)
+        elif not is_linked and source.base.kind is not Kind.DIRECTORY:
+            self._report_kept(old, source._replace(fate=Fate.CHANGED) if is_here else source)
+            draft.bind(inode, None)
+            self._displace(displaced, new)
+        elif source.now is not None:
+            self._not_moved(inode, old, new, "moved it, too")
+        elif is_linked:
+            if self._placement.can_copy(inode):
+                self._displace(displaced, new)
+            self._placement.revive(inode, new)
+
+    def _begins_save(self, source: Former, old: EntryKey, new: EntryKey) -> bool:
+        """Whether a file makes way for a newly written one, and is removed or becomes a backup."""
+        draft = self._draft
+        if (
+            source.base.kind is not Kind.FILE
+            or source.fate is Fate.ABSENT
+            or not self._is_reused(old)
+        ):
+            return False
+        if not any(one.change.made for one in self._local.own(draft.tree.find(*old) or 0)):
+            return False
+        is_backup = new[1].startswith(old[1]) or not self._local.is_linked(source.inode)
+        return is_backup or (source.fate is Fate.CHANGED and self._placement.can_copy(source.inode))
+
+    def _displace(self, inode: int, entry: EntryKey) -> None:
+        """Remove the inode that a rename has replaced, if nobody else has changed it."""
+        if inode and (former := self._examine(inode, entry)).fate is Fate.NOTHING:
+            self._unlink(inode, entry)
+            self._former[entry] = former
+
+    def _move(self, inode: int, old: EntryKey, displaced: int, new: EntryKey) -> None:
+        draft, placement = self._draft, self._placement
+        if self._exposes(inode, old, new):
+            return
+        placement.make_writable(old[0])
+        placement.make_writable(new[0])
+        if draft.is_at(inode, new):  # rename(2) would leave both names
+            self._unlink(inode, old)
+            return
+        former = self._examine(displaced, new) if displaced else None
+        replaces = former is not None and former.fate is Fate.NOTHING
+        if former is not None:
+            self._former[new] = former
+        now = draft.existing(inode)
+        is_ours = now.kind is Kind.FILE and now.links == 1 and not draft.is_changed(inode)
+        if not replaces and is_ours and self._stays(inode, new) and self._joins(inode, new, old):
+            return
+        is_taken = not replaces and placement.make_free(new)
+        if replaces:
+            draft.guard_entry(new)
+        flags = 0 if replaces else RenameFlags.NOREPLACE
+        draft.step(Rename(*self._remote(old), *self._remote(new), flags), now.inode)
+        draft.set_entry(old, 0)
+        draft.set_entry(new, inode)
+        draft.add_links(inode, 0)
+        if replaces:
+            draft.add_links(displaced, -1)
+        placement.vacated(old, new)
+        self._arrived(inode, new, is_taken=is_taken)
+
+    def _exchange(self, inode: int, old: EntryKey, other: int, new: EntryKey) -> None:
+        draft = self._draft
+        if not (draft.is_at(inode, old) and draft.is_at(other, new)):
+            if not (draft.is_at(inode, new) and draft.is_at(other, old)):
+                self._not_moved(inode, old, new, "moved or removed one of the two")
+        elif not (self._exposes(inode, old, new) or self._exposes(other, new, old)):
+            draft.guard_entry(new)
+            draft.step(
+                Rename(*self._remote(old), *self._remote(new), RenameFlags.EXCHANGE),
+                draft.number(inode),
+            )
+            for entry, arriving in (old, other), (new, inode):
+                self._placement.make_writable(entry[0])
+                draft.set_entry(entry, arriving)
+                draft.add_links(arriving, 0)
+
+    def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:
+        draft = self._draft
+        detail = f"it was moved to {path_of(draft.tree, new)} locally, and another client {cause}"
+        report(draft, ConflictKind.MOVED, old, detail, their_version=draft.remote(inode))
+        draft.effects.diverged.append(new[0])

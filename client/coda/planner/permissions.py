@@ -1,0 +1,76 @@
+"""Compares permissions without knowing the members of groups."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from ....fs import acl
+from ....fs.attributes import Attributes, Kind
+
+OWNER_ONLY = 0o700
+
+
+class Permissions(NamedTuple):
+    """All that decides the access to an inode."""
+
+    is_directory: bool
+    mode: int
+    uid: int
+    gid: int
+    access_acl: bytes | None
+
+    @staticmethod
+    def of(inode: Attributes, xattrs: Mapping[bytes, bytes]) -> "Permissions":
+        is_directory = inode.kind is Kind.DIRECTORY
+        return Permissions(is_directory, inode.mode, inode.uid, inode.gid, xattrs.get(acl.ACCESS))
+
+    @property
+    def _reading(self) -> int:
+        return 0o055 if self.is_directory else 0o044
+
+    @property
+    def readers(self) -> int:
+        """The bits of the mode that let the group or others read."""
+        return self.mode & self._reading
+
+    @property
+    def is_public(self) -> bool:
+        """Whether everybody may read."""
+        return self.access_acl is None and self.readers == self._reading
+
+    def exceeds(self, other: "Permissions") -> bool:
+        """Whether somebody may be able to read under these permissions, but not under ``other``.
+        The owner of an inode counts as a member of its group."""
+        if other.is_public:
+            return False
+        is_same_group = self.gid == other.gid
+        if self.uid != other.uid and not (is_same_group and other.readers & 0o040):
+            return True
+        is_same_classes = is_same_group and self._entries() == other._entries()
+        return bool(self.readers & ~(other.readers if is_same_classes else 0))
+
+    def _entries(self) -> acl.Acl | None:
+        return None if self.access_acl is None else acl.with_mode(acl.decode(self.access_acl), 0)
+
+    def within(self, other: "Permissions") -> int:
+        """This mode, without the bits by which these permissions exceed ``other``."""
+        if not self.exceeds(other):
+            return self.mode
+        mode = self.mode & (other.mode | ~0o077)
+        return mode & ~0o077 if self._replace(mode=mode).exceeds(other) else mode
+
+
+def may_still_write(before: Attributes, now: Attributes) -> bool:
+    """Whether the user who could write at ``before`` can still write at ``now``.
+
+    The kernel checks permissions, not the servers, and the log does not record which user made a
+    change. The user is assumed to be the first of owner, group and others with write permission.
+    """
+    if (before.mode, before.uid, before.gid) == (now.mode, now.uid, now.gid):
+        return True
+    if before.mode & 0o200:
+        bits = 0o200 if now.uid == before.uid else 0o020 if now.gid == before.gid else 0o002
+    elif before.mode & 0o020:
+        bits = 0o020 if now.gid == before.gid else 0o002
+    else:
+        bits = 0o002 if before.mode & 0o002 else 0
+    return not bits or bool(now.mode & bits)

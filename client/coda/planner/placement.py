@@ -1,0 +1,247 @@
+"""Finds a remote directory and a free name for a local inode, and creates copies."""
+
+from collections.abc import Mapping
+from itertools import count
+
+from msgspec.structs import replace
+
+from ....fs import acl
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import (
+    Create,
+    MakeDirectory,
+    MakeSymlink,
+    RemoveXattr,
+    SetAttributes,
+    SetXattr,
+)
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.logged import EntryKey
+from ..disconnected.tree import DEPTH_MAX, NO_VERSION
+from .conflict_names import conflict_name_at
+from .draft import Draft
+from .facts import Ask
+from .permissions import OWNER_ONLY, may_still_write
+from .privacy import opened_ancestor
+from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, remote_entry, report
+
+RECREATED = "another client removed this directory; it was recreated for the local changes in it"
+OPENED = (
+    "another client gave more users access to this directory, so the files that were written in it"
+    " locally are readable only by their owner"
+)
+
+
+class Placement:
+    """``owners``: by change, the user and group to which this machine's new inodes are limited."""
+
+    def __init__(self, draft: Draft, host: str, owners: Mapping[int, tuple[int, int]]) -> None:
+        self._draft = draft
+        self._host = host
+        self._owners = owners
+
+    # --- directories
+
+    def find_directory(self, directory: int, *, creates: bool = False) -> bool:
+        """Whether a directory is on the servers. A directory that has taken the place of a removed
+        one, as after a restore from the trash, stands for it. ``creates``: recreate it if not."""
+        draft, missing = self._draft, list[tuple[int, EntryKey]]()
+        while draft.remote(directory) is None:
+            entry = draft.entry(directory)
+            if entry is None or len(missing) == DEPTH_MAX or draft.tree.inode(directory) is None:
+                return False
+            missing.append((directory, entry))
+            directory = entry[0]
+        for inode, entry in reversed(missing):
+            if not self.merge(inode, entry):
+                if not creates:
+                    return False
+                self.revive(inode, entry)
+        return True
+
+    def make_writable(self, directory: int) -> None:
+        """Prepare a directory for a change of its entries, or raise TideError."""
+        draft = self._draft
+        if not self.find_directory(directory, creates=True):
+            raise TideError(Code.ACCESS_DENIED, "its directory is unknown, or outside this mount")
+        if not may_still_write(draft.base(directory).attributes, draft.existing(directory)):
+            path = draft.tree.path(directory)
+            raise TideError(
+                Code.ACCESS_DENIED, f"another client revoked the permission to change {path}"
+            )
+
+    # --- equal inodes
+
+    def is_equal(self, inode: int, theirs: Attributes) -> bool:
+        """Whether a remote inode can stand for a local one, with no loss and no new readers."""
+        draft, ours = self._draft, self._draft.last(inode)[0]
+        if (theirs.kind, theirs.device) != (ours.kind, ours.device):
+            return False
+        if ours.kind is Kind.DIRECTORY:
+            one, other = draft.permissions(theirs), draft.last_permissions(inode)
+            return not (one.exceeds(other) or other.exceeds(one))
+        if ours.kind is Kind.SYMLINK:
+            return draft.facts.ask((Ask.TARGET, theirs.inode), b"") == self._target(inode)
+        held = draft.contents(inode)
+        if held is None:
+            return not (ours.size or theirs.size)
+        if held.changed or held.size != theirs.size or theirs.inode in draft.progress.inodes:
+            return False
+        return draft.facts.ask(
+            (Ask.STARTS_ALIKE, theirs.inode, inode, held.version, held.size), False
+        )
+
+    def adopt(self, inode: int, theirs: Attributes) -> None:
+        """Let an equal remote inode stand for a local one."""
+        self._draft.bind(inode, theirs)
+        self._draft.consume_writes(inode)
+        if theirs.kind is Kind.DIRECTORY:
+            self._draft.rebase(inode, data_version=NO_VERSION)
+
+    def merge(self, inode: int, entry: EntryKey) -> bool:
+        """Adopt the remote inode at an entry, if it is equal."""
+        theirs = self._draft.lookup(entry)
+        if theirs is None or not self.is_equal(inode, theirs):
+            return False
+        self.adopt(inode, theirs)
+        return True
+
+    # --- names
+
+    def conflict_name(self, entry: EntryKey, suffixes: tuple[bytes, ...] = ()) -> bytes:
+        """A name that is free on both sides, also with each suffix."""
+        draft, reserved = self._draft, max(map(len, suffixes), default=0)
+
+        def is_used(name: bytes) -> bool:
+            is_local = draft.tree.find(entry[0], name) or draft.log.trails.at((entry[0], name))
+            return bool(is_local or draft.lookup(entry, name))
+
+        names = (
+            conflict_name_at(draft.tree, entry, self._host, draft.time_ns, attempt, reserved)
+            for attempt in count(1)
+        )
+        return next(one for one in names if not any(is_used(one + end) for end in (b"", *suffixes)))
+
+    def make_free(self, entry: EntryKey) -> bool:
+        """Give an entry a conflict name if its remote name is taken. Return whether it was."""
+        is_taken = self._draft.lookup(entry) is not None
+        if is_taken:
+            self._draft.set_remote_name(entry, self.conflict_name(entry))
+        return is_taken
+
+    def vacated(self, entry: EntryKey, to: EntryKey | None = None) -> None:
+        """End the use of a conflict name whose inode was removed, or moved ``to`` another entry."""
+        draft, name = self._draft, self._draft.remote_name(entry)
+        if name == entry[1] or draft.local.next_at(entry, draft.change):
+            return
+        if (files := draft.local.set_of(entry)) is not None and entry != files.main:
+            return
+        draft.set_remote_name(entry, entry[1])
+        to = to and (to[0], draft.remote_name(to))
+        new, path = (remote_entry(draft, to), path_of(draft.tree, to)) if to else (None, "")
+        draft.effects.moved_copies.append((remote_entry(draft, (entry[0], name)), new, path))
+
+    # --- copies
+
+    def can_copy(self, inode: int) -> bool:
+        """Whether an inode is completely cached."""
+        draft, ours = self._draft, self._draft.last(inode)[0]
+        if ours.kind is Kind.SYMLINK:
+            return draft.tree.has_target(inode)
+        return ours.kind is not Kind.FILE or not ours.size or draft.contents(inode) is not None
+
+    def _target(self, link: int) -> bytes:
+        return self._draft.tree.tables.inline.get(link)
+
+    def needs_copy(self, inode: int, parent: int) -> bool:
+        """Whether the logged creation of an inode would give it other readers than it has."""
+        draft = self._draft
+        base, now = draft.base(parent), draft.existing(parent)
+        inherited = [
+            (one.gid if one.mode & acl.SET_GROUP_ID else None, xattrs.get(acl.DEFAULT))
+            for one, xattrs in ((base.attributes, base.xattrs), (now, draft.xattrs(now)))
+        ]
+        is_other = inherited[0] != inherited[1] and not draft.last_permissions(inode).is_public
+        return is_other or draft.change in self._owners or bool(self._opened(inode))
+
+    def _opened(self, inode: int) -> int:
+        draft = self._draft
+        is_readable = (
+            draft.local.is_kind(inode, Kind.FILE) and draft.last_permissions(inode).readers
+        )
+        return opened_ancestor(draft, inode) if is_readable else 0
+
+    def copy(self, inode: int, entry: EntryKey) -> None:
+        """Create a remote inode at a free entry, with the last local contents and attributes."""
+        draft = self._draft
+        (ours, xattrs), names = draft.last(inode), draft.entries(inode)
+        if owner := self._owners.get(draft.change):
+            before = draft.last_permissions(inode)
+            mode = before._replace(gid=owner[1]).within(before) & ~(
+                acl.SET_USER_ID | acl.SET_GROUP_ID
+            )
+            ours = replace(ours, mode=mode, uid=owner[0], gid=owner[1])
+            xattrs = {
+                name: one
+                for name, one in xattrs.items()
+                if name.startswith(b"user.") or name in acl.NAMES
+            }
+        if opened := self._opened(inode):
+            ours = replace(ours, mode=ours.mode & OWNER_ONLY)
+            report(draft, ConflictKind.UPDATE_UPDATE, entry_of(draft, opened), OPENED)
+        draft.create(inode, entry, self._creation(ours))
+        draft.consume(one for one in draft.pending(inode) if one.sets_attributes)
+        if ours.kind is not Kind.DIRECTORY:
+            draft.rebase(inode, links=max(1, len(names)))
+        if ours.kind is Kind.FILE and draft.contents(inode) is not None:
+            draft.publish(inode)
+        for name in sorted(draft.xattrs(draft.existing(inode)).keys() - xattrs.keys()):
+            draft.set_xattr(RemoveXattr(inode, name))
+        wanted = SetAttributes(inode, atime_ns=ours.atime_ns, mtime_ns=ours.mtime_ns)
+        if draft.existing(inode).gid != ours.gid and not (
+            owner and draft.existing(inode).gid == draft.last(inode)[0].gid
+        ):
+            draft.set_attributes(SetAttributes(inode, gid=ours.gid))
+        for name, value in xattrs.items():
+            draft.set_xattr(SetXattr(inode, name, value, 0))
+        draft.set_attributes(
+            wanted if ours.kind is Kind.SYMLINK else replace(wanted, mode=ours.mode)
+        )
+
+    def _creation(self, ours: Attributes) -> Create | MakeDirectory | MakeSymlink:
+        if ours.kind is Kind.SYMLINK:
+            return MakeSymlink(0, b"", self._target(ours.inode), ours.uid, ours.gid)
+        if ours.kind is Kind.DIRECTORY:
+            return MakeDirectory(0, b"", OWNER_ONLY, ours.uid, ours.gid)
+        return Create(0, b"", ours.kind, 0o600, ours.uid, ours.gid, ours.device, True, False)
+
+    def revive(self, inode: int, entry: EntryKey) -> None:
+        """Recreate an inode that was changed locally, and that the servers do not have."""
+        draft = self._draft
+        was_removed, ancestor = bool(draft.number(inode)), draft.base(inode).attributes
+        if not self.can_copy(inode):
+            detail = "another client removed it" if was_removed else "the servers do not have it"
+            report(draft, ConflictKind.UPDATE_REMOVE, entry, f"{detail}, and it is not cached")
+            return
+        self.make_writable(entry[0])
+        if self.merge(inode, entry):
+            return
+        is_taken = self.make_free(entry)
+        self.copy(inode, entry)
+        if not was_removed:
+            if is_taken:
+                report(draft, ConflictKind.NAME_NAME, entry, TAKEN, has_ours=True)
+        elif ancestor.kind is Kind.DIRECTORY:
+            report(draft, ConflictKind.UPDATE_REMOVE, entry, RECREATED, has_ours=True)
+        elif is_taken:
+            report(
+                draft,
+                ConflictKind.UPDATE_UPDATE,
+                entry,
+                CHANGED_TOO,
+                has_ours=True,
+                ancestor=ancestor,
+            )
+        else:
+            report(draft, ConflictKind.UPDATE_REMOVE, entry, REMOVED, has_ours=True)

@@ -1,0 +1,157 @@
+"""The planner: a pure function from the base, local and remote states to a transaction.
+
+The bases and the local state are the offline log and the local tree; the remote state is ``Facts``.
+Each logged change is replayed on a working copy of the remote state (`draft.py`). It becomes the
+same request if it commutes with what other clients have done, and a conflict otherwise.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from ....fs.errors import TideError
+from ....fs.messages.meta import Link, Publish, Rename
+from ....fs.messages.modlog import Guard
+from ..disconnected.file_sets import FileSet
+from ..disconnected.inode_numbers import InodeNumbers
+from .attribute_rules import change_attributes
+from .content_rules import ContentRules
+from .draft import Contents, Draft, Progress
+from .facts import Facts
+from .name_rules import NameRules
+from .outcomes import Outcome, Step
+from .placement import Placement
+from .refusals import Refusals
+from .units import Item, LocalState, Unit
+
+
+@dataclass
+class Setting:
+    """The further inputs of the planner. The last three have what earlier attempts have shown, by
+    the number of the change."""
+
+    host: str
+    numbers: InodeNumbers
+    contents: Callable[[int], Contents | None]
+    is_atomic: bool = True
+    """Whether the servers have transactions."""
+    refusals: dict[int, TideError] = field(default_factory=dict)
+    owners: dict[int, tuple[int, int]] = field(default_factory=dict)
+    contended: set[int] = field(default_factory=set)
+
+
+class Plan(NamedTuple):
+    """One transaction. It is valid only if ``Facts.open`` is empty."""
+
+    guards: list[Guard]
+    outcomes: list[Outcome]
+    progress: Progress
+
+    @property
+    def steps(self) -> list[Step]:
+        """All requests, in order."""
+        return [step for outcome in self.outcomes for step in outcome.steps]
+
+    def existing_near(self, number: int) -> int:
+        """A remote inode, or the existing directory below which the plan creates it."""
+        while number in self.progress.created:
+            number = self.progress.created[number]
+        return number
+
+
+def plan(
+    setting: Setting, local: LocalState, facts: Facts, units: Sequence[Unit], before: Progress
+) -> Plan:
+    """Plan units of the log."""
+    refusals = dict(setting.refusals)
+    while True:
+        planner = _Planner(setting, local, facts, before, refusals)
+        try:
+            for at, unit in enumerate(units):
+                planner.add(at, unit)
+        except TideError as error:  # a rule foresees a refusal, which can undo earlier steps
+            if facts.open:
+                return planner.result()
+            if planner.draft.change in refusals:
+                raise
+            refusals[planner.draft.change] = error
+        else:
+            return planner.result()
+
+
+def plan_open_set(
+    setting: Setting, local: LocalState, facts: Facts, files: FileSet, before: Progress, now_ns: int
+) -> Plan:
+    """Plan the conflict of an open file set that has no logged change, if it has one."""
+    planner = _Planner(setting, local, facts, before, {})
+    planner.draft.time_ns = now_ns
+    try:
+        planner.contents.compare_set(files)
+    except TideError:  # the next logged change of the set is refused and listed
+        return Plan([], [], before)
+    planner.draft.finish(0)
+    return planner.result()
+
+
+class _Planner:
+    def __init__(
+        self,
+        setting: Setting,
+        local: LocalState,
+        facts: Facts,
+        before: Progress,
+        refusals: dict[int, TideError],
+    ) -> None:
+        self.draft = draft = Draft(local, setting.numbers, setting.contents, facts, before.copy())
+        placement = Placement(draft, setting.host, setting.owners)
+        self.contents = ContentRules(
+            draft, placement, setting.contended, is_atomic=setting.is_atomic
+        )
+        self._names = NameRules(draft, placement)
+        self._refusals = Refusals(draft, refusals)
+
+    def add(self, at: int, unit: Unit) -> None:
+        draft, refused = self.draft, self._refusals.spread(unit)
+        for item in unit:
+            if item.number in draft.progress.done:
+                continue
+            draft.change, draft.time_ns = item.number, item.change.time_ns
+            if item.number in refused:
+                self._refusals.refuse(item, refused[item.number], refused)
+            else:
+                self.contents.compare_sets(item)
+                if item.number not in draft.progress.done and not self._refusals.withholds(item):
+                    self._apply(item)
+            draft.consume([item])
+            draft.finish(at)
+        if not refused and self.contents.complete_sets():
+            draft.finish(at)
+
+    def _apply(self, item: Item) -> None:
+        if item.sets_attributes:
+            change_attributes(self.draft, item)
+        elif isinstance(item.request, Publish):
+            self.contents.publish(item)
+        elif item.change.made:
+            self._names.create(item)
+        elif isinstance(item.request, Link):
+            self._names.link(item)
+        elif isinstance(item.request, Rename):
+            self._names.rename(item)
+        else:
+            self._names.remove(item)
+
+    def result(self) -> Plan:
+        """The plan, without data for the temporary files that it removes itself."""
+        draft = self.draft
+
+        def is_needed(step: Step) -> bool:
+            return (
+                not isinstance(step.request, Publish)
+                or draft.progress.inodes[step.request.inode].links > 0
+            )
+
+        outcomes = [
+            one._replace(steps=list(filter(is_needed, one.steps))) for one in draft.outcomes
+        ]
+        return Plan(draft.guards, outcomes, draft.progress)

@@ -1,0 +1,82 @@
+"""Detects merges that would let somebody read what its author's permissions have denied them."""
+
+from ....fs.attributes import Attributes, Kind
+from .draft import Draft
+from .facts import Ask
+
+
+def opened_ancestor(draft: Draft, inode: int) -> int:
+    """A directory above a local inode that another client has opened to more readers, or has moved
+    out of a private directory; 0: none."""
+    above = draft.local.above(inode)
+    for at, private in _private(draft, above):
+        now = draft.remote(private)
+        if now is not None and _is_opened(draft, private, now):
+            return private
+        for directory in above[:at]:
+            if (now := draft.remote(directory)) and _has_left(draft, directory, now, private):
+                return directory
+    return 0
+
+
+def may_receive(draft: Draft, inode: int, holder: int) -> bool:
+    """Whether the data of a local file may become that of the remote inode of ``holder``."""
+    now = draft.existing(holder)
+    theirs = draft.permissions(now)
+    is_ours = inode == holder and _gets_local_permissions(draft, inode, now)
+    if not is_ours and theirs.exceeds(draft.last_permissions(inode)):
+        return False
+    if not (draft.last_permissions(inode) if is_ours else theirs).readers:
+        return True
+    private = _private(draft, draft.local.above(inode))
+    return not (
+        opened_ancestor(draft, inode)
+        or any(_has_left(draft, holder, now, one) for _, one in private)
+    )
+
+
+def leaves_private(draft: Draft, inode: int, parent: int, new_parent: int) -> bool:
+    """Whether a local move takes an inode out of a directory that has kept readers from it."""
+    upwards, own = draft.local.upwards, draft.permissions(draft.existing(inode))
+    left = [one for one in upwards(parent) if one not in upwards(new_parent)]
+    new = [own, *map(draft.last_permissions, upwards(new_parent))] if left else []
+    before = [draft.permissions(now) for now in map(draft.remote, left) if now]
+    return any(all(one.exceeds(old) for one in new) for old in before)
+
+
+def has_remote_work(draft: Draft, top: int) -> bool:
+    """Whether another client has changed an inode's contents, or a cached inode below it."""
+    inodes = [top]
+    for inode in inodes:
+        if draft.local.is_kind(inode, Kind.DIRECTORY):
+            inodes += [one for _, one in draft.tree.names(inode) if draft.tree.inode(one)]
+    return any(map(draft.is_changed, inodes))
+
+
+def _gets_local_permissions(draft: Draft, inode: int, now: Attributes) -> bool:
+    """Whether the remaining changes of an inode set its permissions without a conflict."""
+    is_same = draft.permissions(now) == draft.base_permissions(inode)
+    return is_same and any(one.sets_permissions for one in draft.pending(inode))
+
+
+def _is_opened(draft: Draft, inode: int, now: Attributes) -> bool:
+    is_wider = draft.permissions(now).exceeds(draft.last_permissions(inode))
+    return is_wider and not _gets_local_permissions(draft, inode, now)
+
+
+def _private(draft: Draft, directories: list[int]) -> list[tuple[int, int]]:
+    cached = ((at, one) for at, one in enumerate(directories) if draft.tree.inode(one))
+    return [(at, one) for at, one in cached if not draft.last_permissions(one).is_public]
+
+
+def _has_left(draft: Draft, inode: int, now: Attributes, private: int) -> bool:
+    """Whether another client has given an inode a name outside a private directory."""
+    entry = draft.entry(inode)
+    is_linked = now.kind is not Kind.DIRECTORY and now.links > draft.base(inode).attributes.links
+    if now.inode in draft.progress.created or (
+        entry and not is_linked and draft.is_at(inode, entry)
+    ):
+        return False
+    parent = entry[0] if entry and private in draft.local.upwards(entry[0]) else 0
+    question = Ask.IS_BELOW, now.inode, draft.number(private), draft.number(parent)
+    return not draft.facts.ask(question, True)

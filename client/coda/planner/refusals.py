@@ -1,0 +1,191 @@
+"""The rules for changes that the servers refuse for good, as for lack of permission.
+
+Such a change is listed, with what is needed to apply it again, and its data is retained. A lack of
+space is no refusal: it pauses the log (`reintegration/pauses.py`).
+"""
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import Code, TideError
+from ....fs.messages.meta import (
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    Publish,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    RenameFlags,
+    SetAttributes,
+    SetXattr,
+    Unlink,
+)
+from ..disconnected.conflicts import Action, Redo
+from ..disconnected.conflicts import Kind as ConflictKind
+from ..disconnected.logged import entries_of, entry_freed_by
+from .attribute_rules import is_directory_time
+from .draft import Draft
+from .reports import entry_of, path_of, remote_entry, report
+from .units import Item, Unit
+
+_MESSAGES = {
+    Create: "it could not be created",
+    MakeDirectory: "the directory could not be created",
+    MakeSymlink: "the link could not be created",
+    Link: "the hard link could not be created",
+    Unlink: "it could not be removed",
+    RemoveDirectory: "the directory could not be removed",
+    Rename: "it could not be moved",
+    SetAttributes: "its attributes could not be changed",
+    SetXattr: "its extended attributes could not be changed",
+    RemoveXattr: "its extended attributes could not be changed",
+    Publish: "the written data could not be stored",
+}
+_ACTIONS = {Kind.FILE: Action.WRITE, Kind.DIRECTORY: Action.MKDIR, Kind.SYMLINK: Action.SYMLINK}
+
+
+class Refusals:
+    """The rules, for one plan. ``errors``: the refusals, by change."""
+
+    def __init__(self, draft: Draft, errors: Mapping[int, TideError]) -> None:
+        self._draft, self._local = draft, draft.local
+        self._errors = errors
+        self._refused_until = draft.log.channel.refused_until
+
+    def spread(self, unit: Unit) -> dict[int, TideError]:
+        """The refused changes of a unit, and those that fall with them."""
+        refused = {
+            one.number: self._errors[one.number] for one in unit if one.number in self._errors
+        }
+        for item in (one for one in unit if one.number in refused and one.sets_permissions):
+            if not self._draft.last_permissions(item.subject).is_public:
+                protected = (
+                    one.number for one in unit if item.number in self._local.protections(one)
+                )
+                refused = dict.fromkeys(protected, refused[item.number]) | refused
+        groups = [{one.number, *self._ties(one)} for one in unit] if refused else []
+        todo = list(refused)
+        for number in todo:
+            for other in sorted(
+                {one for group in groups if number in group for one in group} - {*refused}
+            ):
+                refused[other] = refused[number]
+                todo.append(other)
+        return refused
+
+    def _ties(self, item: Item) -> list[int]:
+        own = self._local.own(item.subject) if item.change.made else []
+        return [*self._local.needs(item), *(one.number for one in own if one.change.displaced)]
+
+    def withholds(self, item: Item) -> bool:
+        """List a removal that follows refused data, because the data may have been its copy."""
+        draft, entry = self._draft, entry_freed_by(item.request)
+        if item.number >= self._refused_until or not isinstance(item.request, Unlink):
+            return False
+        if entry is None or draft.tree.find(*entry) or not draft.is_at(item.subject, entry):
+            return False
+        if self._local.is_linked(item.subject) or not draft.existing(item.subject).size:
+            return False
+        detail = "it is not removed, because the servers have refused data that was written earlier"
+        report(
+            draft,
+            ConflictKind.REFUSED,
+            entry,
+            detail,
+            their_version=self._version(item.subject),
+            redo=Redo(Action.REMOVE),
+        )
+        return True
+
+    def refuse(self, item: Item, error: TideError, refused: Mapping[int, TideError]) -> None:
+        """List a refused change."""
+        draft, inode, request = self._draft, item.subject, item.request
+        detail, entries = f"{_MESSAGES[type(request)]}: {error}", entries_of(request)
+        draft.effects.diverged += [directory for directory, _ in entries]
+        if item.change.made or isinstance(request, Publish):
+            self._retain(item, detail)
+        elif item.sets_attributes:
+            if not is_directory_time(draft, item):
+                report(draft, ConflictKind.REFUSED, entry_of(draft, inode), detail)
+        elif isinstance(request, Rename) and error.code is Code.INVALID:
+            detail = (
+                f"it was moved to {path_of(draft.tree, entries[1])} locally, but another client"
+                " moved that directory into it: it is not moved"
+            )
+            report(draft, ConflictKind.MOVED, entries[0], detail)
+        elif isinstance(request, RemoveDirectory) and error.code is Code.NOT_EMPTY:
+            detail = "it was removed locally, but has remote entries or snapshots: it is kept"
+            report(
+                draft,
+                ConflictKind.REMOVE_UPDATE,
+                entries[0],
+                detail,
+                their_version=draft.remote(inode),
+            )
+        else:
+            later = self._local.next_at(entries[0], item.number)
+            if later is None or later.number not in refused:  # else the saved file is listed
+                report(
+                    draft,
+                    ConflictKind.REFUSED,
+                    entries[0],
+                    detail,
+                    their_version=self._version(item.change.target),
+                    redo=self._redo(item),
+                )
+            if not self._local.is_linked(inode) and not self._local.is_kind(inode, Kind.DIRECTORY):
+                draft.consume(draft.pending(inode))
+
+    def _retain(self, item: Item, detail: str) -> None:
+        """List a new inode or written data once, under its last name."""
+        draft, inode = self._draft, item.subject
+        entry, pending = entry_of(draft, inode), draft.pending(inode)
+        if item.change.made or any(one.change.displaced for one in pending):
+            entry, *others = draft.tree.names_of(inode) or [entry]
+            draft.consume(pending)
+            draft.effects.refused_entries.append((inode, *entry))
+            for other in others:
+                cause = f"it could not be created as another name of {path_of(draft.tree, entry)}"
+                report(draft, ConflictKind.REFUSED, other, cause)
+        draft.consume_writes(inode)
+        if not self._local.is_linked(inode):
+            return
+        ours, redo = draft.last(inode)[0], None
+        files = self._local.set_of(entry)
+        # One file of a set must not be sent again without the others.
+        if ours.kind in _ACTIONS and not (
+            files and any(draft.tree.find(*one) for one in files.companions)
+        ):
+            target = getattr(item.request, "target", b"")
+            redo = Redo(
+                _ACTIONS[ours.kind], ours.mode, ours.uid, ours.gid, target, mtime_ns=ours.mtime_ns
+            )
+        retained = inode if draft.log.stores(inode) else 0
+        if retained:
+            self._refused_until = draft.log.end
+        replaced = self._version(draft.log.inode_before(entry) or inode)
+        report(
+            draft,
+            ConflictKind.REFUSED,
+            entry,
+            detail,
+            retained=retained,
+            their_version=replaced,
+            redo=redo,
+        )
+
+    def _version(self, inode: int) -> Attributes | None:
+        """The remote version on which the local changes are based."""
+        number = self._draft.number(inode)
+        return replace(self._draft.base(inode).attributes, inode=number) if number else None
+
+    def _redo(self, item: Item) -> Redo | None:
+        request = item.request
+        if isinstance(request, Rename) and not request.flags & RenameFlags.EXCHANGE:
+            to = remote_entry(self._draft, (request.new_parent, request.new_name))
+            return Redo(Action.MOVE, to=to, replaces=self._version(item.change.displaced))
+        return Redo(Action.REMOVE) if isinstance(request, Unlink | RemoveDirectory) else None

@@ -1,0 +1,232 @@
+"""Divides the offline log into *units*: changes that the servers must apply together.
+
+A change *needs* later changes if the servers would otherwise show a state that never existed
+locally, or that existed only within a save. A unit is the shortest run of the log that has all the
+needs of its changes. If that run is too long, the unit has only the needed changes and their
+prerequisites, which then overtake unrelated changes.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Any, NamedTuple
+
+from ....fs import acl
+from ....fs.attributes import Kind
+from ....fs.messages.meta import Change, Publish, RemoveDirectory, SetAttributes
+from ..disconnected.file_sets import FileSet
+from ..disconnected.local import Local
+from ..disconnected.logged import (
+    EntryKey,
+    directories_of,
+    entries_of,
+    entry_freed_by,
+    entry_given_by,
+    request_of,
+    subject_of,
+)
+from ..disconnected.records import LoggedChange
+from ..disconnected.tree import DEPTH_MAX
+
+
+class Item(NamedTuple):
+    """A logged change, with the inode that it creates, changes, moves or removes."""
+
+    number: int
+    change: LoggedChange
+    request: Change[Any]
+    subject: int
+
+    @property
+    def sets_attributes(self) -> bool:
+        """Whether the change affects neither entries nor contents."""
+        return not (entries_of(self.request) or isinstance(self.request, Publish))
+
+    @property
+    def sets_permissions(self) -> bool:
+        """Whether the change sets the mode, the owner, the group or the ACL."""
+        request = self.request
+        if isinstance(request, SetAttributes):
+            return (request.mode, request.uid, request.gid) != (None, None, None)
+        return self.sets_attributes and getattr(request, "name", b"") == acl.ACCESS
+
+
+Unit = list[Item]
+
+
+class LocalState:
+    """Queries of the log and the local tree, valid until either changes."""
+
+    def __init__(self, local: Local) -> None:
+        self.log, self.tree = local.log, local.tree
+        self._conflicts = local.conflicts
+        self._items: dict[int, Item] = {}
+        self._sets: dict[EntryKey, FileSet | None] = {}
+        self._paths: dict[int, list[int]] = {}
+
+    def item(self, number: int) -> Item:
+        """The change with this number."""
+        if number not in self._items:
+            request = request_of(change := self.log.change(number))
+            self._items[number] = Item(number, change, request, subject_of(change, request))
+        return self._items[number]
+
+    def own(self, inode: int) -> list[Item]:
+        """The changes whose subject is this inode, in order."""
+        return [self.item(number) for number in sorted(self.log.trails.of(inode).own)]
+
+    def next_at(self, entry: EntryKey, after: int) -> Item | None:
+        """The next change of a name."""
+        number = min((one for one in self.log.trails.at(entry) if one > after), default=0)
+        return self.item(number) if number else None
+
+    def is_linked(self, inode: int) -> bool:
+        """Whether an inode has a name after all changes."""
+        known = self.tree.inode(inode)
+        return known is not None and known.links > 0
+
+    def is_kind(self, inode: int, kind: Kind) -> bool:
+        """Whether an inode is cached, and of this kind."""
+        known = self.tree.inode(inode)
+        return known is not None and known.kind is kind
+
+    def has_listed_version(self, inode: int) -> bool:
+        """Whether a conflict holds the local data of a file."""
+        return self._conflicts.has_version(self.tree.path(inode))
+
+    def upwards(self, directory: int) -> list[int]:
+        """A directory and its ancestors, after all changes."""
+        if directory not in self._paths:
+            path = self._paths[directory] = [directory]
+            while len(path) < DEPTH_MAX and (entry := self.tree.entry(path[-1])):
+                path.append(entry[0])
+        return self._paths[directory]
+
+    def above(self, inode: int) -> list[int]:
+        """The ancestors of an inode after all changes, the parent first."""
+        entry = self.tree.entry(inode)
+        return [] if entry is None else self.upwards(entry[0])
+
+    def entries_affected(self, item: Item) -> list[EntryKey]:
+        """The names that a change uses, and the last name of a file that it creates or writes."""
+        is_written = item.change.made or isinstance(item.request, Publish)
+        last = self.tree.entry(item.subject) if is_written else None
+        return list(dict.fromkeys([*entries_of(item.request), *([last] if last else [])]))
+
+    def set_of(self, entry: EntryKey) -> FileSet | None:
+        """The file set to which a name belongs."""
+        if entry not in self._sets:
+            self._sets[entry] = self.log.sets.of(entry)
+        return self._sets[entry]
+
+    # --- dependencies
+
+    def needs(self, item: Item) -> Iterator[int]:
+        """The changes that stand or fall with a change."""
+        request, trails = item.request, self.log.trails
+        if item.change.made:
+            yield from trails.of(item.subject).stores
+        if isinstance(request, Publish):  # it sends the newest data, which belongs to later names
+            stores = trails.of(item.subject).stores
+            until = max(max(one, self.item(one).change.until) for one in stores)
+            own = (one for one in self.own(item.subject) if not one.sets_attributes)
+            yield from (one.number for one in own if one.number < until or one.number in stores)
+        elif self.is_kind(item.subject, Kind.FILE):
+            # A name in use must not be missing, or lead to a file whose data was superseded.
+            given = None if self.is_linked(item.subject) else entry_given_by(request)
+            for entry in filter(None, (entry_freed_by(request), given)):
+                if self.tree.find(*entry) and (later := self.next_at(entry, item.number)):
+                    yield later.number
+        for files in filter(None, map(self.set_of, self.entries_affected(item))):
+            for entry in files.entries:
+                yield from trails.at(entry)
+                yield from trails.of(self.tree.find(*entry) or 0).stores
+
+    def protections(self, item: Item) -> Iterator[int]:
+        """The changes that may restrict the access to the data of a Publish."""
+        if isinstance(item.request, Publish):
+            yield from (one.number for one in self.own(item.subject) if one.sets_attributes)
+            for directory in self.above(item.subject) if item.change.until else ():
+                own = self.log.trails.of(directory).own
+                yield from (one for one in own if one < item.change.until)
+
+    def span(self, item: Item) -> int:
+        """The last change that should accompany a change, if all between do."""
+        if item.change.made:  # the temporary name of a save
+            return max(
+                (one.number for one in self.own(item.subject) if one.change.displaced), default=0
+            )
+        base = self.log.base(item.subject) if item.change.until else None
+        overwrites = base is not None and base.attributes.size and not item.change.is_append
+        return item.change.until - 1 if overwrites else 0
+
+    def prerequisites(self, item: Item) -> Iterator[int]:
+        """The earlier changes that a change cannot overtake."""
+        trails = self.log.trails
+        inodes = {item.subject, item.change.displaced}
+        inodes.update(*map(self.upwards, directories_of(item.request)))
+        related = [
+            *(trails.of(one).own for one in inodes),
+            *map(trails.at, entries_of(item.request)),
+        ]
+        return (one for numbers in related for one in numbers if one < item.number)
+
+
+def units_of(
+    state: LocalState, window: list[int], limit: int, absent: Container[int] = ()
+) -> Iterator[Unit]:
+    """The units that begin within a run of the log, each of at most ``limit`` changes. ``absent``:
+    changes that count as not logged."""
+    taken: set[int] = set()
+
+    def is_left(number: int) -> bool:
+        return number not in taken and number not in absent
+
+    beyond = next(
+        (one for one, _ in state.log.all(max(window, default=0)) if is_left(one)), state.log.end
+    )
+    for at, first in enumerate(window):
+        if is_left(first):
+            unit = _run(state, filter(is_left, window[at:]), beyond, limit, is_left)
+            unit = unit or _closure(state, first, limit, is_left)
+            if not unit:
+                own = (one for one in state.own(state.item(first).subject) if one.sets_attributes)
+                unit = [
+                    state.item(first),
+                    *(one for one in own if one.number > first and is_left(one.number)),
+                ][:limit]
+            taken.update(item.number for item in unit)
+            yield unit
+
+
+def _run(
+    state: LocalState,
+    numbers: Iterable[int],
+    beyond: int,
+    limit: int,
+    is_left: Callable[[int], bool],
+) -> Unit:
+    unit: Unit = []
+    last = 0
+    for number in numbers:
+        if unit and number > last:
+            break
+        unit.append(item := state.item(number))
+        needed = filter(is_left, (*state.needs(item), *state.protections(item)))
+        last = max(last, state.span(item), *needed)
+        if last >= beyond or len(unit) > limit:
+            return []
+    return unit
+
+
+def _closure(state: LocalState, first: int, limit: int, is_left: Callable[[int], bool]) -> Unit:
+    found, todo = {first}, [first]
+    while todo:
+        item = state.item(todo.pop())
+        removes_directory = isinstance(item.request, RemoveDirectory) or state.is_kind(
+            item.change.displaced, Kind.DIRECTORY
+        )
+        more = {*state.needs(item), *state.protections(item), *state.prerequisites(item)} - found
+        todo += filter(is_left, more)
+        found.update(todo)
+        if len(found) > limit or (removes_directory and item.number != first):
+            return []
+    return [state.item(number) for number in sorted(found)]

@@ -1,0 +1,138 @@
+"""Pauses the changes of a volume that lacks space or quota, and decides when to try again.
+
+The changes of other volumes continue, except for removals and what depends on them: mv(1) between
+volumes removes a file whose copy may be waiting.
+"""
+
+from itertools import islice
+from typing import NamedTuple
+
+import trio
+
+from ....fs.codec import unpack
+from ....fs.errors import TideError
+from ....fs.limits import INLINE_MAX_BYTES
+from ....fs.messages.meta import GetSpace, RemoveDirectory, Unlink
+from ..disconnected import records
+from ..disconnected.local import Local
+from ..disconnected.logged import directories_of
+from ..planner.units import Item, LocalState
+from .queries import Queries
+
+RETRY_MIN_S, RETRY_MAX_S = 0.5, 30
+HOPELESS_RETRY_S = 600
+"""The interval while the free space is less than the size of the file, which may have holes."""
+
+
+class Pause(NamedTuple):
+    """``change`` was refused. ``near``: a remote inode in the volume."""
+
+    change: int
+    near: int
+    size_bytes: int
+    description: str
+    since_s: float
+    tried_s: float
+    cost_s: float
+
+
+class Pauses:
+    """The paused volumes of one mount."""
+
+    def __init__(self, local: Local) -> None:
+        self.held: set[int] = set()
+        """The changes that must wait."""
+        self._local = local
+        self._paused: dict[int, Pause] = {}
+        self._retried: set[int] = set()
+        self._examined = self._skipped = 0
+        """All changes up to these numbers are classified, and are held or sent."""
+
+    @property
+    def description(self) -> str:
+        """Why changes wait; empty if none does."""
+        waiting = (one for one in self._paused.values() if self._local.log.has(one.change))
+        return "; ".join(one.description for one in waiting)
+
+    def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
+        """Pause the volume of a change, whose attempt began at ``began_s``."""
+        state, now_s = LocalState(self._local), trio.current_time()
+        item = state.item(change)
+        volume = _volume_of(state, item)
+        before = self._paused.get(volume)
+        since_s = before.since_s if before and before.change == change else now_s
+        description = f"{state.tree.path(item.subject)}: {error}"
+        self._paused[volume] = Pause(
+            change, near, self._size(change), description, since_s, now_s, now_s - began_s
+        )
+        self._retried.discard(volume)
+        self._reset()
+
+    def resume(self) -> None:
+        """Try all volumes again now."""
+        self._paused.clear()
+        self._reset()
+
+    async def retry_due(self, queries: Queries) -> None:
+        """Release the volumes for which another attempt is due."""
+        for volume, pause in list(self._paused.items()):
+            if not self._local.log.has(pause.change):
+                self._paused.pop(volume, None)
+                self._reset()
+            elif volume not in self._retried and await self._is_due(queries, pause):
+                self._retried.add(volume)
+                self._reset()
+
+    async def _is_due(self, queries: Queries, pause: Pause) -> bool:
+        waited_s = trio.current_time() - pause.tried_s
+        interval_s = min((pause.tried_s - pause.since_s) / 10, RETRY_MAX_S)
+        if waited_s > HOPELESS_RETRY_S or self._size(pause.change) < pause.size_bytes:
+            return True
+        if waited_s < max(RETRY_MIN_S, interval_s, pause.cost_s):
+            return False
+        try:
+            return (await queries.meta.call(GetSpace(pause.near))).free_bytes >= pause.size_bytes
+        except TideError:
+            return True
+
+    def _size(self, change: int) -> int:
+        """The space that the staging file of a change needs."""
+        known = self._local.tree.inode(LocalState(self._local).item(change).subject)
+        return known.stored_bytes if known and known.stored_bytes > INLINE_MAX_BYTES else 0
+
+    def _reset(self) -> None:
+        self.held.clear()
+        self._examined = self._skipped = 0
+
+    async def sendable(self, count: int) -> list[int]:
+        """The first ``count`` changes that need not wait."""
+        log, paused = self._local.log, self._paused.keys() - self._retried
+        while paused and (some := [one for one, _ in islice(log.all(self._examined), count)]):
+            state = LocalState(self._local)
+            for item in map(state.item, some):
+                if _volume_of(state, item) in paused or (self.held and self._depends(state, item)):
+                    self.held.add(item.number)
+            self._examined = some[-1]
+            await trio.lowlevel.checkpoint()
+        found = list(
+            islice((one for one, _ in log.all(self._skipped) if one not in self.held), count)
+        )
+        self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
+        return found
+
+    def _depends(self, state: LocalState, item: Item) -> bool:
+        request = item.request
+        if isinstance(request, Unlink | RemoveDirectory):
+            entry = request.parent, request.name
+            if isinstance(request, RemoveDirectory) or not (
+                state.tree.find(*entry) or state.set_of(entry)
+            ):
+                return True
+        return not self.held.isdisjoint(state.prerequisites(item))
+
+
+def _volume_of(state: LocalState, item: Item) -> int:
+    packed = state.tree.kv.get(records.VOLUME_ROOTS)
+    roots = () if packed is None else unpack(packed)
+    path = state.upwards(min(directories_of(item.request), default=item.subject))
+    return next((one for one in path if one in roots), 0)

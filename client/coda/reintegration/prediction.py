@@ -1,0 +1,140 @@
+"""Predicts the outcome of sending the logged changes now, without changing anything."""
+
+from itertools import islice, takewhile
+from typing import Any, NamedTuple
+
+from ....fs.limits import REINTEGRATED_AT_ONCE_MAX
+from ....fs.messages.meta import (
+    Change,
+    Create,
+    Link,
+    MakeDirectory,
+    MakeSymlink,
+    Publish,
+    RemoveDirectory,
+    RemoveXattr,
+    Rename,
+    SetXattr,
+    Unlink,
+)
+from ....fs.process.quantities import format_size
+from ..disconnected.local import Local
+from ..disconnected.logged import inodes_of, request_of, subject_of
+from ..disconnected.records import FIRST_LOCAL_INODE, LoggedChange
+from ..disconnected.tree import Tree
+from ..planner.draft import Progress
+from ..planner.facts import Facts
+from ..planner.plan import Plan, Setting, plan
+from ..planner.reports import path_of
+from ..planner.units import LocalState, units_of
+from .survey import Survey
+
+LATER_MAX = 16
+"""The number of later changes of an inode that are searched for a rename."""
+
+
+class Planned(NamedTuple):
+    """One change, described for the user."""
+
+    what: str
+    path: str
+    bytes: int
+    conflict: str
+    """The reason for the conflict; empty: no conflict."""
+
+
+class Prediction:
+    """Runs the planner over the log, as the sender would, and retains only the conflicts."""
+
+    def __init__(self, local: Local, setting: Setting) -> None:
+        self._local, self._log, self._tree = local, local.log, local.tree
+        self._setting = setting
+        self._progress = Progress(FIRST_LOCAL_INODE // 2)
+        self._planned = 0
+        self._conflicts: dict[int, str] = {}
+
+    async def describe(self, survey: Survey, first: int, count: int) -> list[Planned]:
+        """Describe ``count`` changes, skipping ``first`` changes."""
+        page = self._log.behind(first, count)
+        while page and self._planned < max(page) and await self._plan_next(survey):
+            pass
+        return [
+            described(
+                self._tree,
+                change,
+                request_of(change),
+                self._conflicts.get(number, ""),
+                self._path_then(change),
+            )
+            for number, change in page.items()
+        ]
+
+    async def _plan_next(self, survey: Survey) -> bool:
+        window = dict(islice(self._log.all(self._planned), 2 * REINTEGRATED_AT_ONCE_MAX))
+        if not window:
+            return False
+        last = max(islice(window, REINTEGRATED_AT_ONCE_MAX))
+
+        def planner(facts: Facts) -> Plan:
+            state, numbers = LocalState(self._local), list(filter(self._log.has, window))
+            units = units_of(state, numbers, REINTEGRATED_AT_ONCE_MAX, self._progress.done)
+            return plan(
+                self._setting,
+                state,
+                facts,
+                list(takewhile(lambda one: one[0].number <= last, units)),
+                self._progress,
+            )
+
+        inodes = {
+            one for change in window.values() for one in inodes_of(change, request_of(change))
+        }
+        planned = await survey.plan(inodes, planner)
+        for outcome in planned.outcomes:
+            if details := [one.conflict.detail for one in outcome.effects.conflicts]:
+                self._conflicts[min(outcome.effects.changes)] = "; ".join(details)
+        self._progress, self._planned = planned.progress, last
+        return True
+
+    def _path_then(self, change: LoggedChange) -> str:
+        """The path of an inode at the time of a change, if a later rename moves the inode."""
+        own = self._log.trails.of(subject_of(change, request_of(change))).own
+        path = ""
+        for later in map(self._log.change, sorted(own, reverse=True)[:LATER_MAX]):
+            if later == change:
+                return path
+            if isinstance(request := request_of(later), Rename):
+                path = path_of(self._tree, (request.parent, request.name))
+        return ""
+
+
+def described(
+    tree: Tree, change: LoggedChange, request: Change[Any], conflict: str = "", path: str = ""
+) -> Planned:
+    """Describe a change in one line. ``path``: the path of its inode, by default the current
+    one."""
+    parent: int = getattr(request, "parent", 0)
+    if parent:
+        path = path_of(tree, (parent, getattr(request, "name", b"")))
+    else:
+        path = path or tree.path(getattr(request, "inode", 0))
+    size = 0
+    match request:
+        case Create() | MakeSymlink():
+            what = f"create {path}"
+        case MakeDirectory():
+            what = f"create the directory {path}"
+        case Link():
+            what = f"create {path} as another name of {tree.path(request.inode)}"
+        case Unlink() | RemoveDirectory():
+            what = f"remove {path}"
+        case Rename():
+            what = f"move {path} to {path_of(tree, (request.new_parent, request.new_name))}"
+        case Publish():
+            size = request.size
+            what = f"write {path} ({format_size(size)})"
+        case SetXattr() | RemoveXattr():
+            what = f"set {request.name.decode(errors='backslashreplace')} of {path}"
+        case _:
+            what = f"set the attributes of {path}"
+    return Planned(what, path, size, conflict)

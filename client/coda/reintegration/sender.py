@@ -1,0 +1,259 @@
+"""The sender: plans the first units of the log, uploads their data, and applies the transaction.
+
+| the servers refuse | reaction |
+|---|---|
+| a later unit | the units before it are sent first |
+| a guard, or a name or version that a step expects | the remote state is read again |
+| for lack of space or quota | the volume is paused |
+| for any other reason | the planner lists the change as refused |
+"""
+
+import logging
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import trio
+
+from ....fs.errors import Code, TideError
+from ....fs.limits import (
+    INLINE_MAX_BYTES,
+    KIB,
+    MIB,
+    REINTEGRATED_AT_ONCE_MAX,
+    REINTEGRATED_BYTES_MAX,
+)
+from ....fs.messages.meta import Publish, SetXattr
+from ....fs.messages.modlog import CREATING_CHANGES
+from ....fs.replicated_limits import GUARDS_MAX
+from ...vfs.core import Core
+from ..disconnected.file_sets import FileSet
+from ..disconnected.local import Local
+from ..disconnected.logged import inodes_of
+from ..disconnected.records import LoggedChange
+from ..planner.draft import Progress
+from ..planner.facts import Ask, Facts
+from ..planner.plan import Plan, Setting, plan, plan_open_set
+from ..planner.units import LocalState, Unit, units_of
+from .channel import Channel
+from .git_refs import GitReferences
+from .owners import limited_owner
+from .pauses import Pauses
+from .queries import UNREACHABLE, Queries
+from .step_size import StepSize
+from .survey import Survey
+from .upload import RefusedError, Uploads
+
+log = logging.getLogger(__name__)
+
+CHANGES_MAX = UNITS_MAX = REINTEGRATED_AT_ONCE_MAX
+"""The logged changes in one transaction."""
+UPLOADED_MAX_BYTES = 16 * MIB
+"""The limit for the data of large files in a transaction of several units."""
+INLINE_FIRST_BYTES = 64 * KIB
+INLINE_MS = 1_000
+"""How long the inline data of one transaction may occupy the link, delaying keep-alives."""
+ATTEMPTS_MAX = 8
+"""A change that loses a race with other clients this many times becomes a conflict."""
+PAUSE_MS = 5
+"""The pause after a lost race; each further pause is twice as long."""
+NO_SPACE = frozenset({Code.NO_SPACE, Code.OVER_QUOTA})
+OUTDATED = frozenset(
+    {
+        *(Code.EXISTS, Code.NO_ENTRY, Code.NOT_EMPTY, Code.STALE_HANDLE, Code.STALE_VERSION),
+        *(Code.NOT_A_DIRECTORY, Code.IS_A_DIRECTORY, Code.LAYOUT_CHANGED, Code.NO_ATTRIBUTE),
+    }
+)
+"""Errors that mean that another client has changed what the plan relies on."""
+
+
+class Sender:
+    """Sends the offline log through one client, ``core``."""
+
+    def __init__(
+        self,
+        core: Core,
+        local: Local,
+        setting: Setting,
+        uploads: Uploads,
+        channel: Channel,
+        git: GitReferences,
+        pauses: Pauses,
+    ) -> None:
+        self._core = core
+        self._local, self._containers = local, uploads.containers
+        self._channel = channel
+        self._git = git
+        self._pauses = pauses
+        self._setting = setting
+        self._uploads = uploads
+        self._survey = Survey(Queries(core.meta), uploads, local.tree, setting.numbers)
+        self._inline = StepSize(core.clock, INLINE_FIRST_BYTES, REINTEGRATED_BYTES_MAX, INLINE_MS)
+        self._units_max, self._changes_max = UNITS_MAX, CHANGES_MAX
+        self._attempts: Counter[int] = Counter()
+
+    async def send(self, is_due: Callable[[LoggedChange], bool]) -> bool:
+        """Attempt one transaction. Return False if no change can be sent now."""
+        self._local.log.skip_superseded()
+        window = await self._pauses.sendable(2 * CHANGES_MAX)
+        state = LocalState(self._local)
+        items = [item for unit in self._units(state, window, is_due) for item in unit]
+        if not items:
+            return False
+        for item in items:
+            if git := self._git.at_risk(item.change):
+                await self._git.protect(git, item.change.time_ns)
+                return True
+        before = Progress(await self._channel.first_inode())
+
+        def planner(facts: Facts) -> Plan:  # programs can change the log between the calls
+            state = LocalState(self._local)
+            return plan(self._setting, state, facts, self._units(state, window, is_due), before)
+
+        inodes = {one for item in items for one in inodes_of(item.change, item.request)}
+        await self._attempt(await self._survey.plan(inodes, planner))
+        return True
+
+    async def compare_open(self, files: FileSet) -> None:
+        """Fork an open set at once if it has changed remotely, because the program's next write
+        would mix the two versions."""
+        for _ in range(ATTEMPTS_MAX):
+            await self._channel.recover()
+            before, now_ns = Progress(await self._channel.first_inode()), self._core.clock.wall_ns()
+            planner = partial(self._plan_open, files, before, now_ns)
+            if await self._attempt(await self._survey.plan([files.directory], planner)):
+                return
+
+    def _plan_open(self, files: FileSet, before: Progress, now_ns: int, facts: Facts) -> Plan:
+        return plan_open_set(self._setting, LocalState(self._local), facts, files, before, now_ns)
+
+    def _units(
+        self, state: LocalState, window: list[int], is_due: Callable[[LoggedChange], bool]
+    ) -> list[Unit]:
+        """The first units that fit into one transaction."""
+        self._setting.is_atomic = self._channel.is_atomic
+        units: list[Unit] = []
+        count = inline_bytes = uploaded_bytes = 0
+        for unit in units_of(
+            state, list(filter(state.log.has, window)), self._changes_max, self._pauses.held
+        ):
+            count += len(unit)
+            written = (item.subject for item in unit if isinstance(item.request, Publish))
+            for held in filter(None, map(self._containers.newest, written)):
+                is_inline = held.data.end <= INLINE_MAX_BYTES
+                inline_bytes += held.data.end * is_inline
+                uploaded_bytes += held.data.bytes * (not is_inline)
+            is_full = (
+                count > self._changes_max
+                or inline_bytes > self._inline.bytes
+                or uploaded_bytes > UPLOADED_MAX_BYTES
+            )
+            if (
+                (units and is_full)
+                or not is_due(unit[0].change)
+                or any(item.change.is_in_doubt for item in unit)
+            ):
+                break
+            units.append(unit)
+            if len(units) == self._units_max or not self._channel.is_atomic:
+                break
+        return units
+
+    async def _attempt(self, plan: Plan) -> bool:
+        """Apply a plan that was just made. Return whether that has succeeded."""
+        began_s = trio.current_time()
+        if _is_too_large(plan):
+            self._shrink(plan)
+            return False
+        for held in filter(None, (self._containers.newest(step.source) for step in plan.steps)):
+            if held.write_lock.locked():
+                async with held.write_lock:
+                    return False
+        self._local.log.freeze(one for outcome in plan.outcomes for one in outcome.effects.changes)
+        seen = {
+            one.inode: self._survey.facts.answers[Ask.ATTRIBUTES, one.inode] for one in plan.guards
+        }
+        try:
+            async with self._uploads.prepared(plan, seen) as prepared:
+                with self._inline.step(sum(len(data) for _, data in prepared.values())):
+                    await self._channel.send(plan, prepared)
+        except TideError as error:
+            if not isinstance(error, RefusedError) and error.code not in OUTDATED:
+                raise
+            log.info("a transaction is refused: %s", error)
+            await self._refused(plan, error, began_s)
+            return False
+        finally:
+            if not self._local.log.channel.effects:
+                self._local.log.sent()
+        self._survey.applied(plan)
+        self._units_max = min(2 * self._units_max, UNITS_MAX)
+        self._changes_max = CHANGES_MAX
+        return True
+
+    def _shrink(self, plan: Plan) -> None:
+        if plan.outcomes[-1].unit:
+            self._units_max = (plan.outcomes[-1].unit + 1) // 2
+        elif self._changes_max > 1:
+            self._changes_max //= 2
+        else:
+            self._setting.refusals[plan.steps[0].change] = TideError(
+                Code.TOO_LARGE, "it needs too many requests at once"
+            )
+
+    async def _refused(self, plan: Plan, error: TideError, began_s: float) -> None:
+        step = error.step if isinstance(error, RefusedError) else None
+        if error.code in OUTDATED:
+            self._survey.doubt()
+        unit = next(
+            (one.unit for one in plan.outcomes if step in one.steps),
+            (plan.outcomes[-1].unit + 1) // 2,
+        )
+        self._units_max = max(1, unit)
+        if unit or not plan.steps:
+            return
+        change, setting = (step or plan.steps[0]).change, self._setting
+        if error.code in OUTDATED:
+            self._attempts[change] += 1
+            attempts = self._attempts[change]
+            if attempts >= ATTEMPTS_MAX:
+                setting.contended.add(change)
+            if attempts <= ATTEMPTS_MAX or (step is None and error.code is not Code.STALE_HANDLE):
+                await trio.sleep(PAUSE_MS / 1000 * 2 ** min(attempts, ATTEMPTS_MAX))
+                return
+        made = [
+            one.request
+            for one in plan.steps
+            if one.change == change and isinstance(one.request, CREATING_CHANGES)
+        ]
+        if error.code in NO_SPACE:
+            if self._local.log.has(change):
+                self._pauses.pause(change, _near(plan, change), error, began_s)
+        elif error.code is Code.NOT_PERMITTED and made and change not in setting.owners:
+            try:
+                setting.owners[change] = await limited_owner(
+                    self._core.meta, _near(plan, change), made[-1]
+                )
+            except TideError as denied:
+                if denied.code in UNREACHABLE:
+                    raise
+                setting.refusals[change] = error
+        else:
+            setting.refusals[change] = error
+
+
+def _near(plan: Plan, change: int) -> int:
+    """An existing remote inode in the volume of a change."""
+    request: Any = next(one.request for one in plan.steps if one.change == change)
+    return plan.existing_near(getattr(request, "parent", 0) or request.inode)
+
+
+def _is_too_large(plan: Plan) -> bool:
+    steps = plan.steps
+    return (
+        len(steps) > REINTEGRATED_AT_ONCE_MAX
+        or sum(1 + len(guard.entries) for guard in plan.guards) > GUARDS_MAX
+        or sum(len(one.request.value) for one in steps if isinstance(one.request, SetXattr))
+        > REINTEGRATED_BYTES_MAX // 2
+    )

@@ -1,0 +1,129 @@
+"""Answers the planner's questions about the remote state (`planner/facts.py`)."""
+
+from collections import Counter
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from ....fs.attributes import Attributes, Kind
+from ....fs.errors import TideError
+from ....fs.limits import READDIR_ENTRIES_MAX
+from ....fs.messages.meta import ReadLink
+from ..disconnected.inode_numbers import InodeNumbers
+from ..disconnected.tree import Tree
+from ..planner.facts import Ask, Facts, Question
+from ..planner.plan import Plan
+from .queries import AT_ONCE, UNREACHABLE, Queries, each
+from .upload import Uploads
+
+LISTED_PER_QUESTION = READDIR_ENTRIES_MAX // AT_ONCE
+
+
+class Survey:
+    """The facts for a series of plans. The entries of a directory stay known for as long as only
+    these plans change its version."""
+
+    def __init__(
+        self, queries: Queries, uploads: Uploads, tree: Tree, numbers: InodeNumbers
+    ) -> None:
+        self.facts = Facts()
+        self._queries = queries
+        self._uploads = uploads
+        self._tree = tree
+        self._numbers = numbers
+        self._versions: dict[int, int] = {}
+        self._trusts_cache = True
+
+    async def plan(self, inodes: Iterable[int], planner: Callable[[Facts], Plan]) -> Plan:
+        """Call the planner until it has no questions. ``inodes``: local inodes that it needs."""
+        facts = self.facts
+        facts.answers.clear()
+        known = (one for one in inodes if not self._numbers.is_local_only(one))
+        await self._fetch(map(self._numbers.to_remote, known))
+        while True:
+            facts.open.clear()
+            plan = planner(facts)
+            if not facts.open:
+                return plan
+            if missing := [one[1] for one in facts.open if one[0] is Ask.ATTRIBUTES]:
+                await self._fetch(missing)
+            else:
+                await each(self._answer, await self._without_listed(list(facts.open)))
+
+    def applied(self, plan: Plan) -> None:
+        """Record the entries that a plan has changed."""
+        for number, now in plan.progress.inodes.items():
+            if now.kind is Kind.DIRECTORY:
+                self._versions[number] = now.data_version
+                if number in plan.progress.created:
+                    self.facts.listed.add(number)
+        for (directory, name), inode in plan.progress.entries.items():
+            self.facts.entries.setdefault(directory, {})[name] = inode
+
+    def doubt(self) -> None:
+        """Ask the servers for every entry from now on."""
+        self._trusts_cache = False
+        self._versions.clear()
+
+    async def _fetch(self, inodes: Iterable[int]) -> None:
+        numbers = {one: one for one in inodes}
+        found = await self._queries.attributes(numbers)
+        for number in numbers:
+            self._learn(number, found.get(number))
+
+    def _learn(self, number: int, now: Attributes | None) -> None:
+        facts = self.facts
+        if facts.answers.setdefault((Ask.ATTRIBUTES, number), now) is not now or now is None:
+            return
+        if now.kind is Kind.DIRECTORY and self._versions.get(number) != now.data_version:
+            self._versions[number] = now.data_version
+            facts.entries.pop(number, None)
+            facts.listed.discard(number)
+            facts.as_cached.discard(number)
+            is_listed = self._tree.was_listed(self._numbers.to_local(number), now.data_version)
+            if self._trusts_cache and is_listed:
+                facts.as_cached.add(number)
+
+    async def _without_listed(self, questions: list[Question]) -> list[Question]:
+        """List the directories for which that takes fewer round trips than the lookups. Return the
+        remaining questions."""
+        asked = Counter(one[1] for one in questions if one[0] is Ask.ENTRY)
+
+        async def read(directory: int) -> None:
+            size = self.facts.answers[Ask.ATTRIBUTES, directory].size
+            if (
+                size <= LISTED_PER_QUESTION * asked[directory]
+                and (found := await self._queries.listing(directory)) is not None
+            ):
+                self.facts.entries[directory] = {name: one.inode for name, one in found.items()}
+                self.facts.listed.add(directory)
+
+        await each(read, list(asked))
+        return [
+            one for one in questions if one[0] is not Ask.ENTRY or one[1] not in self.facts.listed
+        ]
+
+    async def _answer(self, question: Question) -> None:
+        kind, inode, *more = question
+        if kind is Ask.ENTRY:
+            found = await self._queries.lookup(inode, *more)
+            self.facts.entries.setdefault(inode, {})[more[0]] = found.inode if found else 0
+            if found is not None:
+                self._learn(found.inode, found)
+            return
+        try:
+            self.facts.answers[question] = await self._ask(kind, inode, more)
+        except TideError as error:
+            if error.code in UNREACHABLE:
+                raise
+            # What cannot be read counts as different. If the inode is gone, its guard fails.
+            self.facts.answers[question] = {} if kind is Ask.XATTRS else False
+
+    async def _ask(self, kind: Ask, inode: int, more: list[Any]) -> Any:
+        if kind is Ask.XATTRS:
+            return await self._queries.xattrs(inode)
+        if kind is Ask.TARGET:
+            return (await self._queries.meta.call(ReadLink(inode))).target
+        now = self.facts.answers[Ask.ATTRIBUTES, inode]
+        if kind is Ask.IS_BELOW:
+            return await self._queries.is_below(now, *more)
+        return await self._uploads.starts_alike(now, more[0], more[2])

@@ -1,0 +1,101 @@
+"""Histories of calls on a small tree. Each write has a token that no other write has."""
+
+from contextlib import suppress
+from itertools import product
+
+from tidefs.fs.attributes import Kind
+from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
+from tidefs.fs.messages import meta
+
+OWNER = 1000, 1000
+TREE = "write a", "write b", "chmod b 600", "mkdir d 700", "write d/c", "mkdir e 755"
+CALLS = (
+    *("write a", "append a", "write d/c", "write n", "rm a", "rm d", "mv a n", "mv b a"),
+    *("mv d/c a", "mv d n", "ln a n", "mkdir n 700", "chmod a 600", "chmod d 755"),
+)
+"""The calls of the exhaustive check."""
+PATHS = "a", "a", "b", "n", "a~", "d", "e", "d/c", "d/c", "d/n", "e/c", "n/c", "e/n", "b-wal"
+
+
+def short_histories(length):
+    """All histories of up to ``length`` calls."""
+    return [calls for count in range(length + 1) for calls in product(CALLS, repeat=count)]
+
+
+def random_history(random, paths):
+    """At least three calls, among them the three ways to save a file."""
+    calls = []
+    for _ in range(random.randint(3, 7)):
+        one, other = random.choices(paths, k=2)
+        calls += random.choice(
+            [
+                *[[f"{verb} {one}"] for verb in ("write", "write", "append", "rm", "xattr")],
+                *[[f"{verb} {one} {other}"] for verb in ("mv", "mv", "ln", "swap")],
+                *[[f"{verb} {one} {random.choice((700, 755))}"] for verb in ("mkdir", "chmod")],
+                [f"write {one}.new", f"mv {one}.new {one}"],
+                [f"mv {one} {one}~", f"write {one}", f"rm {one}~"][: random.randint(2, 3)],
+                [f"rm {one}", f"write {one}"],
+            ]
+        )
+    return tuple(calls)
+
+
+def play(machine, calls, author):
+    """Make the calls that are possible. Return those calls."""
+    made = []
+    for at, call in enumerate(calls):
+        with suppress(TideError):
+            _call(machine, f"{author}{at} ".encode(), *call.split())
+            made.append(call)
+    return tuple(made)
+
+
+def _entry(machine, path):
+    directory, (*parents, name) = ROOT, path.encode().split(b"/")
+    for parent in parents:
+        directory = machine.tables.inodes.linked_directory(
+            machine.tables.names.resolve(directory, parent)
+        ).number
+    return directory, name
+
+
+def _call(machine, token, verb, path, other=""):
+    entry = _entry(machine, path)
+    inode = machine.tables.names.resolve(*entry)
+    if verb == "mkdir":
+        machine.do(meta.MakeDirectory(*entry, int(other, 8), *OWNER))
+    elif verb in ("write", "append"):
+        inode = (
+            inode
+            or machine.do(
+                meta.Create(*entry, Kind.FILE, 0o644, *OWNER, 0, False, False)
+            ).attributes.inode
+        )
+        machine.tables.inodes.file(inode)
+        machine.write(
+            inode, machine.read(inode) * (verb == "append") + token, is_append=verb == "append"
+        )
+    elif not inode:
+        raise TideError(Code.NO_ENTRY)
+    elif verb == "rm":
+        _remove(machine, entry, inode)
+    elif verb == "ln":
+        machine.do(meta.Link(inode, *_entry(machine, other)))
+    elif verb == "chmod":
+        machine.do(meta.SetAttributes(inode, mode=int(other, 8)))
+    elif verb == "xattr":
+        machine.do(meta.SetXattr(inode, b"user.x", token, 0))
+    else:
+        machine.do(
+            meta.Rename(
+                *entry, *_entry(machine, other), meta.RenameFlags.EXCHANGE * (verb == "swap")
+            )
+        )
+
+
+def _remove(machine, entry, inode):
+    is_directory = machine.tables.inodes.get(inode).kind is Kind.DIRECTORY
+    for one in list(machine.tables.names.listing(inode, 0)):
+        _remove(machine, (inode, one.name), one.inode)
+    machine.do((meta.RemoveDirectory if is_directory else meta.Unlink)(*entry))
