@@ -77,3 +77,5 @@ CONTENT_VERSIONS = 4
 """A file records the data version of the last change of its contents."""
 NAMED_TERMS = 4
 """A leader can give its term a random name (``tables/terms.py``)."""
+TRANSACTIONS = 4
+"""A batch with guards applies all of its changes or none, and a log can be durable."""

@@ -1,6 +1,7 @@
 """A data version that the servers raise after a lost session is not a change by another client."""
 
 import pytest
+from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.metaserver.state.entries import DoubtChunks
 
@@ -24,7 +25,13 @@ def raise_version(cluster, inode):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-async def test_a_write_after_a_ctime_change_does_not_conflict(autojump_clock, two, change):
+async def test_a_write_after_a_ctime_change_does_not_conflict(
+    autojump_clock, two, monkeypatch, change
+):
+    """The unchanged ctime identifies a raised version, so the merger must compare the versions
+    before it applies the first change."""
+
+    monkeypatch.setattr(Channel, "is_atomic", False)
     async with two() as (anna, bert):
         await anna.put("/file", OLD)
         await anna.link("/file", "/second")
