@@ -8,6 +8,7 @@ identical.
 import random
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import replace
 from typing import Any
 
@@ -70,11 +71,15 @@ class Stage:
         self._hosts: dict[str, ClientHost] = {}
         self._drifts: dict[str, float] = {}
 
-    async def mount(self, host: str, mode: str = "strict") -> User:
-        """Mount on a machine of its own, until the scene ends."""
+    async def mount(self, host: str, mode: str = "strict", *, keeps_disk: bool = False) -> User:
+        """Mount on a machine of its own, until the scene ends. ``keeps_disk``: that of the
+        killed mount of this host."""
         options = replace(self._options, mode=mode)
         client = ClientHost(self.cluster, host, mount(self.cluster, options, Lies()))
         client.clock.set_drift(self._drifts.get(host, 0.0))
+        if keeps_disk:
+            client.disk = deepcopy(self._hosts[host].disk)
+            client.disk.kill()
         self._hosts[host] = client
         sent, received = trio.open_memory_channel[User](1)
 

@@ -9,7 +9,6 @@ from tidefs.tests.sim.disconnection import conflicts_of
 from tidefs.tests.sim.group_watch import GroupWatch
 from tidefs.tests.sim.stage import play
 from tidefs.tests.sim.test_lost_replies import all_contents, create
-from tidefs.tests.sim.user import User
 
 SETTLED_S = 30
 
@@ -52,10 +51,11 @@ async def forked(stage, mode, before_restore=None):
     return office
 
 
-async def remounted(stage):
-    stage.remount("laptop")
+async def remounted(stage, mode="coda"):
+    stage.kill("laptop")
+    laptop = await stage.mount("laptop", mode, keeps_disk=True)
     await trio.sleep(SETTLED_S)
-    return User(stage.cluster.mounts["laptop"].vfs, ())
+    return laptop
 
 
 def quarantined(stage):
@@ -67,11 +67,11 @@ def quarantined(stage):
 def test_cached_files_are_preserved_and_not_served(mode):
     async def scene(stage):
         await forked(stage, mode)
-        assert await all_contents(await remounted(stage)) == [b"common", b"bills"]
+        assert await all_contents(await remounted(stage, mode)) == [b"common", b"bills"]
         kept = quarantined(stage)
         assert b"diary" in kept.values()
         await restart(stage, stage.cluster.servers()[0])
-        await remounted(stage)
+        await remounted(stage, mode)
         assert quarantined(stage) == kept
         if mode == "coda":
             (conflict,) = conflicts_of(stage.cluster, "laptop")

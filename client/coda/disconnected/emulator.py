@@ -149,7 +149,7 @@ class Emulator:
 
     def _require(self, inode: int) -> Attributes:
         found = self.tree.inode(inode)
-        if found is None:
+        if found is None or is_in_snapshot(inode):  # release 0.3 has cached such inodes
             raise _not_cached(f"inode {inode}")
         return found.attributes()
 

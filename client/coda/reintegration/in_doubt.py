@@ -48,7 +48,7 @@ async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict
     log = local.log
     doubts: dict[int, Doubt] = {}
     linked = set()
-    while unasked := {number for number, one in log.all() if one.is_in_doubt} - doubts.keys():
+    while unasked := log.in_doubt - doubts.keys():
         for number in sorted(unasked):
             doubts[number] = await _with_replies(meta, local, number)
             if await _was_linked(meta, log.change(number)):

@@ -5,16 +5,16 @@ import os
 import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order
-from tidefs.client.modlog import reintegrate
 from tidefs.client.wholefile import publish
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import WRITE_BEHIND_AGE_MS
 from tidefs.metaserver.state.tables import sessions
+from tidefs.tests.client.wholefile.test_hand_over import writing_back
 from tidefs.tests.sim.disconnection import conflicts_of, met_servers
 from tidefs.tests.sim.stage import play
 from tidefs.tests.sim.test_lost_replies import (
     DOCUMENT,
     all_contents,
-    create,
     laptop_and_office,
     unanswered,
 )
@@ -148,18 +148,15 @@ def test_an_append_with_an_unknown_outcome_is_a_conflict(monkeypatch):
 
 
 @pytest.mark.parametrize("flags", [APPEND, os.O_RDWR])
-def test_the_write_back_log_states_whether_it_appends(monkeypatch, flags):
-    monkeypatch.setattr(reintegrate, "WRITE_BACK_FREE_MIN_BYTES", 0)  # these disks are small
-
-    async def scene(stage):
-        laptop = await stage.mount("laptop", "coda")
-        for name in (*(b"%d" % one for one in range(20)), *DOCUMENT):  # it acquires write leases
-            await create(laptop, (name,), name)
-            await trio.sleep(0.1)
-        await laptop.sync_directory(())
-        await write(laptop, b"more", flags)
-        disconnection = stage.cluster.mounts["laptop"].disconnection
-        disconnection.order(Order.DISCONNECT)
-        assert [one.is_append for _, one in disconnection.local.log.all()] == [flags == APPEND]
-
-    play(scene)
+async def test_the_write_back_log_states_whether_it_appends(autojump_clock, cluster, flags):
+    async with writing_back(cluster) as mount:
+        inode = await mount.write_file(ROOT, b"file", b"1")
+        await mount.vfs.core.reintegrator.flush()
+        opened = await mount.open(inode, flags)
+        await mount.write(opened.handle, 1, b"2")
+        await mount.flush(opened.handle)
+        await mount.release(opened.handle)
+        servers = mount.vfs.core.local
+        servers.connectivity.order = Order.DISCONNECT
+        servers.decide()
+        assert [one.is_append for _, one in servers._emulator.log.all()] == [flags == APPEND]

@@ -28,9 +28,6 @@ def raise_version(cluster, inode):
 async def test_a_write_after_a_ctime_change_does_not_conflict(
     autojump_clock, two, monkeypatch, change
 ):
-    """The unchanged ctime identifies a raised version, so the merger must compare the versions
-    before it applies the first change."""
-
     monkeypatch.setattr(Channel, "is_atomic", False)
     async with two() as (anna, bert):
         await anna.put("/file", OLD)
