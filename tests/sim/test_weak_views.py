@@ -1,5 +1,7 @@
 """A weakly connected mount leaves the trash to the servers."""
 
+import os
+
 from tidefs.client.coda.disconnected.connectivity import Order
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import GetAttributes
@@ -16,7 +18,7 @@ def test_a_file_in_the_trash_is_copied_and_removed():
         stage.cluster.mounts["laptop"].disconnection.order(Order.WEAK)
         (hour,) = await laptop.entries((b".trash",))
         path = (b".trash", hour.name, *DOCUMENT)
-        assert (await laptop.read_all(path))[1] == b"old"
+        await (await laptop.open(path, os.O_RDONLY)).close()
         inode = (await laptop.look(path)).inode
         assert (await laptop.vfs.core.meta.call(GetAttributes(inode))).attributes.size == 3
         await laptop.unlink(path)

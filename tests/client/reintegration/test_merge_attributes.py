@@ -1,10 +1,15 @@
 """Attributes that two machines have changed are merged individually."""
 
 import pytest
+from msgspec.structs import astuple
 from tidefs.client.coda.disconnected.logged import request_of
-from tidefs.client.coda.disconnected.records import Doubt
+from tidefs.client.coda.disconnected.records import DOUBT, Attempt, Doubt
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.vfs.interface import NewAttributes
+from tidefs.fs.codec import pack
+from tidefs.fs.messages.meta import StoredReply
+from tidefs.fs.rpc.connection import Mutation
+from tidefs.metaserver.state.keys import numbered
 from tidefs.tests.client.reintegration.test_merge_table import F
 
 YEAR_NS = 365 * 86_400 * 10**9
@@ -80,9 +85,11 @@ async def test_the_time_of_a_directory_is_preserved_though_a_reply_was_lost(
         anna.servers._emulated = lambda request: emulated(request, Doubt())
         await getattr(anna, way)(*arguments.get(way, ("/d/new",)))
         del anna.servers._emulated
-        ((_, change),) = anna.local.log.all()
+        ((number, change),) = anna.local.log.all()
         assert change.is_in_doubt
-        await bert.remote.call(request_of(change))
+        reply = StoredReply(True, list(astuple(await bert.remote.call(request_of(change)))))
+        attempt = Attempt(Mutation(1, 0, 1), change.method, reply=reply)
+        anna.local.journal.put(numbered(DOUBT, number), pack(Doubt([attempt])))
         await anna.user.change((b"d",), NewAttributes(mtime_ns=YEAR_NS))
         await anna.come_back()
         assert (await bert.look("/d")).mtime_ns == YEAR_NS
