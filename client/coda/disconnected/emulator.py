@@ -68,7 +68,6 @@ from ....fs.messages.prefetch import GetLayouts, Layouts, Listings, ReadTree
 from ....fs.messages.trash import Restore
 from ....fs.ports.clock import Clock
 from ....fs.ports.disk import Disk
-from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state import keys
 from ....metaserver.state.effects import Context
 from ....metaserver.state.entries import Reap
@@ -149,7 +148,7 @@ class Emulator:
 
     def _require(self, inode: int) -> Attributes:
         found = self.tree.inode(inode)
-        if found is None or is_in_snapshot(inode):  # release 0.3 has cached such inodes
+        if found is None:
             raise _not_cached(f"inode {inode}")
         return found.attributes()
 
@@ -372,8 +371,6 @@ class Emulator:
     def fetched(self, remote: Attributes) -> Attributes:
         """Record the remote attributes of a file whose data was fetched. Return its attributes,
         with local changes preserved."""
-        if is_in_snapshot(remote.inode):  # the tree has neither snapshots nor the trash
-            return remote
         inode = self.tree.inode(remote.inode)
         if inode is None or not self.log.touches(remote.inode):
             self.tree.node(remote)

@@ -102,7 +102,7 @@ class Replies:
 
     def _many(self, request: Any, reply: Nodes | Contents) -> None:
         for attributes in reply.attributes:
-            if not is_in_snapshot(attributes.inode) and self._tree.node(attributes):
+            if self._tree.node(attributes):
                 self._tree.check_name(attributes.inode)
 
     def _node(self, request: Any, reply: Node) -> None:

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from ....fs.attributes import Attributes, Kind
 from ....fs.codec import convert, pack, unpack
 from ....fs.ids import ROOT
+from ....fs.snapshot_inodes import is_in_snapshot
 from ....metaserver.state import keys
 from ....metaserver.state.kv import KeyValue
 from ....metaserver.state.machine import State
@@ -216,7 +217,7 @@ class Tree:
             return False
         known = self.inode(number)
         if known is None:
-            if only_known:
+            if only_known or is_in_snapshot(number):  # the tables refuse the numbers of views
                 return False
             self.count += _is_remote_number(number)
             self.has_new_directories |= attributes.kind is Kind.DIRECTORY

@@ -162,6 +162,7 @@ def test_replicated_limits_do_not_change():
     agreed = {name: value for name, value in agreed.items() if not name.startswith("_")}
     assert agreed == {
         "WRITERS_DROPPED_MAX": 250,
+        "RETAINED_SESSIONS_MAX": 1024,
         "SESSION_SLOTS": 64,
         "ATIME_UPDATES_MAX": 1_024,
         "WRITE_AGE_MAX_MS": 60_000,
