@@ -68,18 +68,26 @@ async def run(case):
     pairs, session, journal = _start()
     servers = Servers(pairs, session)
     laptop = Cache(servers, journal)
-    play(laptop, case.local, "local")
+    once_public = set()
+    play(
+        laptop,
+        case.local,
+        "local",
+        lambda: case.fault in FAULTS[:2] and once_public.update(seen(laptop).public),
+    )
     is_alone = not play(servers, case.remote, "remote")
     ours, theirs = seen(laptop), seen(servers)
     servers.cluster_version -= not case.is_atomic
     servers.kill_at = case.fault.startswith("killed") and (case.at, case.fault.endswith("after"))
 
-    def check_safety():
+    def check_safety(is_complete=False):
+        """An incomplete history may show what its author has shown for a while."""
         now = seen(servers)
         wanted = {one for one in theirs.tokens if one.startswith("remote") or one in ours.tokens}
         assert wanted <= now.tokens, f"a version vanishes: {wanted - now.tokens}, {now.tree}"
         for author, side in ("local", ours), ("remote", theirs):
             leaked = {one for one in now.public - side.public if one.startswith(author)}
+            leaked -= set() if is_complete else once_public
             assert not leaked, f"access widens: {leaked}, {now.tree}"
         return now
 
@@ -88,7 +96,10 @@ async def run(case):
         patch.object(sender, "UNITS_MAX", 1 if case.is_stepwise else sender.UNITS_MAX),
     ):
         await laptop.reintegrate(check_safety)
-    now, conflicts = check_safety(), [one for _, one in laptop.local.conflicts.all()]
+    now, conflicts = (
+        check_safety(case.fault != "denied"),
+        [one for _, one in laptop.local.conflicts.all()],
+    )
     retained = b"".join(
         laptop.quarantined[int(one.kept.split("/")[1])] for one in conflicts if one.kept
     )

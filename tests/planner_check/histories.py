@@ -41,13 +41,14 @@ def random_history(random, paths):
     return tuple(calls)
 
 
-def play(machine, calls, author):
+def play(machine, calls, author, after_each=lambda: None):
     """Make the calls that are possible. Return those calls."""
     made = []
     for at, call in enumerate(calls):
         with suppress(TideError):
             _call(machine, f"{author}{at} ".encode(), *call.split())
             made.append(call)
+            after_each()
     return tuple(made)
 
 

@@ -360,6 +360,8 @@ class Emulator:
     def _record_entries(self, request: Change[Any], inode: int) -> None:
         if isinstance(request, Rename):
             self.tree.set_entry(inode, request.new_parent, request.new_name)
+            if exchanged := self.tree.find(request.parent, request.name):
+                self.tree.set_entry(exchanged, request.parent, request.name)
         elif isinstance(request, Create | MakeDirectory | MakeSymlink):
             self.tree.set_entry(inode, request.parent, request.name)
             if isinstance(request, MakeDirectory):

@@ -45,7 +45,12 @@ def change_attributes(draft: Draft, item: Item) -> None:
             draft,
             ConflictKind.UPDATE_UPDATE,
             entry_of(draft, inode),
-            "; ".join(causes) + ": the remote values are kept",
+            "; ".join(causes)
+            + (
+                ": the remote values are kept"
+                if isinstance(request, SetAttributes)
+                else ": the remote value is kept"
+            ),
         )
 
 

@@ -4,10 +4,10 @@ from collections.abc import Container
 
 from ....fs.attributes import Attributes, Kind
 from ....fs.limits import MERGED_MAX_BYTES
-from ....fs.messages.meta import SetAttributes
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.file_sets import SUFFIXES, FileSet
 from ..disconnected.logged import EntryKey
+from .attribute_rules import change_attributes
 from .draft import Draft
 from .facts import Ask
 from .permissions import may_still_write
@@ -18,16 +18,12 @@ from .units import Item
 
 
 class ContentRules:
-    """The rules, for one plan. ``contended``: changes that keep losing a race with other writers.
-    ``is_atomic``: the servers apply a unit at once."""
+    """The rules, for one plan. ``contended``: changes that keep losing a race with writers."""
 
-    def __init__(
-        self, draft: Draft, placement: Placement, contended: Container[int], *, is_atomic: bool
-    ) -> None:
+    def __init__(self, draft: Draft, placement: Placement, contended: Container[int]) -> None:
         self._draft = draft
         self._placement = placement
         self._contended = contended
-        self._is_atomic = is_atomic
         self._compared: set[EntryKey] = set()
         self._sets: list[FileSet] = []
 
@@ -61,8 +57,7 @@ class ContentRules:
             self._placement.copy(inode, entry)
             report(draft, cause[0], entry, cause[1], has_ours=True, ancestor=ancestor)
         else:
-            if not self._is_atomic:
-                self._restrict(inode, now)
+            self._restrict(inode, now)
             draft.publish(inode, appends=draft.is_changed(inode))
 
     def _obstacle(self, inode: int, now: Attributes) -> tuple[ConflictKind, str] | None:
@@ -100,13 +95,13 @@ class ContentRules:
         )
 
     def _restrict(self, inode: int, now: Attributes) -> None:
-        """Take readers away before the data arrives, because the later changes arrive singly."""
+        """Let later changes take readers away before the newest data arrives."""
         draft = self._draft
-        later = [one.request for one in draft.pending(inode)]
-        sets_mode = any(isinstance(one, SetAttributes) and one.mode is not None for one in later)
-        mode = draft.permissions(now).within(draft.last_permissions(inode))
-        if sets_mode and mode != now.mode:
-            draft.set_attributes(SetAttributes(inode, mode=mode))
+        later = [one for one in draft.pending(inode) if one.sets_permissions]
+        if later and draft.permissions(now).exceeds(draft.last_permissions(inode)):
+            for item in later:
+                change_attributes(draft, item)
+                draft.consume([item])
 
     # --- file sets
 

@@ -58,6 +58,8 @@ class NameRules:
         self._draft, self._local = draft, draft.local
         self._placement = placement
         self._former: dict[EntryKey, Former] = {}
+        self._backups: set[int] = set()
+        """The former files that did not get their backup name, because others have used them."""
 
     def _examine(self, inode: int, entry: EntryKey) -> Former:
         draft = self._draft
@@ -107,12 +109,24 @@ class NameRules:
         draft, request, inode = self._draft, item.request, item.subject
         assert isinstance(request, Link)
         entry = request.parent, request.name
+        saved = self._local.saved_entry(item)
+        if (
+            saved
+            and draft.number(inode)
+            and (draft.is_changed(inode) or not draft.is_at(inode, saved))
+        ):
+            self._backups.add(inode)
+            return
         if draft.remote(inode) is None:
             if self._local.is_linked(inode):
                 self._placement.revive(inode, entry)
                 draft.rebase(inode, links=len(draft.entries(inode)) + 1)
             return
-        self._placement.make_writable(request.parent)
+        self._link(inode, entry)
+
+    def _link(self, inode: int, entry: EntryKey) -> None:
+        draft = self._draft
+        self._placement.make_writable(entry[0])
         if draft.is_at(inode, entry):
             draft.rebase(inode, links=draft.base(inode).attributes.links + 1)
         elif not self._exposes(inode, draft.entry(inode) or entry, entry):
@@ -150,10 +164,11 @@ class NameRules:
         target = former.now if former and follows else theirs
         if target is None or not (follows or self._placement.is_equal(inode, target)):
             return False
+        is_former = former is not None and draft.number(former.inode) == target.inode
+        if former is not None and not self._set_aside(former.inode, entry) and is_former:
+            return False
         if source is not None:
             self._unlink(inode, source)
-        if former is not None and draft.number(former.inode) == target.inode:
-            self._set_aside(former.inode, entry)
         self._placement.adopt(inode, target)
         self._former.pop(entry, None)
         if former is not None and follows:
@@ -175,23 +190,31 @@ class NameRules:
             and may_receive(draft, inode, former.inode)
         )
 
-    def _set_aside(self, inode: int, entry: EntryKey) -> None:
-        """Part the former file of a save from its remote inode. A backup becomes a new file."""
+    def _set_aside(self, inode: int, entry: EntryKey) -> bool:
+        """Part the former file of a save from its remote inode, unless it has a name other than that
+        of its backup. A backup becomes a new file."""
         draft, placement = self._draft, self._placement
         names = [one for one in draft.entries(inode) if one != entry]
-        if any(draft.is_at(inode, one) for one in names):
-            return
+        names.sort(key=lambda one: draft.is_at(inode, one))
+        if len(names) > (inode in self._backups):
+            if inode in self._backups and draft.remote(inode) and not draft.is_at(inode, names[0]):
+                self._link(inode, names[0])
+            return False
         draft.bind(inode, None)
+        self._backups.discard(inode)
         if names and self._local.is_linked(inode) and placement.can_copy(inode):
             placement.revive(inode, names[0])
+        return True
 
     def _arrived(self, inode: int, entry: EntryKey, *, is_taken: bool) -> None:
         """Report the conflict of an inode that has got a name, if there is one."""
         draft, former = self._draft, self._former.pop(entry, None)
         later = self._local.next_at(entry, draft.change)
         if former is None or former.fate is Fate.ABSENT:
-            is_temporary = later is not None and not draft.tree.find(*entry)
-            if is_taken and not is_temporary:
+            is_temporary = later is not None and (
+                later.change.displaced or not self._local.is_linked(inode)
+            )
+            if is_taken and (draft.tree.find(*entry) or not is_temporary):
                 report(draft, ConflictKind.NAME_NAME, entry, TAKEN, has_ours=True)
         elif is_taken or former.fate is Fate.MOVED:
             detail = (
@@ -253,7 +276,9 @@ class NameRules:
         draft, request, inode = self._draft, item.request, item.subject
         assert isinstance(request, Unlink | RemoveDirectory)
         entry = request.parent, request.name
-        if self._is_rescued(request.parent):
+        if self._is_rescued(request.parent) or (
+            inode in self._backups and not draft.is_at(inode, entry)
+        ):
             return
         if isinstance(request, RemoveDirectory) and draft.number(inode):
             self._placement.find_directory(inode)
@@ -336,6 +361,7 @@ class NameRules:
             if is_intact or source.fate is Fate.NOTHING:
                 self._move(inode, old, displaced, new)
             else:
+                self._backups.add(inode)
                 self._displace(displaced, new)
         elif is_intact or (is_here and is_linked):
             self._move(inode, old, displaced, new)

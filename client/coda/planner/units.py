@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from ....fs import acl
 from ....fs.attributes import Kind
-from ....fs.messages.meta import Change, Publish, RemoveDirectory, SetAttributes
+from ....fs.messages.meta import Change, Link, Publish, RemoveDirectory, SetAttributes
 from ..disconnected.file_sets import FileSet
 from ..disconnected.local import Local
 from ..disconnected.logged import (
@@ -117,6 +117,17 @@ class LocalState:
             self._sets[entry] = self.log.sets.of(entry)
         return self._sets[entry]
 
+    def saved_entry(self, item: Item) -> EntryKey | None:
+        """If a Link makes the backup of a file that a rename then replaces, the file's entry."""
+        base = self.log.base(item.subject) if isinstance(item.request, Link) else None
+        if base is None or not entries_of(item.request)[0][1].startswith(base.name):
+            return None
+        later = self.next_at((base.parent, base.name), item.number)
+        is_replaced = (
+            later and later.change.displaced == item.subject and entry_freed_by(later.request)
+        )
+        return (base.parent, base.name) if is_replaced else None
+
     # --- dependencies
 
     def needs(self, item: Item) -> Iterator[int]:
@@ -132,7 +143,7 @@ class LocalState:
         elif self.is_kind(item.subject, Kind.FILE):
             # A name in use must not be missing, or lead to a file whose data was superseded.
             given = None if self.is_linked(item.subject) else entry_given_by(request)
-            for entry in filter(None, (entry_freed_by(request), given)):
+            for entry in filter(None, (entry_freed_by(request), given, self.saved_entry(item))):
                 if self.tree.find(*entry) and (later := self.next_at(entry, item.number)):
                     yield later.number
         for files in filter(None, map(self.set_of, self.entries_affected(item))):
@@ -186,13 +197,7 @@ def units_of(
     for at, first in enumerate(window):
         if is_left(first):
             unit = _run(state, filter(is_left, window[at:]), beyond, limit, is_left)
-            unit = unit or _closure(state, first, limit, is_left)
-            if not unit:
-                own = (one for one in state.own(state.item(first).subject) if one.sets_attributes)
-                unit = [
-                    state.item(first),
-                    *(one for one in own if one.number > first and is_left(one.number)),
-                ][:limit]
+            unit = unit or _closure(state, first, limit, is_left) or [state.item(first)]
             taken.update(item.number for item in unit)
             yield unit
 

@@ -7,7 +7,6 @@ sent. After any interruption, a probe either returns the reply or consumes the n
 
 from collections.abc import Sequence
 from contextlib import suppress
-from itertools import takewhile
 from typing import Any
 
 import msgspec
@@ -19,14 +18,14 @@ from ....fs.limits import REINTEGRATED_AT_ONCE_MAX
 from ....fs.messages.base import to_wire
 from ....fs.messages.meta import (
     Change,
-    Create,
     MakeDirectory,
-    MakeSymlink,
     Publish,
     RemoveDirectory,
+    SetAttributes,
     Unlink,
 )
 from ....fs.messages.modlog import (
+    CREATING_CHANGES,
     TRANSACTIONS_VERSION,
     XATTR_CHANGES,
     BatchedChange,
@@ -100,7 +99,10 @@ class Channel:
         """Apply and record a plan, or raise RefusedError. After any other error, ``recover``."""
         self._batches.take_inodes(len(plan.progress.created))
         if self.is_atomic:
-            await self._send(plan.outcomes, prepared, plan.guards)
+            effects = [one.effects for one in plan.outcomes]
+            await self._ledger.record(
+                effects, await self._send(plan.steps, effects, prepared, plan.guards)
+            )
             return
         async with self._write_leases.on([guard.inode for guard in plan.guards]):
             await self._check(plan.guards)
@@ -108,39 +110,17 @@ class Channel:
                 self._log.freeze(
                     one for later in plan.outcomes[at:] for one in later.effects.changes
                 )
-                await self._send([outcome], prepared, None)
+                await self._send_change(outcome, prepared)
 
     async def _send(
-        self, outcomes: list[Outcome], prepared: Prepared, guards: list[Guard] | None
-    ) -> None:
-        steps = [step for one in outcomes for step in one.steps]
-        effects, reply = [one.effects for one in outcomes], Reintegrated([], [])
-        batched = list(
-            takewhile(
-                lambda one: guards is not None or not isinstance(one.request, XATTR_CHANGES), steps
-            )
-        )
-        if batched:
-            self._log.note_channel(
-                batch=self._batches.batch,
-                changes=[number for one in effects for number in one.changes],
-                effects=pack(effects),
-            )
-            await self._journal.sync()
-            reply = await self._call(batched, prepared, guards)
-        if reply.refused:
-            self._log.sent()
-            at, code, detail = msgspec.structs.astuple(reply.refused[0])
-            await self._undo(batched[:at] if guards is None else [])
-            raise RefusedError(batched[at] if at < len(batched) else None, Code(code), detail)
-        await self._send_singly(steps, len(batched), prepared)
-        await self._ledger.record(
-            effects, reply if len(batched) == len(steps) else Reintegrated([], [])
-        )
-
-    async def _call(
-        self, steps: list[Step], prepared: Prepared, guards: list[Guard] | None
+        self,
+        steps: list[Step],
+        effects: list[Effects],
+        prepared: Prepared,
+        guards: list[Guard] | None,
     ) -> Reintegrated:
+        if not steps:
+            return Reintegrated([], [])
         complete = [_complete(step, prepared) for step in steps]
         changes = [
             BatchedChange(
@@ -149,8 +129,16 @@ class Channel:
             for step, (request, data) in zip(steps, complete, strict=True)
         ]
         request = replace(self._batches.request(changes), guards=guards)
+        done = [number for one in effects for number in one.changes]
+        self._log.note_channel(batch=request.batch, changes=done, effects=pack(effects))
+        await self._journal.sync()
         reply = await self._write_leases.send(request, [data for _, data in complete if data])
         self._batches.answered(request.log, request.batch)
+        if reply.refused:
+            self._log.sent()
+            at, code, detail = msgspec.structs.astuple(reply.refused[0])
+            await self._undo(steps[:at] if guards is None else [])
+            raise RefusedError(steps[at] if at < len(steps) else None, Code(code), detail)
         return reply
 
     # --- servers without transactions
@@ -166,26 +154,38 @@ class Channel:
             if not holds:
                 raise RefusedError(None, Code.STALE_VERSION, f"inode {guard.inode} was changed")
 
-    async def _send_singly(self, steps: list[Step], first: int, prepared: Prepared) -> None:
-        """Send the steps from an extended attribute on, which such servers accept in no batch."""
-        for at, step in enumerate(steps[first:], first):
+    async def _send_change(self, outcome: Outcome, prepared: Prepared) -> None:
+        """A batch cannot have extended attributes. Those of an existing inode precede it, together
+        with the inode's permissions, and those of a new inode follow it."""
+        labelled = {
+            one.request.inode for one in outcome.steps if isinstance(one.request, XATTR_CHANGES)
+        }
+        created = {one.inode for one in outcome.steps if isinstance(one.request, CREATING_CHANGES)}
+        before, batch, after = list[Step](), list[Step](), list[Step]()
+        for step in outcome.steps:
+            is_attribute = isinstance(step.request, (SetAttributes, *XATTR_CHANGES))
+            inode = getattr(step.request, "inode", 0) * is_attribute
+            (batch if inode not in labelled else after if inode in created else before).append(step)
+        await self._send_singly(before, [])
+        reply = await self._send(batch, [outcome.effects], prepared, None)
+        await self._send_singly(after, batch)
+        await self._ledger.record([outcome.effects], reply)
+
+    async def _send_singly(self, steps: list[Step], applied: list[Step]) -> None:
+        for step in steps:
             try:
-                if isinstance(step.request, XATTR_CHANGES):
-                    await self._write_leases.send(step.request)
-                elif refused := (await self._call([step], prepared, None)).refused:
-                    raise TideError(Code(refused[0].code), refused[0].detail)
+                await self._write_leases.send(step.request)
             except TideError as error:
-                self._log.sent()
                 if error.code in UNREACHABLE:
-                    self._batches.abandon()
                     raise
-                await self._undo(steps[:at])
+                self._log.sent()
+                await self._undo(applied)
                 raise RefusedError(step, error.code, error.detail) from error
 
     async def _undo(self, steps: list[Step]) -> None:
         """Remove the inodes that a change has created before its refusal."""
         for step in reversed(steps):
-            if isinstance(made := step.request, Create | MakeDirectory | MakeSymlink):
+            if isinstance(made := step.request, CREATING_CHANGES):
                 removal = RemoveDirectory if isinstance(made, MakeDirectory) else Unlink
                 with suppress(TideError):
                     await self._write_leases.send(removal(made.parent, made.name))

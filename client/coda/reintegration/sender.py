@@ -132,7 +132,6 @@ class Sender:
         self, state: LocalState, window: list[int], is_due: Callable[[LoggedChange], bool]
     ) -> list[Unit]:
         """The first units that fit into one transaction."""
-        self._setting.is_atomic = self._channel.is_atomic
         units: list[Unit] = []
         count = inline_bytes = uploaded_bytes = 0
         for unit in units_of(

@@ -4,24 +4,24 @@ file."""
 import pytest
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Link
+from tidefs.fs.messages.modlog import Reintegrate
 from tidefs.tests.client.conftest import FakeMeta
 
 
-@pytest.fixture
-def lost(monkeypatch):
-    """Actions to run right after the next ``Link``, whose reply is then lost."""
+@pytest.fixture(params=["transactions", "change by change"])
+def lost(monkeypatch, request):
+    """Actions to run right after the next batch with data, whose reply is then lost."""
     actions, exchange = [], FakeMeta.exchange
 
     async def exchanged(self, request, payload=(), *, session=None):
         reply = await exchange(self, request, payload, session=session)
-        if isinstance(request, Link) and actions:
+        if isinstance(request, Reintegrate) and payload and actions:
             await actions.pop()()
             raise TideError(Code.NOT_CACHED, "the answer is lost")
         return reply
 
     monkeypatch.setattr(FakeMeta, "exchange", exchanged)
-    monkeypatch.setattr(Channel, "is_atomic", False)
+    monkeypatch.setattr(Channel, "is_atomic", request.param == "transactions")
     return actions
 
 

@@ -5,6 +5,8 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.connectivity import Order, State
 from tidefs.client.coda.disconnected.logged import request_of
+from tidefs.client.coda.planner.placement import RECREATED
+from tidefs.client.coda.planner.reports import CHANGED_TOO
 from tidefs.client.coda.reintegration import sender
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.client.coda.reintegration.sender import Sender
@@ -92,7 +94,7 @@ async def test_a_lost_connection_costs_few_bytes_of_large_files(autojump_clock, 
         assert await bert.tree() == {f"/{one}": LARGE for one in range(8)}
 
 
-async def test_a_remotely_changed_file_is_sent_separately(autojump_clock, two):
+async def test_a_remotely_changed_file_needs_no_further_transaction(autojump_clock, two):
     async with two() as (anna, bert):
         for name in "abcdef":
             await anna.put(f"/{name}", b"old")
@@ -103,7 +105,7 @@ async def test_a_remotely_changed_file_is_sent_separately(autojump_clock, two):
         before = len(anna.cluster.calls)
         await anna.come_back()
         (conflict,) = anna.conflicts()
-        assert sent(anna.cluster, before).count(Reintegrate) == 2
+        assert sent(anna.cluster, before).count(Reintegrate) == 1
         expected = {f"/{name}": b"anna" for name in "abdef"} | {"/c": b"bert"}
         assert await bert.tree() == expected | {conflict.ours: b"anna"}
 
@@ -145,9 +147,12 @@ async def test_a_plan_follows_the_rules_for_moves_and_attributes(autojump_clock,
         assert [(one.what, one.conflict) for one in planned] == [
             ("set the attributes of /mode", ""),
             ("move /moved to /moved2", ""),
-            ("move /twice to /twice2", "another client moved it, too"),
-            ("move /source to /target", "another client changed the file that it replaces"),
-            ("create /d/new", "another client removed the directory"),
+            (
+                "move /twice to /twice2",
+                "it was moved to /twice2 locally, and another client moved it, too",
+            ),
+            ("move /source to /target", CHANGED_TOO),
+            ("create /d/new", RECREATED),
             ("create /tmp", ""),
             ("write /tmp (4 B)", ""),
             ("move /tmp to /saved", ""),
@@ -283,12 +288,12 @@ async def test_a_batch_whose_sender_was_killed(autojump_clock, is_done, forgotte
         await until_sending(anna)
         await (cluster.is_done if is_done else cluster.arrives).wait()
         assert cluster.is_done.is_set() is is_done
-        assert anna.local.log.sending
+        assert anna.local.log.channel.effects
         anna.kill()
         for session in list(cluster.metas) if forgotten else ():
             cluster.apply(EndSession(session, expired=False))
         await anna.start()
-        assert anna.local.log.sending, "it is in the journal"
+        assert anna.local.log.channel.effects, "it is in the journal"
 
     await sent_in_spite_of(kill, cluster)
     batches = [one for one in cluster.calls if isinstance(one, Reintegrate) and one.changes]

@@ -82,7 +82,7 @@ async def test_a_file_whose_permissions_were_restricted_locally_can_still_be_wri
 
     async def exchanged(self, request, payload=(), *, session=None):
         reply = await exchange(self, request, payload, session=session)
-        if isinstance(request, SetAttributes) and request.mode == 0 and not lost:
+        if isinstance(request, SetAttributes | Reintegrate) and not lost:
             lost.append(request)
             raise TideError(Code.NOT_CACHED, "the answer is lost")
         return reply
