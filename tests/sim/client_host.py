@@ -98,6 +98,8 @@ class ClientHost(Process):
         self.disk = CrashDisk(SimulatedRandomness(f"{cluster.seed} {host} disk"))
         self._watched: WatchedDisk | None = None
         self._crashes = 0
+        self._crashes_before = 0
+        """The number of power losses before the client fell behind."""
         self._released = trio.Event()
         self._arrivals = trio.Event()
 
@@ -138,6 +140,7 @@ class ClientHost(Process):
             self.cluster.trace.note("fault", f"{self.host} had not noted its last changes")
             if not self._is_behind:
                 self._listed = conflicts_of(self.cluster, self.host)
+                self._crashes_before = self._crashes
             self._is_behind = True
         self._died_at_s, self.lost_power = trio.current_time(), machine
         super().stop(machine=machine)
@@ -180,7 +183,7 @@ class ClientHost(Process):
             self.cluster.conditions.restart_conflicts += [
                 (conflict, Scope(conflict.path, self.host, self._died_at_s, trio.current_time()))
                 for conflict in conflicts_of(self.cluster, self.host)
-                if conflict not in self._listed
+                if conflict not in self._listed and self._crashes > self._crashes_before
             ]
         async with trio.open_nursery() as nursery:
             seen: list[Application] = []

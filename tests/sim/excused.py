@@ -30,9 +30,9 @@ RETAINED_CHANGE = Excuse(
 
 OWN_CONFLICT = Excuse(
     "own-conflict",
-    "a coda mount that died before it recorded a reply takes its own change for another client's",
+    "a coda mount that lost power before it recorded a reply takes its change for another's",
     "reference/offline.md#conflicts",
-    "tests/known_bugs/test_reintegration.py::test_a_killed_mount_has_no_conflict_with_itself",
+    "tests/known_bugs/test_power_loss.py::test_a_mount_has_no_conflict_with_itself",
 )
 SPLIT_SAVE = Excuse(
     "split-save",

@@ -135,9 +135,9 @@ class Stage:
         """kill -9 of a client. The messages that it has sent still arrive."""
         Process.stop(self._hosts[host], machine=False)
 
-    def remount(self, host: str) -> None:
+    def remount(self, host: str, *, loses_power: bool = False) -> None:
         """kill -9 of a client, and a new mount on the same disk after RESTART_AFTER_S."""
-        self._hosts[host].stop(machine=False)
+        self._hosts[host].stop(machine=loses_power)
 
     def restart(self, server: Server) -> None:
         """kill -9, and a new process on the same disk."""

@@ -116,7 +116,7 @@ def test_an_attribute_that_another_client_has_removed_stays_removed():
     play(scene)
 
 
-def test_a_killed_mount_has_no_conflict_with_itself():
+def conflicts_after_dying_in_a_removal(*, loses_power):
     conflicts = []
 
     async def scene(stage):
@@ -127,7 +127,7 @@ def test_a_killed_mount_has_no_conflict_with_itself():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(laptop.unlink, DOCUMENT)
             await stage.seen("laptop>m1", "Unlink#")
-            stage.remount("laptop")
+            stage.remount("laptop", loses_power=loses_power)
             nursery.cancel_scope.cancel()
         await trio.sleep(1)
         assert not await office.entries(())
@@ -136,7 +136,11 @@ def test_a_killed_mount_has_no_conflict_with_itself():
         conflicts.extend(conflicts_of(stage.cluster, "laptop"))
 
     play(scene)
-    assert conflicts == []
+    return conflicts
+
+
+def test_a_killed_mount_has_no_conflict_with_itself():
+    assert conflicts_after_dying_in_a_removal(loses_power=False) == []
 
 
 def test_an_expired_session_causes_no_conflict(monkeypatch):
