@@ -182,12 +182,15 @@ async def check(case, choose=list):
     return 1 + len(faults)
 
 
-def short_cases(length):
+def short_cases(length, part=0, parts=1):
     """Each pair of histories whose calls all succeed, with every fault."""
     possible = [
         one for one in short_histories(length) if play(Servers(*_start()[:2]), one, "") == one
     ]
-    return ((Case(*pair, is_stepwise=True), list) for pair in product(possible[1:], possible))
+    return (
+        (Case(*pair, is_stepwise=True), list)
+        for pair in product(possible[1 + part :: parts], possible)
+    )
 
 
 def random_cases(first, count):

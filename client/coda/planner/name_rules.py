@@ -191,8 +191,8 @@ class NameRules:
         )
 
     def _set_aside(self, inode: int, entry: EntryKey) -> bool:
-        """Part the former file of a save from its remote inode, unless it has a name other than that
-        of its backup. A backup becomes a new file."""
+        """Part the former file of a save from its remote inode, unless it has a name other than
+        that of its backup. A backup becomes a new file."""
         draft, placement = self._draft, self._placement
         names = [one for one in draft.entries(inode) if one != entry]
         names.sort(key=lambda one: draft.is_at(inode, one))

@@ -16,6 +16,7 @@ def lost(monkeypatch, request):
     async def exchanged(self, request, payload=(), *, session=None):
         reply = await exchange(self, request, payload, session=session)
         if isinstance(request, Reintegrate) and payload and actions:
+            self.forget_leases()
             await actions.pop()()
             raise TideError(Code.NOT_CACHED, "the answer is lost")
         return reply

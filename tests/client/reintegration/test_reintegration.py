@@ -281,7 +281,7 @@ class Calls(list):
 @pytest.mark.parametrize("forgotten", [False, True])
 @pytest.mark.parametrize("is_done", [False, True])
 async def test_a_batch_whose_sender_was_killed(autojump_clock, is_done, forgotten):
-    """With ``forgotten``, the servers have ended the session and discarded the batch's outcome."""
+    """With ``forgotten``, the servers have closed the session of the batch."""
     cluster = Watched()
 
     async def kill(anna):
@@ -297,7 +297,7 @@ async def test_a_batch_whose_sender_was_killed(autojump_clock, is_done, forgotte
 
     await sent_in_spite_of(kill, cluster)
     batches = [one for one in cluster.calls if isinstance(one, Reintegrate) and one.changes]
-    assert len(batches) == (1 if is_done or forgotten else 2), "else changes go one by one"
+    assert len(batches) == (1 if is_done else 2)
 
 
 async def test_a_batch_whose_reply_is_lost_with_the_session(autojump_clock):

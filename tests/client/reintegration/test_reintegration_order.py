@@ -161,9 +161,10 @@ async def test_data_over_the_quota_replaces_nothing(autojump_clock):
         await anna.leave()
         await anna.put("/f.new", bytes(5_000))
         await anna.user.rename((b"f.new",), (b"f",), 0)
-        await anna.come_back()
+        with trio.move_on_after(10):
+            await anna.come_back()
         assert cluster.content(cluster.state.lookup(ROOT, b"f").attributes.inode) == b"old"
-        assert anna.conflicts()
+        assert "quota" in anna.reintegration.pauses.description
 
 
 async def test_a_batch_refused_as_a_whole_is_sent_change_by_change(autojump_clock):

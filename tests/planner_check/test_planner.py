@@ -1,0 +1,72 @@
+"""The planner and the sender on pairs of histories: see `check.py`."""
+
+import pytest
+from tidefs.client.coda.planner import privacy
+from tidefs.client.coda.planner.draft import Draft
+from tidefs.client.coda.planner.permissions import Permissions
+from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.tests.depth import deep
+from tidefs.tests.planner_check.check import Case, check, random_cases, run, short_cases
+
+
+async def test_all_pairs_of_single_calls(autojump_clock):
+    assert sum([await check(*case) for case in short_cases(1)]) > 1_000
+
+
+async def test_random_pairs(autojump_clock):
+    for case in random_cases(0, deep(200)):
+        await check(*case)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", range(16))
+async def test_all_pairs_of_up_to_two_calls(autojump_clock, part):
+    for case in short_cases(2, part, 16):
+        await check(*case)
+
+
+async def forgets(*arguments):
+    return None
+
+
+@pytest.mark.parametrize(
+    ("owner", "name", "defect", "message"),
+    [
+        (Draft, "is_changed", lambda *_: False, "a version vanishes"),
+        (Draft, "is_changed", lambda *_: True, "one side conflicts"),
+        (Permissions, "exceeds", lambda *_: False, "access widens"),
+        (privacy, "_has_left", lambda *_: False, "access widens"),
+        (Channel, "_probe", forgets, "a restart changes|an append is repeated"),
+    ],
+)
+async def test_a_seeded_defect_is_found(autojump_clock, monkeypatch, owner, name, defect, message):
+    async def check_all():
+        for case in short_cases(1):
+            await check(*case)
+
+    monkeypatch.setattr(owner, name, defect)
+    with pytest.raises(AssertionError, match=message):
+        await check_all()
+
+
+@pytest.mark.parametrize(
+    ("local", "remote", "kinds", "contents"),
+    [
+        ("append a", "append a", "", {"a": "base0 remote0 local0"}),
+        ("append a", "write a", "update/update", {"a": "remote0"}),
+        ("write a; append a", "append a", "update/update", {"a": "base0 remote0"}),
+        ("write a", "mv a a~; write a", "update/update", {"a": "remote1", "a~": "base0"}),
+        ("rm d", "mv d e/d", "remove/update", {"e/d/c": "base4"}),
+        ("rm d/c", "mv d/c n; rm d; mkdir d 700; mv n d/c", "", {"d/c": ""}),
+        ("mv d/c d/n", "mv d/c n; rm d; mkdir d 700; mv n d/c", "", {"d/n": "base4"}),
+        ("mkdir n 700; write n/c", "mkdir n 755", "name/name", {"n/c": ""}),
+        ("mkdir n 755; write n/c", "mkdir n 755; write n/d", "", {"n/c": "local1"}),
+        ("write d/c", "mv d/c n", "update/update", {"n": "base4", "d/c": "local0"}),
+        ("write d/c", "mkdir d/e 755; mv d/c d/e/c", "", {"d/e/c": "local0"}),
+        ("write n; chmod n 600; mv n b", "chmod b 644", "update/update", {"b": "local0"}),
+    ],
+)
+async def test_only_calls_that_commute_are_merged(autojump_clock, local, remote, kinds, contents):
+    (tree, listed), *_ = await run(Case(local.split("; "), remote.split("; ")))
+    assert listed == kinds.split()
+    assert {path: " ".join(tree.get(path, [[]])[0]) for path in contents} == contents
