@@ -164,7 +164,7 @@ class Appender:
     @asynccontextmanager
     async def stopped(self, file: File, *, appends: bool = False) -> AsyncIterator[None]:
         """Exclude all appends within this context. Later appends start at the new end of the
-        file. ``appends``: the caller appends, so its writes must fail if the session expires."""
+        file. ``appends``: the caller appends, while ``has_append_lock``; see ``lose``."""
         async with file.writes.appending:
             await self._commit_and_release(file)
             is_locked = self._locks.held.token(file.inode, LockKind.RANGE, LockKind.WHOLE)
@@ -179,11 +179,14 @@ class Appender:
                 except TideError:
                     if is_locked or session == self._backend.meta.session:
                         raise
-            if not is_locked and not appends:
+            if appends and self._locks.held.holds(_holder(file)):
+                self._held[file.inode] = _AppendLock(file, file.size, 0, waited=True)
+            elif not is_locked:
                 file.locks = file.locks.in_any_session()
             try:
                 yield
             finally:
+                self._held.pop(file.inode, None)
                 await self._release(file)
 
     async def _run(self, append: _Append) -> None:

@@ -65,8 +65,9 @@ class InodeAttributes:
             if opened.inode == inode:
                 return opened.attributes
         cached = self._attributes.peek(inode) if self._leases else None
-        is_directory = cached is not None and cached.attributes.kind is Kind.DIRECTORY
-        return cached.attributes if cached is not None and is_directory else None
+        if cached is None:
+            return self._metadata.removed_directories.get(inode)
+        return cached.attributes if cached.attributes.kind is Kind.DIRECTORY else None
 
     def setattr(self, inode: int, new: NewAttributes, handle: int | None) -> MaybeAwaitable[Known]:
         request = self._request_for(inode, new)

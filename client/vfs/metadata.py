@@ -7,6 +7,7 @@ directory and the data of a file together, so that they never contradict each ot
 from __future__ import annotations
 
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Protocol, TypeVar
@@ -59,6 +60,8 @@ log = logging.getLogger(__name__)
 
 R = TypeVar("R", bound=Message)
 U = TypeVar("U")
+
+REMOVED_DIRECTORIES_MAX = 4_096
 
 _IN_DIRECTORY = (Create, CreateUnnamed, MakeDirectory, MakeSymlink, RemoveDirectory, Unlink)
 """Requests that fail with STALE_HANDLE when their directory was removed."""
@@ -144,6 +147,8 @@ class Metadata:
         evicted.)"""
         self.listings = Listings()
         self.kernel_listings = KernelListings()
+        self.removed_directories: OrderedDict[int, Attributes] = OrderedDict()
+        """The directories that this mount has removed last. A process may still have them open."""
         self.atime_updates = atime_updates
         self.changed_elsewhere_ns = 0
         """When a namespace change by another mount was last noticed."""
@@ -475,6 +480,9 @@ class Metadata:
         inode = attributes.inode
         if attributes.kind is Kind.DIRECTORY:
             self.forget_names(inode)
+            self.removed_directories[inode] = attributes
+            if len(self.removed_directories) > REMOVED_DIRECTORIES_MAX:
+                self.removed_directories.popitem(last=False)
         elif (file := self._files.peek(inode)) is not None:
             file.is_removed_locally = True
             self._files.forget(inode)

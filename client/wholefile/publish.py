@@ -258,7 +258,10 @@ class Publisher:
         """Append the tail of a container to the remote file. If other clients have changed the file
         too, the container then has no version; otherwise it has the new one."""
         checksum = await self.tails.checksum(container)
-        async with self._appender.stopped(file, appends=True):
+        if file.lost is not None:
+            await file.lost.over.wait()
+        # In mode ``coda``, the expiry of the session cancels this call instead.
+        async with self._appender.stopped(file, appends=self._local is None):
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
             at, base = file.size, file.version
@@ -297,6 +300,8 @@ class Publisher:
             piece = await exactly(container, start, stop)
             if not self._writer.has_space(len(piece)):
                 await self._writer.wait_space(len(piece))
+            if self._local is None and not self._appender.has_append_lock(file):
+                raise fenced(f"an append to inode {file.inode}")
             mtime_ns = container.mtime_ns if stop == container.size else None
             offset = at + start - begin
             file.write(offset, piece, mtime_ns or self._clock.wall_ns())
