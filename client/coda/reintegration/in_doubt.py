@@ -63,7 +63,10 @@ async def settle(meta: MetaServers, local: Local, numbers: InodeNumbers) -> dict
             is_done = True
         elif isinstance(request, Publish):
             applied = [(attempt, numbers.from_servers(reply)) for attempt, reply in applied]
-            is_done = _was_removed(log, request, applied) or _was_sent(log, request, doubt, applied)
+            was_rewritten = doubt.append_at is not None and not change.is_append
+            is_done = _was_removed(log, request, applied) or (
+                _was_sent(log, request, doubt, applied) and not was_rewritten
+            )
         else:
             is_done = any(_was_made(log, numbers, change, reply) for _, reply in applied)
         local.journal.delete(keys.numbered(DOUBT, number))

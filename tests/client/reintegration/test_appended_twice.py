@@ -132,6 +132,23 @@ def test_an_upload_moves_to_the_background_and_its_slot_is_reused():
     play(scene)
 
 
+def test_an_interrupted_fsync_does_not_repeat_its_append():
+    async def scene(stage):
+        laptop, office = await laptop_and_office(stage)
+        file = await written(laptop, b"3")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(file.fsync)
+            await stage.seen("laptop>m1", "Commit#")
+            nursery.cancel_scope.cancel()
+        await trio.sleep(1)
+        await write(office, b"4")
+        await file.close()
+        await met_servers(stage.cluster, "laptop")
+        await check(stage, office, b"old34")
+
+    play(scene)
+
+
 def test_an_append_with_an_unknown_outcome_is_a_conflict(monkeypatch):
     monkeypatch.setattr(sessions, "RETAINED_SESSIONS_MAX", 0)
 
