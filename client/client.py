@@ -91,6 +91,7 @@ class Disconnection(NamedTuple):
         self.local.store_order(order)
         self.servers.connectivity.order = order
         self.servers.connectivity.is_flushing = False
+        self.reintegration.pauses.resume()
         self.servers.decide()
 
 
@@ -304,7 +305,8 @@ def assemble(
             local, servers, containers, sessions.open, lambda: meta.history, ports.disk
         )
         overview.trouble = lambda: meta.trouble or lost.obstacle
-        overview.obstacle = lambda: sessions.obstacle(sender.failure)
+        overview.obstacle = lambda: sessions.obstacle(sender.failure or sender.pauses.description)
+        overview.paused = lambda: (sender.pauses.description, sender.pauses.hold_all)
 
         async def send() -> None:
             await verify(containers)  # never send corrupt data

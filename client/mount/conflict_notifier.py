@@ -1,4 +1,4 @@
-"""Notifies the user of conflicts and refused changes, in the log and by ``-o on_conflict=``."""
+"""Notifies the user of conflicts, refusals and pauses, in the log and by ``-o on_conflict=``."""
 
 from __future__ import annotations
 
@@ -11,10 +11,12 @@ from contextlib import suppress
 
 import trio
 
+from ...fs.errors import TideError
 from ..coda.disconnected.conflicts import Conflict
 from ..coda.disconnected.connectivity import Order
 from ..coda.disconnected.local import Local
 from ..coda.disconnected.salvage import is_refusal
+from ..coda.reintegration.pauses import Pauses
 from ..wholefile.cache_dir import all_directories
 from .caches import Cache, survey
 
@@ -48,22 +50,25 @@ class ConflictNotifier:
         self._local: Local | None = None
         self._pending: dict[int, None] = {}
         """The numbers of the conflicts that the command has not been given yet."""
+        self._paused: dict[str, None] = {}
+        """Likewise, the paths of the files that have paused their volumes."""
         self._wake = trio.Event()
 
-    def watch(self, local: Local) -> None:
-        """Report the conflicts that are unresolved now, and all later ones."""
+    def watch(self, local: Local, pauses: Pauses) -> None:
+        """Report the conflicts that are unresolved now, and all later conflicts and pauses."""
         self._local = local
         if local.log:
             log.warning("unsent changes of an earlier mount: %d", len(local.log))
         if local.order is not Order.NONE:
             log.warning("%s, as ordered in an earlier mount", local.order.value)
+        pauses.began = self._pause_began
         local.conflicts.added = self._added
         for number, conflict in local.conflicts.all():
             self._added(number, conflict)
 
     def _added(self, number: int, conflict: Conflict) -> None:
         what = "change not sent" if is_refusal(conflict.kind) else "conflict"
-        path = self._path(conflict)
+        path = self._path(conflict.path)
         log.warning(
             "%s (number %d, %s): %r: %s", what, number, conflict.kind, path, conflict.detail
         )
@@ -71,11 +76,17 @@ class ConflictNotifier:
             self._pending[number] = None
             self._wake.set()
 
-    def _path(self, conflict: Conflict) -> str:
-        """The absolute path of a conflict, so that no name looks like an option."""
+    def _pause_began(self, path: str, error: TideError) -> None:
+        log.warning("sending is paused until there is space: %r: %s", self._path(path), error)
+        if self._command:
+            self._paused[path] = None
+            self._wake.set()
+
+    def _path(self, path: str) -> str:
+        """The absolute form of a path in the file system, so that no name looks like an option."""
         assert self._local is not None, "see watch"
         root = self._local.tree.path(self._root).rstrip("/")
-        inside = f"{conflict.path}/".removeprefix(f"{root}/").strip("/")
+        inside = f"{path}/".removeprefix(f"{root}/").strip("/")
         return os.path.join(self._point, inside) if inside else self._point
 
     async def run(self) -> None:
@@ -84,9 +95,10 @@ class ConflictNotifier:
             await self._wake.wait()
             pause_s = PAUSE_S
             await trio.sleep(pause_s)
-            while self._pending:
-                if conflicts := self._take():
-                    await self._notify(conflicts)
+            while self._pending or self._paused:
+                paused, self._paused = list(self._paused), {}
+                if (conflicts := self._take()) or paused:
+                    await self._notify(conflicts, paused)
                 pause_s = min(2 * pause_s, PAUSE_MAX_S)
                 await trio.sleep(pause_s)
             self._wake = trio.Event()
@@ -101,17 +113,18 @@ class ConflictNotifier:
             del self._pending[number]
             if (conflict := self._local.conflicts.get(number)) is not None:
                 taken.append(conflict)
-                size_bytes += len(os.fsencode(self._path(conflict)))
+                size_bytes += len(os.fsencode(self._path(conflict.path)))
             if size_bytes >= PATHS_MAX_BYTES:
                 break
         return taken
 
-    async def _notify(self, conflicts: Sequence[Conflict]) -> None:
-        paths = dict.fromkeys(map(self._path, conflicts))
+    async def _notify(self, conflicts: Sequence[Conflict], paused: Sequence[str]) -> None:
+        paths = dict.fromkeys(map(self._path, [*paused, *(one.path for one in conflicts)]))
         environment = {
             **os.environ,
             "TIDEFS_MOUNT": self._point,
             "TIDEFS_REFUSED": str(sum(is_refusal(one.kind) for one in conflicts)),
+            "TIDEFS_PAUSED": str(len(paused)),
         }
         try:
             failure = await _run([*LAUNCHER, *self._command, *paths], environment)

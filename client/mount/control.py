@@ -25,6 +25,7 @@ from ...fs.messages.hello import ANY_CLUSTER, CLIENT
 from ...fs.messages.mount import (
     AddToHoard,
     ConnectionStatus,
+    CountUnsent,
     FlushLog,
     GetConnection,
     GetPlan,
@@ -41,6 +42,7 @@ from ...fs.messages.mount import (
     PlannedChange,
     RemoveFromHoard,
     StartWalk,
+    Unsent,
     Walk,
 )
 from ...fs.messages.own_snapshots import CreateOwnSnapshot
@@ -49,8 +51,10 @@ from ...fs.ports import Ports
 from ...fs.rpc.peer import Identity, Incoming, serve
 from ..client import Client, Disconnection
 from ..coda.disconnected.connectivity import Order
+from ..coda.disconnected.logged import inodes_of, request_of
 from ..coda.hoard.hoard import Hoard
 from ..coda.hoard.walk import Walked
+from ..coda.planner.units import LocalState
 from ..wholefile.paths import was_synced
 from .clients import Clients
 from .control_conflicts import ConflictControl
@@ -75,6 +79,7 @@ class Control:
             OrderConnection: self._order,
             FlushLog: self._flush,
             ListSyncedOpen: self._list_synced_open,
+            CountUnsent: self._count_unsent,
             GetPlan: self._plan,
             **conflicts.answers,
             ListHoard: self._list_hoard,
@@ -170,6 +175,16 @@ class Control:
         connectivity.is_flushing = bool(self._parts.local.log)
         connectivity.expedite()
         return self._status()
+
+    def _count_unsent(self, request: CountUnsent) -> Unsent:
+        state = LocalState(self._parts.local)
+
+        def is_below(inode: int) -> bool:
+            starts = [inode, *(directory for directory, _ in state.tree.names_of(inode))]
+            return any(request.directory in state.upwards(one) for one in starts)
+
+        affected = (inodes_of(change, request_of(change)) for _, change in state.log.all())
+        return Unsent(sum(any(map(is_below, inodes)) for inodes in affected))
 
     def _list_synced_open(self, request: ListSyncedOpen) -> OpenPaths:
         parts, paths = self._parts, self._paths

@@ -120,7 +120,9 @@ class _Process:
         if directory is not None:
             self._cache_locks[mode.name] = directory.lock
         if client.disconnection is not None:
-            self._notifier.watch(client.disconnection.local)
+            self._notifier.watch(
+                client.disconnection.local, client.disconnection.reintegration.pauses
+            )
         return client
 
     async def mount(self, on_ready: Callable[[], None], end: End) -> None:
@@ -144,7 +146,9 @@ class _Process:
         )
         clients, inherited = await adopt(successor, around, end.set_mounted)
         if (offline := clients.disconnectable) and offline.disconnection:
-            self._notifier.watch(offline.disconnection.local)
+            self._notifier.watch(
+                offline.disconnection.local, offline.disconnection.reintegration.pauses
+            )
 
         def ready() -> None:
             self._start_metrics(clients)  # the predecessor has freed the port

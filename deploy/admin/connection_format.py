@@ -4,7 +4,7 @@ from typing import Any
 
 from ...fs.messages.mount import ConnectionStatus
 from ...fs.process.quantities import format_size
-from ..console import count
+from ..console import count, on_one_line
 from .results import MountConnection
 
 DAY_S, HOUR_S, MINUTE_S = 86_400, 3_600, 60
@@ -30,16 +30,26 @@ def describe_backlog(status: ConnectionStatus | MountConnection) -> str:
     )
 
 
+def describe_pause(status: ConnectionStatus | MountConnection) -> str:
+    """Describe why changes are paused, and the remedy."""
+    return (
+        f"sending is paused because the servers refused {on_one_line(status.paused)}. It resumes"
+        " when you raise the quota, free space from another mount, or delete that file"
+    )
+
+
 def describe_connection(status: ConnectionStatus | MountConnection) -> str:
-    """Describe the whole connection status in one sentence."""
+    """Describe the whole connection status on one line."""
     ordered = ", as requested" if status.order == status.state else ""
     parts = [f"{status.state}{ordered} for {duration(status.state_ms)}", describe_backlog(status)]
-    if status.obstacle:
+    if status.obstacle not in ("", status.paused):
         parts.append(f"changes cannot be sent: {status.obstacle}")
     elif status.trouble and status.order != status.state:
         parts.append(status.trouble)
     if status.conflicts:
         parts.append(unresolved(status.conflicts, status.refused))
+    if status.paused:
+        parts.append(describe_pause(status))
     return "; ".join(parts)
 
 

@@ -6,11 +6,18 @@ import trio
 
 from ...client.coda.disconnected.connectivity import State
 from ...fs.errors import Code, TideError
-from ...fs.messages.mount import ConnectionStatus, FlushLog, GetConnection, ListSyncedOpen
+from ...fs.messages.mount import (
+    ConnectionStatus,
+    CountUnsent,
+    FlushLog,
+    GetConnection,
+    ListSyncedOpen,
+    OrderConnection,
+)
 from ...fs.process.quantities import format_size
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
-from .connection_format import describe_backlog
+from .connection_format import describe_backlog, describe_pause
 from .mount_client import MountClient
 
 POLL_S = 0.2
@@ -27,13 +34,34 @@ NO_ACCESS = "this machine has no access any more"
 
 
 async def send_all(mount: MountClient, report: Callable[[str], None] = echo) -> ConnectionStatus:
-    """Wait until the offline log is empty and the mount is at least weakly connected.
+    """Like ``send_unpaused``, but Failure(PARTIAL) if paused changes remain."""
+    status = await send_unpaused(mount, report)
+    if status.changes:
+        raise Failure(Exit.PARTIAL, f"{mount.point}: {describe_pause(status)}")
+    return status
+
+
+async def retry_paused(mount: MountClient) -> bool:
+    """Make the mount try its paused changes now. Return whether there are any."""
+    status = await mount.call(GetConnection())
+    if status.paused:
+        await mount.call(OrderConnection(status.order))
+    return bool(status.paused)
+
+
+async def send_unpaused(
+    mount: MountClient, report: Callable[[str], None] = echo
+) -> ConnectionStatus:
+    """Wait until the offline log is empty and the mount is at least weakly connected, or until only
+    paused changes remain.
 
     Failure(UNREACHABLE), with the reason, if the reintegration cannot proceed.
     """
     status = await _flush(mount)
     progress = _Progress(status, report)
     while status.changes or status.state not in (State.CONNECTED.value, State.WEAK.value):
+        if status.only_paused:
+            break
         progress.check(mount.point, status)
         await trio.sleep(POLL_S)
         status = await _flush(mount)
@@ -130,7 +158,15 @@ async def send_for_snapshot(mount: MountClient, directory: int) -> None:
     before = await mount.call(GetConnection())
     if not before.changes or before.state == State.DISCONNECTED.value:
         return
-    refused = (await send_all(mount)).refused - before.refused
+    await retry_paused(mount)
+    after = await send_unpaused(mount)
+    if after.changes and (unsent := (await mount.call(CountUnsent(directory))).changes):
+        raise Failure(
+            Exit.FAILURE,
+            f"the snapshot would lack {count(unsent, 'change')}: {describe_pause(after)}. To take"
+            " the snapshot without them, use another mount",
+        )
+    refused = after.refused - before.refused
     if refused > 0:
         raise Failure(
             Exit.FAILURE,

@@ -47,7 +47,8 @@ class MountConnection:
     ``order``: the state that the user has forced, or "by itself". ``changes``, ``changed_bytes``
     and ``oldest_ms`` describe the unsent changes. ``conflicts`` includes the ``refused`` changes.
     ``trouble`` says why no server answers, ``obstacle`` why changes cannot be sent although one
-    answers, and ``warning`` that the log is nearly full.
+    answers, and ``warning`` that the log is nearly full. ``paused`` says why changes wait for space
+    or quota, and ``only_paused`` that all do, and that none is being tried.
     """
 
     state: str
@@ -64,6 +65,8 @@ class MountConnection:
     warning: str
     refused: int
     obstacle: str
+    paused: str = ""
+    only_paused: bool = False
 
 
 @dataclass(frozen=True)

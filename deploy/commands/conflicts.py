@@ -15,11 +15,13 @@ from msgspec.structs import asdict
 
 from ...client.coda.disconnected.conflicts import Kind
 from ...fs.errors import TideError
-from ...fs.messages.mount import ConflictEntry, ConflictState, Located
+from ...fs.messages.mount import ConflictEntry, ConflictState, GetConnection, Located
 from ..admin.conflict_files import ConflictFiles
 from ..admin.conflict_list import changed_at, conflict_lines, conflicts_after
 from ..admin.conflict_resolution import BOTH, OURS, THEIRS, Resolution, shown
+from ..admin.connection_format import describe_pause
 from ..admin.mount_client import MountClient, with_mount
+from ..admin.reintegration import retry_paused, send_unpaused
 from ..console import on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
@@ -53,11 +55,15 @@ def list_all(mount_point: str, as_json: bool) -> None:
     found = _all(mount_point)
     if as_json:
         click.echo(json.dumps({"conflicts": [asdict(one) for one in found]}, indent=2))
-    elif not found:
+        return
+    if not found:
         click.echo("no conflicts")
     else:
         click.echo("\n".join(conflict_lines(found)))
         click.echo(f"resolve one with: tidefs conflicts resolve {mount_point} NUMBER ours|theirs")
+    status = with_mount(mount_point, lambda mount: mount.call(GetConnection()))
+    if status.paused:
+        click.echo(describe_pause(status))
 
 
 @conflicts.command("show", short_help="Show one conflict in detail")
@@ -172,7 +178,7 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
 
     The command refuses if either version has changed since the conflict arose: check with `tidefs
     conflicts diff`, and then use --force or `both`. For a change that the servers refused, keeping
-    the local version applies the change again.
+    the local version applies the change again. `all local` also tries paused changes again.
 
     The COMMAND of --with receives three paths: the local version, the base (their common ancestor)
     and the remote version. It must write the result to the first path and exit with 0; otherwise
@@ -191,8 +197,9 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
             f"{on_one_line(wrong[0])} is not a number: give numbers or {ALL}, and then one of"
             f" {OURS}, {THEIRS}, {BOTH} and --with COMMAND",
         )
-    failures: list[Failure] = []
-    for one in _chosen(mount_point, numbers):
+    chosen = _chosen(mount_point, numbers)  # not the conflicts that sending is about to cause
+    failures = with_mount(mount_point, _send_paused) if (*numbers, choice) == (ALL, OURS) else []
+    for one in chosen:
         try:
             done = Resolution(ConflictFiles(mount_point), one, force=force).resolve(choice, program)
         except Failure as failure:
@@ -201,6 +208,12 @@ def resolve(mount_point: str, which: tuple[str, ...], program: str | None, force
         click.echo(f"conflict {one.number} is resolved: {done}")
     if failures:
         raise Failure(Exit(failures[0].exit_code), "\n".join(one.message for one in failures))
+
+
+async def _send_paused(mount: MountClient) -> list[Failure]:
+    if await retry_paused(mount) and (status := await send_unpaused(mount)).changes:
+        return [Failure(Exit.FAILURE, describe_pause(status))]
+    return []
 
 
 def _all(mount_point: str) -> list[ConflictEntry]:

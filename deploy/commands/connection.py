@@ -19,9 +19,9 @@ from ...fs.messages.mount import (
 from ...fs.process.quantities import format_size
 from ..admin import unsent_work
 from ..admin.conflict_list import conflict_lines, conflicts_after
-from ..admin.connection_format import describe_connection
+from ..admin.connection_format import describe_backlog, describe_connection, describe_pause
 from ..admin.mount_client import MountClient, with_mount
-from ..admin.reintegration import send_all
+from ..admin.reintegration import send_unpaused
 from ..console import count, echo, on_one_line
 from ..exits import Exit, Failure
 from .mount_argument import mount_argument
@@ -74,13 +74,14 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
 
     MOUNT is the mount point of a mount in mode coda, or any path below it.
 
-    The command returns when the offline log is empty, even on a weak connection. If it is
-    interrupted, the reintegration continues. It lists the 50 newest unresolved conflicts and the 50
-    newest refused changes; --json lists all of them.
+    The command returns when the offline log is empty or has only paused changes, even on a weak
+    connection. If it is interrupted, the reintegration continues. It lists the 50 newest unresolved
+    conflicts and the 50 newest refused changes; --json lists all of them.
 
     Exit code 0: all changes are on the servers, possibly with conflicts. 3: the changes cannot be
-    sent now, and the mount keeps trying. 8: the servers refused changes that you have not resolved
-    yet, or the cache of another, unmounted mount point holds unsent changes for this file system.
+    sent now, and the mount keeps trying. 8: changes are paused for lack of space or quota, the
+    servers refused changes that you have not resolved yet, or the cache of another, unmounted mount
+    point holds unsent changes for this file system.
     """
     if only_plan:
         _print_plan(mount_point, with_mount(mount_point, _plan), as_json=as_json)
@@ -110,7 +111,7 @@ def reconnect(mount_point: str, only_plan: bool, as_json: bool) -> None:
         click.echo(
             "\n".join([*_lines(mount_point, outcome, stranded), *unsent_work.notices(others)])
         )
-    if outcome.refused or stranded:
+    if outcome.refused or outcome.status.changes or stranded:
         click.get_current_context().exit(Exit.PARTIAL)
 
 
@@ -132,7 +133,7 @@ class _Outcome(NamedTuple):
 async def _reconnect(mount: MountClient) -> _Outcome:
     known = max((one.number for one in await conflicts_after(mount, 0)), default=0)
     waited = (await mount.call(OrderConnection(Order.NONE.value))).changes
-    status = await send_all(mount)
+    status = await send_unpaused(mount)
     return _Outcome(mount.point, waited, status, await conflicts_after(mount, 0), known)
 
 
@@ -141,15 +142,18 @@ def _lines(point: str, outcome: _Outcome, stranded: list[Cache]) -> list[str]:
     conflicts = [one for one in outcome.listed if not is_refusal(one.kind)]
     sent = f" ({count(outcome.waited, 'change')})" if outcome.waited else ""
     result = f"and everything is sent{sent}"
-    if refused:
+    if refused or outcome.status.changes:
         result = "but some work is not on the servers"
     elif stranded:
         result = f"and its changes are sent{sent}, but another cache has unsent work"
     lines = [f"{point}: {outcome.status.state}, {result}"]
+    if outcome.status.changes:
+        lines += [describe_backlog(outcome.status), describe_pause(outcome.status)]
     if conflicts:
         lines += [f"{count(len(conflicts), 'unresolved conflict')}:", *_table(point, conflicts)]
     if refused:
         lines += [f"{count(len(refused), 'refused or damaged change')}:", *_table(point, refused)]
+    if refused or outcome.status.changes:
         lines += [f"export the files with: tidefs salvage {point} DESTINATION"]
     if outcome.listed:
         lines += [f"resolve them with: tidefs conflicts resolve {point} NUMBER ..."]

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from ...client.coda.disconnected.connectivity import State
 from ...client.fuse.mountinfo import Mount
 from ...client.mount.status_file import status_of
-from ..admin.connection_format import describe_backlog, unresolved
+from ..admin.connection_format import describe_backlog, describe_pause, unresolved
 from ..admin.mount_client import connection_of
 from .errors import CallError
 from .jobs import Job, Jobs
@@ -67,6 +67,8 @@ def _offline_problem(mount: Mount) -> str:
     connection = connection_of(mount)
     if connection is not None and connection.state == State.DISCONNECTED.value:
         return f"the mount is offline; {describe_backlog(connection)}"
+    if connection is not None and connection.paused:
+        return describe_pause(connection)
     if connection is not None and connection.conflicts:
         conflicts = unresolved(connection.conflicts, connection.refused)
         return f"{conflicts}: see `tidefs conflicts list {mount.point}`"

@@ -8,7 +8,7 @@ Long lists are paginated. A request names the last known number, initially 0, an
 items that follow. ``end`` marks the last page.
 """
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 
 
 class ConnectionStatus(Message):
@@ -43,6 +43,10 @@ class ConnectionStatus(Message):
     damaged on this machine."""
     obstacle: str = ""
     """Why changes cannot be sent although a metaserver answers."""
+    paused: Since2[str] = ""
+    """The file and the error, for each volume whose changes wait for space or quota."""
+    only_paused: Since2[bool] = False
+    """All changes wait for that, and none is being tried."""
 
 
 @method(0x0501)
@@ -53,7 +57,7 @@ class GetConnection(Request[ConnectionStatus]):
 @method(0x0502)
 class OrderConnection(Request[ConnectionStatus]):
     """Force a connection state, or follow the network again. ``order``: the value of an ``Order``
-    in `client/coda/disconnected/connectivity.py`."""
+    in `client/coda/disconnected/connectivity.py`. Paused changes are tried again."""
 
     order: str
 
@@ -61,6 +65,19 @@ class OrderConnection(Request[ConnectionStatus]):
 @method(0x0530)
 class FlushLog(Request[ConnectionStatus]):
     """Send changes without the delay of a weak connection, until the log is empty."""
+
+
+class Unsent(Message):
+    """A number of logged changes."""
+
+    changes: int
+
+
+@method(0x0532)
+class CountUnsent(Request[Unsent]):
+    """Count the logged changes of a directory and of everything below it."""
+
+    directory: int
 
 
 class OpenPaths(Message):

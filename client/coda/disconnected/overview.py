@@ -24,6 +24,8 @@ class Overview:
         """Why no metaserver is reachable; empty if one is."""
         self.obstacle: Callable[[], str] = str
         """Why the sender makes no progress; empty: no reason is known."""
+        self.paused: Callable[[], tuple[str, bool]] = lambda: ("", False)
+        """Why changes wait for space or quota, and whether all do."""
 
     @property
     def backlog(self) -> Backlog:
@@ -37,6 +39,7 @@ class Overview:
         age_ns = 0 if first is None else max(0, self._clock.wall_ns() - first[1].time_ns)
         backlog = self.backlog
         may_send = connectivity.state in (State.REINTEGRATING, State.WEAK)
+        paused, only_paused = self.paused() if may_send else ("", False)
         return ConnectionStatus(
             state=connectivity.state.value,
             order=connectivity.order.value,
@@ -51,6 +54,8 @@ class Overview:
             warning=self._log.fill.warning,
             refused=backlog.refused,
             obstacle=self.obstacle() if may_send else "",
+            paused=paused,
+            only_paused=only_paused,
         )
 
     def _stored_bytes(self, inode: int) -> int:

@@ -4,6 +4,7 @@ The changes of other volumes continue, except for removals and what depends on t
 volumes removes a file whose copy may be waiting.
 """
 
+from collections.abc import Callable
 from itertools import islice
 from typing import NamedTuple
 
@@ -42,17 +43,27 @@ class Pauses:
     def __init__(self, local: Local) -> None:
         self.held: set[int] = set()
         """The changes that must wait."""
+        self.began: Callable[[str, TideError], None] = lambda path, error: None
+        """Called when a volume is paused, but not when a further attempt fails."""
         self._local = local
         self._paused: dict[int, Pause] = {}
         self._retried: set[int] = set()
         self._examined = self._skipped = 0
         """All changes up to these numbers are classified, and are held or sent."""
+        self._all_held_until = 0
+        self._is_resumed = False
 
     @property
     def description(self) -> str:
         """Why changes wait; empty if none does."""
         waiting = (one for one in self._paused.values() if self._local.log.has(one.change))
         return "; ".join(one.description for one in waiting)
+
+    @property
+    def hold_all(self) -> bool:
+        """Whether only paused changes remain, and no attempt is due."""
+        is_idle = self._all_held_until == self._local.log.end and not self._is_resumed
+        return is_idle and bool(self.description)
 
     def pause(self, change: int, near: int, error: TideError, began_s: float) -> None:
         """Pause the volume of a change, whose attempt began at ``began_s``."""
@@ -61,17 +72,18 @@ class Pauses:
         volume = _volume_of(state, item)
         before = self._paused.get(volume)
         since_s = before.since_s if before and before.change == change else now_s
-        description = f"{state.tree.path(item.subject)}: {error}"
+        path = state.tree.path(item.subject)
         self._paused[volume] = Pause(
-            change, near, self._size(change), description, since_s, now_s, now_s - began_s
+            change, near, self._size(change), f"{path}: {error}", since_s, now_s, now_s - began_s
         )
         self._retried.discard(volume)
         self._reset()
+        if before is None:
+            self.began(path, error)
 
     def resume(self) -> None:
-        """Try all volumes again now."""
-        self._paused.clear()
-        self._reset()
+        """Try all volumes again, after any attempt that is in progress."""
+        self._is_resumed = True
 
     async def retry_due(self, queries: Queries) -> None:
         """Release the volumes for which another attempt is due."""
@@ -102,10 +114,13 @@ class Pauses:
 
     def _reset(self) -> None:
         self.held.clear()
-        self._examined = self._skipped = 0
+        self._examined = self._skipped = self._all_held_until = 0
 
     async def sendable(self, count: int) -> list[int]:
         """The first ``count`` changes that need not wait."""
+        if self._is_resumed:
+            self._is_resumed, self._retried = False, set(self._paused)
+            self._reset()
         log, paused = self._local.log, self._paused.keys() - self._retried
         while paused and (some := [one for one, _ in islice(log.all(self._examined), count)]):
             state = LocalState(self._local)
@@ -118,6 +133,7 @@ class Pauses:
             islice((one for one, _ in log.all(self._skipped) if one not in self.held), count)
         )
         self._skipped = min([self._examined, *(one - 1 for one in found[:1])])
+        self._all_held_until = 0 if found else log.end
         return found
 
     def _depends(self, state: LocalState, item: Item) -> bool:

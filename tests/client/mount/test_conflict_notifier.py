@@ -6,6 +6,7 @@ import sys
 import pytest
 from tidefs.client.coda.disconnected.conflicts import Conflict, Kind
 from tidefs.client.coda.disconnected.local import open_local
+from tidefs.client.coda.reintegration.pauses import Pauses
 from tidefs.client.mount import conflict_notifier
 from tidefs.client.options import parse_options
 from tidefs.fs.codec import pack
@@ -37,7 +38,7 @@ def conflict(path, kind=Kind.UPDATE_UPDATE):
 
 def start(nursery, local, *command):
     made = conflict_notifier.ConflictNotifier("/mnt", ROOT, command)
-    made.watch(local)
+    made.watch(local, Pauses(local))
     nursery.start_soon(made.run)
 
 
