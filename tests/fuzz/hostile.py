@@ -161,6 +161,8 @@ class Hostile:
             "name": name,
             "inode": attributes.inode,
             "change": attributes.change,
+            "revision": attributes.change - attributes.data_version,
+            "data_version": attributes.data_version,
             "inline_base": attributes.data_version,
             "handle": place.handle,
             "capability": capability,
@@ -249,7 +251,7 @@ class Hostile:
             subject = subject | {"source": 0, "source_offset": 0}
         if info.cls is not modlog.BatchedChange:
             return self._struct(info.fields, subject, leaves)
-        kind, inode, length = choose(modlog.LOGGABLE_CHANGES), 0, 0
+        kind, inode, length = choose(modlog.LOGGABLE_CHANGES * 3 + modlog.XATTR_CHANGES), 0, 0
         fields = self._plausible_fields(kind, leaves)[0]
         if kind in modlog.CREATING_CHANGES:
             self._made += 1

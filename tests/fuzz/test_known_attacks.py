@@ -10,6 +10,7 @@ from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import chunk, locks, meta, modlog, snapshots
 from tidefs.fs.messages.base import to_wire
 from tidefs.fs.messages.locations import ServerAddress
+from tidefs.fs.replicated_limits import GUARDS_MAX
 from tidefs.fs.snapshot_inodes import inode_in
 from tidefs.metaserver.state.versions import NEWEST
 from tidefs.tests.fuzz.cluster import running
@@ -185,3 +186,50 @@ async def test_a_write_only_file_is_appended_to_and_not_read(scene):
     refusal = Code.STALE_HANDLE if has_paths else Code.ACCESS_DENIED
     assert await client.outcome(replace(turn, inode=scene.private)) is refusal
     assert await client.outcome(meta.Open(scene.private, 0)) is refusal
+
+
+@pytest.mark.parametrize("version", [NEWEST])
+@in_scene
+async def test_invalid_transactions_are_not_logged(scene):
+    client, log = scene.client, (await scene.client.call(modlog.BeginLog(0))).log
+    guard, before = modlog.Guard(scene.home, 0, 0, []), len(scene.cluster.log)
+    for guards, code in (
+        ([replace(guard, inode=-1)], Code.INVALID),
+        ([replace(guard, revision=-1)], Code.INVALID),
+        ([replace(guard, entries=[(b"a", -1)])], Code.INVALID),
+        ([replace(guard, entries=[(b"n" * 600, 0)])], Code.NAME_TOO_LONG),
+        ([replace(guard, entries=[(b"a", 0)] * GUARDS_MAX)], Code.TOO_LARGE),
+        ([guard] * (GUARDS_MAX + 1), Code.TOO_LARGE),
+    ):
+        assert await client.outcome(modlog.Reintegrate(log, 1, [], guards=guards)) is code, guards[
+            0
+        ]
+    label = made(meta.SetXattr(scene.home, b"user.a", b"1", 0))
+    assert await client.outcome(modlog.Reintegrate(log, 1, [label])) is Code.MALFORMED
+    assert not [entry for entry in scene.cluster.log[before:] if entry.session]
+
+
+@pytest.mark.parametrize("version", [NEWEST])
+@in_scene
+async def test_a_guard_on_an_impossible_inode_fails(scene):
+    unlink, in_snapshot = (
+        made(meta.Unlink(scene.home, b"small")),
+        inode_in(await snapshot(scene), scene.home),
+    )
+    for client in (scene.client, scene.owner):
+        for inode in (0, 1 << 63, (1 << 64) - 1, in_snapshot, scene.files[2]):
+            log = (await client.call(modlog.BeginLog(0))).log
+            guards = [modlog.Guard(inode, 0, 0, [(b"", 0), (b"..", 0)])]
+            outcome = await client.outcome(modlog.Reintegrate(log, 1, [unlink], guards=guards))
+            assert isinstance(outcome, Code) or outcome.refused
+    await scene.owner.call(meta.Lookup(scene.home, b"small"))
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@in_scene
+async def test_older_members_get_no_transaction_and_no_durable_log(scene):
+    log = (await scene.client.call(modlog.BeginLog(0, is_durable=True))).log
+    assert not scene.cluster.state.tables.write_back_logs.require(log).is_durable
+    batch = modlog.Reintegrate(log, 1, [made(meta.Unlink(scene.home, b"small"))], guards=[])
+    assert await scene.client.outcome(batch) is Code.NOT_SUPPORTED
+    await scene.owner.call(meta.Lookup(scene.home, b"small"))

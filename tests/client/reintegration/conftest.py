@@ -18,9 +18,12 @@ from tidefs.client.vfs.core import Environment
 from tidefs.client.vfs.interface import NewAttributes
 from tidefs.fs.attributes import Kind
 from tidefs.fs.errors import Code, TideError
+from tidefs.fs.ids import ROOT
 from tidefs.fs.limits import FILE_CACHE_BYTES
+from tidefs.fs.messages.volumes import Settings, SetVolume
 from tidefs.fs.ports import Ports
 from tidefs.metaserver.state.check.invariants import check
+from tidefs.metaserver.state.tables import volumes
 from tidefs.tests.client.conftest import FakeCluster, FakeMeta, Kernel, TrioClock
 from tidefs.tests.client.fake_chunks import FakeChunks
 from tidefs.tests.sim.crash_disk import CrashDisk
@@ -134,6 +137,14 @@ class Laptop:
             while self.servers.state is not State.CONNECTED:
                 await self.servers.changed.wait()
         assert not self.local.log
+
+    async def come_back_paused(self):
+        """Reconnect, and wait until only paused changes remain. Return the cause."""
+        self.servers.connectivity.order = Order.NONE
+        with trio.fail_after(TIMEOUT_S):
+            while not self.reintegration.pauses.hold_all:  # noqa: ASYNC110
+                await trio.sleep(0.1)
+        return self.reintegration.pauses.description
 
     def kill(self):
         """kill -9."""
@@ -258,3 +269,49 @@ def two(autojump_clock):
     """``async with two() as (anna, bert)``. Under pytest-trio, a test runs in virtual time only if
     the clock is among its own arguments."""
     return lambda: laptops("anna", "bert")
+
+
+def set_quota(laptop, volume=ROOT, *, bytes_max=0, inodes_max=0):
+    laptop.cluster.apply(SetVolume(volume, Settings(bytes_max=bytes_max, inodes_max=inodes_max)))
+
+
+@pytest.fixture
+def denying(monkeypatch):
+    """The servers deny access instead of reporting an exceeded quota, so a quota selects the
+    changes that they refuse permanently."""
+
+    def error(code, *detail):
+        return TideError(Code.ACCESS_DENIED if code is Code.OVER_QUOTA else code, *detail)
+
+    monkeypatch.setattr(volumes, "TideError", error)
+
+
+@pytest.fixture(params=["paused", "denied"])
+def is_refused(request):
+    """``await is_refused(anna, bert, remote, **quota)`` reconnects Anna under a quota, and checks
+    that the servers have the tree ``remote``. It returns True if they have denied the changes.
+    Otherwise it checks that the pause ends with the quota, and that everything arrives.
+    ``paused``: the tree during the pause, if it differs."""
+
+    async def denied(anna, bert, remote, paused=None, **quota):
+        set_quota(anna, **quota)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == remote
+        return True
+
+    async def waiting(anna, bert, remote, paused=None, **quota):
+        local = await anna.tree()
+        set_quota(anna, **quota)
+        assert "quota" in await anna.come_back_paused()
+        assert await bert.tree() == (remote if paused is None else paused)
+        assert await anna.tree() == local
+        set_quota(anna)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == local
+        assert not anna.conflicts()
+        return False
+
+    if request.param == "paused":
+        return waiting
+    request.getfixturevalue("denying")
+    return denied

@@ -4,8 +4,8 @@ import pytest
 import trio
 from tidefs.client.coda.reintegration.channel import Channel
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.meta import Publish
-from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings, SetVolume
+from tidefs.fs.messages.meta import CreateUnnamed
+from tidefs.fs.messages.volumes import CreateVolume, RemoveVolume, Settings
 from tidefs.tests.client.conftest import FakeMeta
 from tidefs.tests.client.reintegration.test_merge_table import D, F
 
@@ -22,24 +22,20 @@ def kept(laptop, conflict):
         file.close()
 
 
-async def test_a_quota_that_is_full(autojump_clock, two):
+async def test_data_that_the_servers_do_not_accept(autojump_clock, two, is_refused):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
         await anna.put(F, LARGE)
         await anna.put("/new", LARGE)
         await anna.put("/small", b"")
-        anna.cluster.apply(SetVolume(1, Settings(bytes_max=5_000)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree()
-        assert (await bert.tree())[F] == b"old"
-        assert "/small" in await bert.tree(), "what comes later is sent"
-        listed = {conflict.path: conflict for conflict in anna.conflicts()}
-        assert listed.keys() == {F, "/new"}
-        for conflict in listed.values():
-            assert conflict.kind == "refused"
-            assert "quota" in conflict.detail
-            assert kept(anna, conflict) == LARGE
+        if await is_refused(anna, bert, {F: b"old", "/small": b""}, {F: b"old"}, bytes_max=5_000):
+            listed = {conflict.path: conflict for conflict in anna.conflicts()}
+            assert listed.keys() == {F, "/new"}
+            for conflict in listed.values():
+                assert conflict.kind == "refused"
+                assert "denied" in conflict.detail
+                assert kept(anna, conflict) == LARGE
 
 
 async def test_a_volume_that_was_removed(autojump_clock, two):
@@ -83,23 +79,24 @@ async def test_permissions_that_were_revoked(autojump_clock, two, path):
             assert kept(anna, listed[path]) == b"anna"
 
 
-async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch):
+@pytest.mark.parametrize("is_atomic", [True, False])
+async def test_servers_that_have_no_space_for_a_while(autojump_clock, two, monkeypatch, is_atomic):
     """The space of deleted files is freed with a delay, so the changes wait for it."""
     exchange, refused = FakeMeta.exchange, []
 
     async def exchanged(self, request, payload=(), *, session=None):
-        if isinstance(request, Publish) and trio.current_time() < until:
+        if isinstance(request, CreateUnnamed) and trio.current_time() < until:
             refused.append(request)
             raise TideError(Code.NO_SPACE, "no chunkserver has room")
         return await exchange(self, request, payload, session=session)
 
-    monkeypatch.setattr(Channel, "is_atomic", False)
+    monkeypatch.setattr(Channel, "is_atomic", is_atomic)
     async with two() as (anna, bert):
         await anna.leave()
-        await anna.put("/new", b"anna")
+        await anna.put("/new", LARGE)
         until = trio.current_time() + 10
         monkeypatch.setattr(FakeMeta, "exchange", exchanged)
         await anna.come_back()
         assert refused
-        assert await bert.tree() == {"/new": b"anna"}
+        assert await bert.tree() == {"/new": LARGE}
         assert not anna.conflicts()

@@ -29,19 +29,17 @@ def backup(way):
 
 @each_way
 @pytest.mark.parametrize("data", [LARGE, LARGE[:3000]], ids=["chunks", "inline"])
-async def test_a_refused_save_changes_nothing(autojump_clock, two, way, data):
+async def test_a_refused_save_changes_nothing(autojump_clock, two, is_refused, way, data):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
         await play(anna, WAYS[way](data))
-        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree() == {F: b"old"}
-        (conflict,) = anna.conflicts()
-        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, data)
+        if await is_refused(anna, bert, {F: b"old"}, bytes_max=2_000):
+            (conflict,) = anna.conflicts()
+            assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, data)
 
 
-async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two):
+async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two, is_refused):
     """The first save is being sent when the second one replaces its file, so it stays logged."""
     async with two() as (anna, bert):
         await anna.put(F, b"old")
@@ -50,14 +48,14 @@ async def test_a_chain_of_saves_is_refused_as_one(autojump_clock, two):
         anna.local.log.freeze([number for number, _ in anna.local.log.all()])
         await play(anna, back_up(b"second"))
         anna.local.log.sent()
-        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree() == {F: b"old"}
-        (conflict,) = anna.conflicts()
-        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, b"second")
+        if await is_refused(anna, bert, {F: b"old"}, inodes_max=1):
+            (conflict,) = anna.conflicts()
+            assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, b"second")
 
 
-async def test_a_rename_without_a_reply_stays_in_its_chain_of_saves(autojump_clock, two):
+async def test_a_rename_without_a_reply_stays_in_its_chain_of_saves(
+    autojump_clock, two, is_refused
+):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
@@ -65,13 +63,13 @@ async def test_a_rename_without_a_reply_stays_in_its_chain_of_saves(autojump_clo
         *_, (number, rename) = anna.local.log.all()
         anna.local.log.put(number, structs.replace(rename, is_in_doubt=True))
         await play(anna, replace(LARGE))
-        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree() == {F: b"old"}
-        assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
+        if await is_refused(anna, bert, {F: b"old"}, bytes_max=2_000):
+            assert [kept(anna, conflict) for conflict in anna.conflicts()] == [LARGE]
 
 
-async def test_the_save_after_an_applied_rename_without_a_reply_is_whole(autojump_clock, two):
+async def test_the_save_after_an_applied_rename_without_a_reply_is_whole(
+    autojump_clock, two, is_refused
+):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.put(G, b"first")
@@ -81,23 +79,19 @@ async def test_the_save_after_an_applied_rename_without_a_reply_is_whole(autojum
         anna.local.log.put(number, structs.replace(rename, is_in_doubt=True))
         await bert.move(G, F)
         await play(anna, replace(LARGE))
-        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
-        await anna.come_back()
-        assert await bert.tree() == {F: b"first"}
-        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
+        if await is_refused(anna, bert, {F: b"first"}, bytes_max=2_000):
+            assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE)]
 
 
-async def test_a_refused_file_is_listed_under_its_last_name(autojump_clock, two):
+async def test_a_refused_file_is_listed_under_its_last_name(autojump_clock, two, is_refused):
     async with two() as (anna, bert):
         await anna.put(F, b"old")
         await anna.leave()
         await anna.put("/new", b"new")
         await anna.move("/new", G)
-        anna.cluster.apply(SetVolume(1, Settings(inodes_max=1)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree() == {F: b"old"}
-        (conflict,) = anna.conflicts()
-        assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", G, b"new")
+        if await is_refused(anna, bert, {F: b"old"}, inodes_max=1):
+            (conflict,) = anna.conflicts()
+            assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", G, b"new")
 
 
 @each_way
@@ -223,16 +217,14 @@ async def test_a_file_that_was_saved_and_removed_stays_under_its_name(autojump_c
 
 
 async def test_a_temporary_file_that_the_servers_have_replaces_nothing_if_it_is_refused(
-    autojump_clock, two
+    autojump_clock, two, is_refused
 ):
     async with two() as (anna, bert):
         await play(anna, [("put", F, b"old"), ("put", "/f.new", b"")])
         await anna.leave()
         await play(anna, replace(LARGE[:3000]))
-        anna.cluster.apply(SetVolume(1, Settings(bytes_max=2_000)))
-        await anna.come_back()
-        assert await anna.tree() == await bert.tree() == {F: b"old"}
-        assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE[:3000])]
+        if await is_refused(anna, bert, {F: b"old"}, {F: b"old", "/f.new": b""}, bytes_max=2_000):
+            assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE[:3000])]
 
 
 @each_way

@@ -6,7 +6,7 @@ from tidefs.client.vfs.interface import LockRange
 from tidefs.fs.errors import TideError
 from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages.volumes import Settings, SetVolume
-from tidefs.tests.client.reintegration.conftest import TIMEOUT_S
+from tidefs.tests.client.reintegration.conftest import TIMEOUT_S, set_quota
 from tidefs.tests.client.reintegration.test_merge_refused import LARGE, kept
 from tidefs.tests.client.reintegration.test_merge_table import F
 
@@ -25,7 +25,7 @@ async def locked_and_synced(laptop, *, flock):
 
 
 @pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
-async def test_synced_writes_are_listed_after_a_close_over_the_quota(autojump_clock, two, flock):
+async def test_synced_writes_are_listed_after_a_refused_close(autojump_clock, two, denying, flock):
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
         listed = trio.Event()
@@ -37,6 +37,20 @@ async def test_synced_writes_are_listed_after_a_close_over_the_quota(autojump_cl
         (conflict,) = anna.conflicts()
         assert (conflict.kind, conflict.path, kept(anna, conflict)) == ("refused", F, LARGE)
         assert await anna.tree() == await bert.tree() == {F: b"old"}
+
+
+@pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
+async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, two, flock):
+    async with two() as (anna, bert):
+        file = await locked_and_synced(anna, flock=flock)
+        with pytest.raises(TideError):
+            await file.close()
+        assert F in await anna.come_back_paused()
+        assert (await anna.get(F), await bert.get(F)) == (LARGE, b"old")
+        set_quota(anna)
+        await anna.come_back()
+        assert await anna.tree() == await bert.tree() == {F: LARGE}
+        assert not anna.conflicts()
 
 
 async def test_a_later_close_that_succeeds_leaves_no_conflict(autojump_clock, two):

@@ -9,11 +9,11 @@ from tidefs.client.coda.disconnected.connectivity import AGEING_MS, Order, State
 from tidefs.client.coda.disconnected.overview import Overview
 from tidefs.client.coda.reintegration.sender import Sender
 from tidefs.client.mount.control import Control
-from tidefs.deploy.admin.reintegration import send_all
+from tidefs.deploy.admin.reintegration import send_all, send_for_snapshot
 from tidefs.deploy.exits import Exit, Failure
 from tidefs.fs.errors import Code, TideError
 from tidefs.tests.client.conftest import TrioClock
-from tidefs.tests.client.reintegration.conftest import laptops
+from tidefs.tests.client.reintegration.conftest import laptops, set_quota
 
 
 class Mount:
@@ -24,6 +24,8 @@ class Mount:
     def __init__(self, laptop):
         overview = Overview(laptop.local, laptop.servers, TrioClock())
         overview.obstacle = lambda: laptop.reintegration.failure
+        pauses = laptop.reintegration.pauses
+        overview.paused = lambda: (pauses.description, pauses.hold_all)
         parts = laptop.local, laptop.servers, laptop.containers, laptop.reintegration
         self.parts = Disconnection(
             *parts, hoard=None, overview=overview, guarded=None, sessions=None
@@ -82,3 +84,39 @@ async def test_a_connection_setting_survives_a_kill(autojump_clock, order):
         await anna.start()
         await trio.sleep(AGEING_MS / 2_000)
         assert (anna.servers.state.value, len(anna.local.log)) == (order.value, 2)
+
+
+@pytest.mark.parametrize("order", [Order.NONE, Order.WEAK])
+async def test_the_wait_ends_at_a_pause_and_an_order_retries_at_once(autojump_clock, order):
+    async with laptops("anna") as (anna,):
+        mount = Mount(anna)
+        await anna.leave()
+        await anna.put("/file", b"12345")
+        set_quota(anna, bytes_max=1)
+        mount.parts.order(order)
+        with trio.fail_after(5), pytest.raises(Failure, match=r"/file.*raise the quota") as failure:
+            await send_all(mount)
+        assert failure.value.exit_code == Exit.PARTIAL
+        await trio.sleep(100)  # the attempts become rare
+        set_quota(anna)
+        mount.parts.order(order)
+        with trio.fail_after(1):
+            assert (await send_all(mount)).paused == ""
+
+
+async def test_a_pause_prevents_only_snapshots_that_would_lack_changes(autojump_clock):
+    async with laptops("anna") as (anna,):
+        mount = Mount(anna)
+        for path in ("/a", "/a/deep", "/b"):
+            await anna.mkdir(path)
+        a, b = [(await anna.look(path)).inode for path in ("/a", "/b")]
+        await anna.leave()
+        await anna.put("/a/deep/file", b"12345")
+        set_quota(anna, bytes_max=1)
+        await anna.come_back_paused()
+        await send_for_snapshot(mount, b)
+        with pytest.raises(Failure, match="would lack 2 changes"):
+            await send_for_snapshot(mount, a)
+        set_quota(anna)
+        await send_for_snapshot(mount, a)
+        assert not anna.local.log

@@ -319,3 +319,15 @@ async def test_limited_machine_gets_no_uncontended_write_leases(tree, scoped):
     log."""
     user = await tree.machine(kind=LeaseHolder)
     assert (await user.call(ClaimFree([tree.file], scoped))).attributes == []
+
+
+async def test_a_transaction_needs_a_path_to_all_its_inodes(tree):
+    user = await tree.machine(kind=LeaseHolder)
+    await tree.chmod(tree.top, 0o700)
+    log = await user.change(modlog.BeginLog(0))
+    changes = [made(create(tree.beside), log.first), made(truncate(tree.file))]
+    guards = [modlog.Guard(tree.file, 0, 0, [])]
+    assert await error(user, modlog.Reintegrate(log.log, 1, changes[:1], guards=guards)) is MISSING
+    reply = await user.change(modlog.Reintegrate(log.log, 1, changes, guards=[]))
+    assert [one.at for one in reply.refused] == [1]
+    assert await error(tree.owner, read(log.first)) is MISSING

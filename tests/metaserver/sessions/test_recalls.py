@@ -12,7 +12,7 @@ from tidefs.fs.limits import LOCK_END
 from tidefs.fs.messages import locks, meta, raft
 from tidefs.fs.messages.leases import Claim, ClaimFree, Confirm, GetContents, Returned
 from tidefs.fs.messages.locks import LockKind, SetLock, Unlock
-from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Reintegrate
+from tidefs.fs.messages.modlog import BatchedChange, BeginLog, Guard, Reintegrate
 from tidefs.fs.messages.volumes import CreateVolume, Settings, SetVolume
 from tidefs.fs.process.config import Duration
 from tidefs.metaserver.sessions import recalls as recalls_module
@@ -503,6 +503,15 @@ async def test_inode_created_by_write_back_is_write_leased_to_its_creator(server
     assert (await ann.change(Reintegrate(log.log, 1, [made]))).refused == []
     assert (await bob.call(meta.GetAttributes(log.first))).attributes.mtime_ns == 5
     assert ann.recalled == [[log.first]]
+
+
+async def test_a_guard_recalls_a_write_lease(server):
+    """The holder may have changed the inode without sending that change yet."""
+    ann, bob = await LeaseHolder.begin(server), await server.client()
+    inode, log = await bob.create("file"), await bob.change(BeginLog(0))
+    assert await ann.claim(inode)
+    await bob.change(Reintegrate(log.log, 1, [], guards=[Guard(inode, 0, 0, [])]))
+    assert ann.recalled == [[inode]]
 
 
 async def test_volume_with_a_quota_limits_write_back(server):

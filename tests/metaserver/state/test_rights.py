@@ -138,3 +138,15 @@ def test_guessed_trash_inode_bypasses_no_permission_or_volume_limit(cluster):
     for number in (public, hour):
         with pytest.raises(HiddenError):
             elsewhere.check(meta.GetAttributes(number))
+
+
+def test_a_transaction_with_a_forbidden_change_or_guard_changes_nothing(cluster, ask):
+    common, private = cluster.directory(mode=0o777), cluster.directory(b"private", mode=0o700)
+    begun = ask(modlog.BeginLog(0))
+    allowed = made(create(common), begun.first)
+    guard = modlog.Guard(private, 0, 0, [(b"secret", 0)])
+    assert ask(modlog.Reintegrate(begun.log, 1, [allowed], guards=[guard])) is Code.ACCESS_DENIED
+    label = made(meta.SetXattr(private, b"user.a", b"1", 0))
+    (refused,) = ask(modlog.Reintegrate(begun.log, 1, [allowed, label], guards=[])).refused
+    assert (refused.at, refused.code) == (1, Code.ACCESS_DENIED)
+    assert not cluster.state.tables.names.resolve(common, b"new")
