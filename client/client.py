@@ -318,7 +318,7 @@ def assemble(
         starter.start_soon(lost.run)
         starter.start_soon(watch_uplink, servers, vfs.core.files, chunks)
         hoard = open_hoard(local, servers, containers, vfs, starter, is_inherited=bool(inherited))
-        guarded = Guarded(vfs, servers, containers, ports.disk, sessions.open)
+        guarded = Guarded(vfs, servers, local.tree, containers, ports.disk, sessions.open)
         disconnection = Disconnection(
             local, servers, containers, sender, hoard, overview, guarded, sessions
         )

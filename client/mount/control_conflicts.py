@@ -9,13 +9,16 @@ import trio
 
 from ...fs.errors import Code, TideError
 from ...fs.messages.base import Done, Message, Request
+from ...fs.messages.meta import ReadDirectory
 from ...fs.messages.mount import (
     ChangeNames,
+    Children,
     ConflictEntries,
     ConflictEntry,
     ConflictState,
     CreateRefused,
     InspectConflict,
+    ListChildren,
     ListConflicts,
     NamesChanged,
     ReplaceContent,
@@ -25,7 +28,7 @@ from ..client import Disconnection
 from ..coda.disconnected.conflicts import Action, Conflict
 from ..coda.disconnected.salvage import QUARANTINE
 from ..coda.resolution.inspection import Inspector, Versions, shown
-from ..coda.resolution.locator import Locator
+from ..coda.resolution.locator import Found, Locator
 from .control_lists import MountPaths, first_part
 
 LISTED_AT_ONCE = 100
@@ -46,6 +49,7 @@ class ConflictControl:
             ListConflicts: self._list,
             SettleConflict: self._settle,
             InspectConflict: self._inspect,
+            ListChildren: self._list_children,
             ChangeNames: self._change_names,
             CreateRefused: self._create_refused,
             ReplaceContent: self._replace_content,
@@ -80,7 +84,20 @@ class ConflictControl:
         return Done()
 
     async def _change_names(self, request: ChangeNames) -> NamesChanged:
-        return NamesChanged(await self._parts().guarded.change_names(request.changes))
+        await self._parts().guarded.change_names(request.changes, request.unchanged)
+        return NamesChanged(True)
+
+    async def _list_children(self, request: ListChildren) -> Children:
+        path, inode = request.directory.path, request.directory.inode
+        page = await self._parts().servers.call(
+            ReadDirectory(inode, request.cookie, LISTED_AT_ONCE)
+        )
+        found = (
+            Found(path + b"/" + one.name, inode, one.name, one.attributes) for one in page.entries
+        )
+        return Children(
+            [one.located() for one in found], 0 if page.end else page.entries[-1].cookie
+        )
 
     async def _create_refused(self, request: CreateRefused) -> NamesChanged:
         redo = self._conflict(request.number).redo

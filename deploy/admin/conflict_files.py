@@ -25,6 +25,7 @@ from ...fs.messages.mount import (
     ConflictState,
     CreateRefused,
     InspectConflict,
+    ListChildren,
     Located,
     NameChange,
     RefusedChange,
@@ -37,6 +38,7 @@ R = TypeVar("R", bound=Message)
 
 TIMEOUT_MS = 24 * 3_600_000
 """A request may upload a large file over a slow link. The mount fails it if the link is lost."""
+REMOVED_AT_ONCE = 100
 _FLOCK = struct.Struct("hhqqi4x")
 """``struct flock`` on 64-bit Linux (fcntl(2))."""
 
@@ -72,13 +74,48 @@ class ConflictFiles:
         """Return the absolute path of a located entry, for system calls."""
         return Path(self.mount_point + os.fsdecode(name.path))
 
-    def change_names(self, changes: Sequence[NameChange]) -> None:
-        """Apply renames and removals in the given order."""
+    def list_tree(self, top: Located) -> list[Located] | None:
+        """A directory and everything below it, parents first; None from a mount of release 0.3."""
+
+        async def work(mount: MountClient) -> list[Located]:
+            found = [top]
+            for directory in (one for one in found if one.kind == Kind.DIRECTORY):
+                page = None
+                while page is None or page.cookie:
+                    page = await mount.call(ListChildren(directory, page.cookie if page else 0))
+                    found.extend(page.names)
+            return found
+
+        try:
+            return with_mount(self.mount_point, work)
+        except TideError as error:
+            if error.code is not Code.UNKNOWN_METHOD:
+                raise
+            return None
+
+    def remove_tree(self, tree: list[Located], unchanged: Sequence[Located]) -> None:
+        """Remove the result of ``list_tree``, and stop before anything that has changed or moved."""
+        directories = {one.inode: one for one in tree if one.kind == Kind.DIRECTORY}
+        for end in range(len(tree), 0, -REMOVED_AT_ONCE):
+            names = tree[max(0, end - REMOVED_AT_ONCE) : end][::-1]
+            above: dict[int, Located] = {}
+            for name in names:
+                parent = directories.get(name.directory)
+                while parent is not None and parent.inode not in above:
+                    above[parent.inode] = parent
+                    parent = directories.get(parent.directory)
+            self.change_names([NameChange(one) for one in names], [*above.values(), *unchanged])
+
+    def change_names(
+        self, changes: Sequence[NameChange], unchanged: Sequence[Located] = ()
+    ) -> None:
+        """Apply renames and removals in the given order, if their names and ``unchanged`` are as
+        inspected."""
         if not changes:
             return
         for name in (one for change in changes for one in (change.source, change.target) if one):
             self._check_may_change(name)
-        if self.call(ChangeNames(list(changes))).is_applied:
+        if self.call(ChangeNames(list(changes), tuple(unchanged))).is_applied:
             return
         for change in changes:
             source, target = self.path(change.source), change.target

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from ...client.coda.disconnected.conflicts import Action
 from ...client.coda.disconnected.conflicts import Kind as Why
+from ...client.coda.disconnected.file_sets import SUFFIXES
 from ...fs.attributes import Kind
 from ...fs.errors import Code, TideError
 from ...fs.messages.mount import (
@@ -52,6 +53,20 @@ class Resolution:
     @property
     def _name(self) -> Path:
         return self._files.path(self._state.name)
+
+    @property
+    def _inspected(self) -> list[Located]:
+        """All names on which the first change relies, including those of absent journals."""
+        state = self._state
+        mains = [one for one in (state.name, state.copy) if one is not None]
+        companions = [name for one in state.companions for name in (one.theirs, one.ours)]
+        if not companions and not state.is_unversioned:
+            companions = [
+                Located(main.path + suffix, main.directory, main.name + suffix)
+                for main in mains
+                for suffix in SUFFIXES
+            ]
+        return [one for one in (*mains, *companions) if one.directory]
 
     def resolve(self, choice: str, program: str | None) -> str:
         """Apply ``ours``, ``theirs``, ``both`` or a merge command, and mark the conflict as
@@ -137,13 +152,23 @@ class Resolution:
             self._check_unchanged()
         self._check_idle(copy)
         if copy == state.name:
-            self._files.change_names([*changes, *self._removal(copy, BOTH)])
+            self._files.change_names([*changes, *self._removal(copy, BOTH)], self._inspected)
             return f"{self._name} is removed"
         if copy.kind == Kind.DIRECTORY:
-            shutil.rmtree(self._files.path(copy))
+            self._remove_tree(copy)
         else:
-            self._files.change_names([*changes, *self._removal(copy, BOTH)])
+            self._files.change_names([*changes, *self._removal(copy, BOTH)], self._inspected)
         return f"{self._name} keeps the remote version"
+
+    def _remove_tree(self, top: Located) -> None:
+        """The check follows the listing, so it covers the versions that guard the removals."""
+        tree, inspected = self._files.list_tree(top), self._inspected
+        del self._state
+        self._check_unchanged()
+        if tree is None:
+            shutil.rmtree(self._files.path(top))
+        else:
+            self._files.remove_tree(tree, inspected)
 
     def _lost_copy(self) -> Failure:
         return self._unresolved(
@@ -209,7 +234,7 @@ class Resolution:
                     " Check them",
                     f"{OURS} --force, or {BOTH}",
                 )
-            files.change_names([NameChange(one.ours, one.theirs) for one in moved])
+            files.change_names([NameChange(one.ours, one.theirs) for one in moved], self._inspected)
             return
         if not copy.inode:
             raise self._lost_copy()
@@ -219,15 +244,15 @@ class Resolution:
         before = self._their_companions()
         after = [NameChange(one.ours, _vacated(one.theirs)) for one in moved]
         if name.inode == copy.inode:  # rename(2) would leave both names
-            files.change_names([*before, NameChange(copy), *after])
+            files.change_names([*before, NameChange(copy), *after], self._inspected)
         elif name.kind == copy.kind == Kind.FILE and self._keeps_inode(copy):
-            files.change_names(before)
+            files.change_names(before, self._inspected)
             files.replace_content(name, files.path(copy), state.cache)
             files.change_names([NameChange(copy), *after])
         else:
             if Kind.DIRECTORY in (name.kind, copy.kind):
                 before, name = before + self._removal(name, f"{OURS} --force"), _vacated(name)
-            files.change_names([*before, NameChange(copy, name), *after])
+            files.change_names([*before, NameChange(copy, name), *after], self._inspected)
 
     def _keeps_inode(self, copy: Located) -> bool:
         """Whether ``ours`` must replace the contents of the remote file and preserve its inode."""
@@ -252,7 +277,9 @@ class Resolution:
             )
         self._check_unchanged()
         self._check_idle(name)
-        self._files.change_names(self._removal(name, BOTH) + self._their_companions())
+        self._files.change_names(
+            self._removal(name, BOTH) + self._their_companions(), self._inspected
+        )
         return f"{self._name} is removed"
 
     # --- refused changes
@@ -293,7 +320,7 @@ class Resolution:
             raise self._unresolved(f"another file has the name {self._name}. Move it away")
         self._check_unchanged()
         self._check_idle(state.name)
-        files.change_names(self._their_companions())
+        files.change_names(self._their_companions(), self._inspected)
         is_new = not state.name.inode
         if is_new:
             files.create(self._entry.number, state.name, change)
@@ -392,7 +419,7 @@ def _vacated(name: Located) -> Located:
 
 def _explained(error: TideError) -> str:
     if error.code is Code.NOT_CACHED:
-        return f"the mount is offline, and needs the servers for {error.detail}. Reconnect"
+        return f"the mount is offline or has unsent changes, and needs {error.detail}. Reconnect"
     if error.code is Code.LAYOUT_CHANGED:
         return f"{error.detail}. Check the current versions"
     return f"{error}. Remove the cause"

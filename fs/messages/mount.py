@@ -230,8 +230,8 @@ class NameChange(Message):
 
 
 class NamesChanged(Message):
-    """``is_applied`` is False if the mount is logging its changes, in which case nothing was done.
-    The caller then makes the changes through the mount, and reintegration checks the versions."""
+    """``is_applied`` is False if the mount is logging its changes and has done nothing. The caller
+    then makes the changes through the mount. Only release 0.3 answers ``ChangeNames`` so."""
 
     is_applied: bool
 
@@ -239,9 +239,25 @@ class NamesChanged(Message):
 @method(0x0513)
 class ChangeNames(Request[NamesChanged]):
     """Apply the changes in order, if all names still have these inodes and all files these
-    versions. Otherwise LAYOUT_CHANGED."""
+    versions. Otherwise LAYOUT_CHANGED. ``unchanged``: further names to check."""
 
     changes: list[NameChange]
+    unchanged: Since2[tuple[Located, ...]] = ()
+
+
+class Children(Message):
+    """A page of a directory. ``cookie``: that of the next page; 0: there is none."""
+
+    names: list[Located]
+    cookie: int
+
+
+@method(0x0516)
+class ListChildren(Request[Children]):
+    """List a directory with the current versions of its files."""
+
+    directory: Located
+    cookie: int
 
 
 @method(0x0514)

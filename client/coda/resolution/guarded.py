@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
-from ....fs.attributes import Kind
+from ....fs.attributes import Attributes, Kind
 from ....fs.errors import Code, TideError
 from ....fs.messages.meta import (
     Change,
@@ -21,14 +21,16 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.mount import Located, NameChange
 from ....fs.ports.disk import Disk
-from ...servers.interface import MetaServers
+from ...servers.future import settled
 from ...vfs.vfs import Vfs
 from ...wholefile.container import Container, pieces
 from ...wholefile.store import Containers
 from ...wholefile.whole_files import WholeFiles
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.servers import DisconnectableServers
+from ..disconnected.tree import Tree
 from ..reintegration.owners import create_inode
+from ..reintegration.queries import each
 from ..reintegration.reintegration import OpenReintegrationSession
 from ..reintegration.write_leases import WriteLeases
 from .digests import lookup
@@ -42,6 +44,7 @@ class Guarded:
         self,
         vfs: Vfs,
         servers: DisconnectableServers,
+        tree: Tree,
         containers: Containers,
         disk: Disk,
         open_session: OpenReintegrationSession,
@@ -51,48 +54,70 @@ class Guarded:
         self._publisher = vfs.contents.publisher
         self._servers = servers
         self._containers = containers
+        self._tree = tree
+        self._recall = vfs.recalled
         self._disk = disk
         self._open_session = open_session
 
     # --- names
 
-    async def change_names(self, changes: Sequence[NameChange]) -> bool:
-        """See ``ChangeNames``. A second session acquires write leases on all inodes, checks them,
-        and sends the changes. The mount's leases are thus recalled as for a change by any other
-        client."""
-        if self._servers.emulates:
-            return False
+    async def change_names(
+        self, changes: Sequence[NameChange], unchanged: Sequence[Located]
+    ) -> None:
+        """See ``ChangeNames``."""
         names = [one for change in changes for one in (change.source, change.target) if one]
         # A name that occurs again has been vacated by an earlier change.
-        first = {(one.directory, one.name): one for one in reversed(names)}
-        inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
+        first = {(one.directory, one.name): one for one in reversed([*names, *unchanged])}
+        change = self._change_locally if self._servers.emulates else self._change_remotely
+        await change(changes, list(first.values()))
+
+    async def _change_remotely(self, changes: Sequence[NameChange], names: list[Located]) -> None:
+        """A second session acquires write leases on all inodes, checks them, and sends the changes.
+        The mount's leases are thus recalled as for a change by any other client."""
+        to_remote = self._servers.numbers.to_remote
+        inodes = {
+            to_remote(inode) for one in names for inode in (one.directory, one.inode) if inode
+        }
         with self._servers.needs_servers("the rest of the changes"):
             async with self._open_session() as core:
-                write_leases = WriteLeases(core.meta)
-                async with write_leases.on(
-                    {self._servers.numbers.to_remote(inode) for inode in inodes}
-                ):
-                    for name in first.values():
-                        await self._check(core.meta, name)
-                    for change in changes:
-                        await write_leases.send(self._request(change))
-        return True
 
-    async def _check(self, meta: MetaServers, expected: Located) -> None:
-        to_remote = self._servers.numbers.to_remote
-        now = await lookup(meta, to_remote(expected.directory), expected.name)
-        if (0 if now is None else now.inode) != to_remote(expected.inode):
+                async def check(name: Located) -> None:
+                    now = await lookup(core.meta, to_remote(name.directory), name.name)
+                    self._check(name, to_remote(name.inode), now)
+
+                write_leases = WriteLeases(core.meta)
+                async with write_leases.on(inodes):
+                    await each(check, names)
+                    for change in changes:
+                        self._check_not_written(change.target or change.source)
+                        await write_leases.send(_request(change, to_remote))
+
+    async def _change_locally(self, changes: Sequence[NameChange], names: list[Located]) -> None:
+        """Nothing waits between the checks and the changes. Reintegration checks for remote edits."""
+        for name in names:
+            known = self._tree.inode(self._tree.find(name.directory, name.name) or 0)
+            self._check(name, name.inode, None if known is None else known.attributes())
+        try:
+            for change in changes:
+                reply = await self._servers.start(_request(change, lambda inode: inode))
+                if lost := reply.displaced if change.target else reply.attributes:
+                    self._core.metadata.lost_name(lost)
+        finally:
+            inodes = {inode for one in names for inode in (one.directory, one.inode) if inode}
+            await settled(self._recall(sorted(inodes)))
+        await self._servers.sync()
+
+    def _check(self, expected: Located, inode: int, now: Attributes | None) -> None:
+        if (0 if now is None else now.inode) != inode:
             raise _changed(expected)
         if now is not None and now.kind is Kind.FILE and now.data_version != expected.data_version:
             raise _changed(expected)
+        self._check_not_written(expected)
 
-    def _request(self, change: NameChange) -> Change[Any]:
-        to_remote, source, target = self._servers.numbers.to_remote, change.source, change.target
-        dentry = to_remote(source.directory), source.name
-        if target is None:
-            return RemoveDirectory(*dentry) if source.kind == Kind.DIRECTORY else Unlink(*dentry)
-        flags = RenameFlags.NONE if target.inode else RenameFlags.NOREPLACE
-        return Rename(*dentry, to_remote(target.directory), target.name, flags)
+    def _check_not_written(self, file: Located) -> None:
+        newest = self._containers.newest(file.inode)
+        if newest is not None and newest.changed:
+            raise TideError(Code.LAYOUT_CHANGED, f"a program is writing to {shown(file.path)}")
 
     async def create(self, name: Located, redo: Redo) -> bool:
         """See ``CreateRefused``. One request sets owner and mode, so the owner's quota applies, and
@@ -145,9 +170,7 @@ class Guarded:
         now = (await self._servers.call(GetAttributes(target.inode))).attributes
         if now.kind is not Kind.FILE or not now.links or now.data_version != target.data_version:
             raise _changed(target)
-        newest = self._containers.newest(target.inode)
-        if newest is not None and newest.changed:
-            raise TideError(Code.LAYOUT_CHANGED, f"a program is writing to {shown(target.path)}")
+        self._check_not_written(target)
         # Not by ``Container.write``: a restart would adopt the partial content of a changed file.
         container.changed = True
         container.mtime_ns = self._core.clock.wall_ns() if mtime_ns is None else mtime_ns
@@ -159,6 +182,15 @@ class Guarded:
             self._core.files.released(file)
         if self._servers.emulates:
             await self._servers.sync()
+
+
+def _request(change: NameChange, number: Callable[[int], int]) -> Change[Any]:
+    source, target = change.source, change.target
+    dentry = number(source.directory), source.name
+    if target is None:
+        return RemoveDirectory(*dentry) if source.kind == Kind.DIRECTORY else Unlink(*dentry)
+    flags = RenameFlags.NONE if target.inode else RenameFlags.NOREPLACE
+    return Rename(*dentry, number(target.directory), target.name, flags)
 
 
 def _changed(name: Located) -> TideError:
