@@ -94,7 +94,7 @@ class ConflictFiles:
             return None
 
     def remove_tree(self, tree: list[Located], unchanged: Sequence[Located]) -> None:
-        """Remove the result of ``list_tree``, and stop before anything that has changed or moved."""
+        """Remove the result of ``list_tree``. Stop before anything that has changed or moved."""
         directories = {one.inode: one for one in tree if one.kind == Kind.DIRECTORY}
         for end in range(len(tree), 0, -REMOVED_AT_ONCE):
             names = tree[max(0, end - REMOVED_AT_ONCE) : end][::-1]

@@ -44,6 +44,10 @@ class Machine:
         os.pwrite(file, data, at)
         os.close(file)
 
+    def append(self, path, data):
+        with self._at(path).open("ab") as file:
+            file.write(data)
+
     def remove(self, path):
         """rm -r."""
         found = self._at(path)

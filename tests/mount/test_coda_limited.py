@@ -77,6 +77,15 @@ def test_all_work_arrives_after_the_session_has_ended(stage, tidefs_command, lim
     assert ((office / "renamed").exists(), (office / "needless").exists()) == (True, False)
 
 
+def test_saves_in_a_directory_of_another_user_are_not_refused(embedded):
+    office, laptop, _ = offline_laptop(embedded, *VOLUME, "--user", USER.pw_name)
+    as_user(
+        "echo x > .file.swp; echo new > file; rm .file.swp; touch ../shared", laptop.point / "gone"
+    )
+    assert json.loads(embedded.call("reconnect", laptop.point, "--json").stdout)["unresolved"] == []
+    assert (office / "gone" / "file").read_text() == "new\n"
+
+
 def test_work_is_exported_after_access_was_removed(embedded, stage, monkeypatch):
     _, laptop, address = offline_laptop(embedded, *VOLUME)
     (laptop.point / "gone" / "file").write_text("a week of work")

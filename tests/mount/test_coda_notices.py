@@ -35,7 +35,7 @@ def offline(cluster, *options):
 
 
 def test_refused_work_is_reported_everywhere_and_can_be_exported(embedded, office, stage):
-    call("volume", "create", embedded.directory, "small", "--quota", "1MiB")
+    call("volume", "create", embedded.directory, "small")
     (office / "small" / "thesis").write_text("draft")
     point, large = offline(embedded), os.urandom(2 << 20)
     saved = point / "small" / "thesis.tmp"
@@ -43,6 +43,7 @@ def test_refused_work_is_reported_everywhere_and_can_be_exported(embedded, offic
     saved.chmod(0o750)
     os.utime(saved, (10**9, 10**9))
     saved.rename(point / "small" / "thesis")
+    (office / "small").chmod(0o555)
     for _ in range(2):  # the second command finds nothing left to send
         done = call("reconnect", point, check=False)
         assert done.returncode == Exit.PARTIAL
@@ -62,6 +63,38 @@ def test_refused_work_is_reported_everywhere_and_can_be_exported(embedded, offic
     exported = stage / "out" / "files" / "small" / "thesis"
     assert exported.read_bytes() == large
     assert (exported.stat().st_mode & 0o777, exported.stat().st_mtime) == (0o750, 10**9)
+
+
+def test_a_pause_is_reported_everywhere_and_loses_nothing(embedded, office, stage):
+    call("volume", "create", embedded.directory, "small", "--quota", "1MiB")
+    thesis, seen, tell = office / "small" / "thesis", stage / "seen", stage / "tell"
+    thesis.write_text("draft")
+    tell.write_text(f'#!/bin/sh\necho "$TIDEFS_PAUSED $TIDEFS_REFUSED $*" >> {seen}\n')
+    tell.chmod(0o755)
+    point, large = offline(embedded, f"-oon_conflict={tell}"), os.urandom(2 << 20)
+    (point / "small" / "thesis").write_bytes(large)
+    done = call("reconnect", point, check=False)
+    assert (done.returncode, "everything is sent" in done.stdout) == (Exit.PARTIAL, False)
+    for said in (
+        done.stdout,
+        call("stats", point).stdout,
+        call("status", embedded.directory).stdout,
+        call("conflicts", "list", point).stdout,
+        call("snapshot", "create", point / "small", "early", check=False).stderr,
+    ):
+        assert (said.count("/small/thesis"), said.count("raise the quota")) == (1, 1), said
+    wait_until(lambda: seen.exists() and seen.read_text() == f"1 0 {point}/small/thesis\n")
+    embedded.mount("laptop", "--takeover")
+    wait_until(lambda: "volume small" in connection(point)["paused"])
+    call("salvage", point, stage / "out")
+    assert (stage / "out" / "files" / "small" / "thesis").read_bytes() == large
+    assert "safe on this machine" in call("umount", point).stderr
+    embedded.mount("laptop", *CODA)
+    wait_until(lambda: connection(point)["only_paused"])
+    assert thesis.read_text() == "draft"
+    call("volume", "set", embedded.directory, "small", "--quota", "none")
+    wait_until(lambda: connection(point)["state"] == "connected")
+    assert thesis.read_bytes() == large
 
 
 def test_a_missing_conflict_command_is_reported_when_mounting(embedded, office, stage):

@@ -13,10 +13,11 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from tidefs.deploy.admin import conflict_files
 from tidefs.deploy.admin.conflict_files import ConflictFiles
 from tidefs.deploy.cli import tidefs
 from tidefs.fs.errors import Code, TideError
-from tidefs.fs.messages.mount import NameChange
+from tidefs.fs.messages.mount import ChangeNames, NameChange
 from tidefs.tests.conftest import LiveCluster
 from tidefs.tests.mount.drivers import needs_fuse
 from tidefs.tests.mount.laptop import Laptop
@@ -68,6 +69,16 @@ class Desk:
     def come_back(self):
         CliRunner().invoke(tidefs, ["reconnect", str(self.point)], catch_exceptions=False)
         return self.listed()
+
+    def come_back_denied(self):
+        """Reconnect while nothing in the directory is writable."""
+        modes = {path: path.stat().st_mode for path in (self.there, *self.there.iterdir())}
+        for path, mode in modes.items():
+            path.chmod(mode & 0o555)
+        listed = self.come_back()
+        for path, mode in modes.items():
+            path.chmod(mode)
+        return listed
 
     def listed(self):
         found = json.loads(self.run("conflicts list", "--json"))["conflicts"]
@@ -257,6 +268,78 @@ def test_an_edit_between_the_check_and_the_action_is_not_lost(desk, tmp_path):
     assert sorted(contents(desk.here).values()) == ["later", "ours"]
 
 
+def before_the_change(monkeypatch, edit):
+    """Make an edit after the last check of a command."""
+    call, edits = ConflictFiles.call, [edit]
+
+    def edited(files, request):
+        if isinstance(request, ChangeNames) and edits:
+            edits.pop()()
+        return call(files, request)
+
+    monkeypatch.setattr(ConflictFiles, "call", edited)
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+@pytest.mark.parametrize("edit", ["write", "create", "move out"])
+def test_an_edit_of_a_tree_during_its_removal_is_not_lost(desk, monkeypatch, is_offline, edit):
+    monkeypatch.setattr(conflict_files, "REMOVED_AT_ONCE", 1)
+    desk.leave()
+    write(desk.here, "ours", "a/deep/file", "a/other")
+    write(desk.there, "theirs", "a")
+    (conflict,) = desk.come_back().values()
+    if is_offline:
+        desk.leave()
+    side = desk.here if is_offline else desk.there
+    deep = side / desk.copy(conflict).name / "deep"
+    edits = {
+        "write": lambda: write(deep, "later", "file"),
+        "create": lambda: write(deep, "later", "new"),
+        "move out": lambda: deep.rename(side / "rescued"),
+    }
+    before_the_change(monkeypatch, edits[edit])
+    desk.resolve(conflict, "theirs", "--force", code=1)
+    assert ("later" in contents(side).values()) == (edit != "move out")
+    desk.resolve(conflict, "theirs", "--force")
+    assert not desk.copy(conflict).exists()
+    desk.come_back()
+    desk.check({"a": "theirs"} | ({"rescued/file": "ours"} if edit == "move out" else {}))
+
+
+def test_a_large_tree_is_removed(desk):
+    desk.leave()
+    write(desk.here, "ours", *(f"a/{number}" for number in range(250)))
+    write(desk.there, "theirs", "a")
+    desk.come_back()
+    desk.resolve("all", "theirs")
+    desk.check({"a": "theirs"})
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+@pytest.mark.parametrize("suffix", ["", "-wal"])
+@pytest.mark.parametrize("way", ["ours", "theirs"])
+def test_a_late_edit_of_the_losing_version_is_not_lost(desk, monkeypatch, is_offline, suffix, way):
+    (conflict,) = desk.conflict("f").values()
+    if is_offline:
+        desk.leave()
+    name = ("f" if way == "ours" else desk.copy(conflict).name) + suffix
+    before = contents(desk.here)
+    before_the_change(monkeypatch, lambda: write(desk.here, "later", name))
+    assert "has just been changed" in desk.resolve(conflict, way, code=1)
+    assert contents(desk.here) == before | {name: "later"}
+
+
+@pytest.mark.parametrize("is_offline", [False, True])
+def test_a_copy_that_is_being_written_is_not_removed(desk, is_offline):
+    (conflict,) = desk.conflict("f").values()
+    if is_offline:
+        desk.leave()
+    with desk.copy(conflict).open("r+b", buffering=0) as file:
+        file.write(b"later")
+        desk.resolve(conflict, "theirs", "--force", code=1)
+    assert desk.copy(conflict).read_text() == "later"
+
+
 @pytest.mark.parametrize("is_new", [True, False])
 @pytest.mark.parametrize("order", ["ac", "ca"])
 def test_resolving_as_local_does_not_delete_work_moved_remotely(desk, order, is_new):
@@ -303,7 +386,7 @@ def test_refused_data_is_sent_when_the_quota_allows(desk, standing):
     desk.leave()
     write(desk.here, LARGE, "old", "edited", "new", "needless")
     (desk.here / "new").chmod(0o640)
-    listed = desk.come_back()
+    listed = desk.come_back_denied()
     before = contents(desk.there)
     for name_refused in ("old", "new"):
         assert "quota" in desk.resolve(listed[name_refused], "ours", code=1)
@@ -349,8 +432,8 @@ def check_new_inodes(directory):
     assert ((directory / "d/file").read_text(), found["d/file"].st_mtime) == ("ours\n", 10**9)
 
 
-@pytest.mark.parametrize("is_offline", [False, True])
-def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, is_offline):
+@pytest.mark.parametrize("way", ["paused", "denied", "resolved offline"])
+def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, way):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.directory, name)
     quota = ("quota", "set", cluster.directory, name, "--user", USER.pw_uid, "--files")
@@ -360,11 +443,14 @@ def test_refused_creations_get_their_owner_or_change_nothing(desk, standing, is_
     cluster.call(*quota, 1)
     desk.leave()
     as_user(NEW_INODES, desk.here)
-    assert desk.come_back().keys() == {"d", "d/file", "link", "empty"}
+    if way == "paused":
+        assert desk.come_back() == {}
+    else:
+        assert desk.come_back_denied().keys() == {"d", "d/file", "link", "empty"}
     assert "quota" in desk.resolve("all", "ours", code=1)
     assert os.listdir(desk.there) == ["first"]
     cluster.call(*quota, "none")
-    if is_offline:
+    if way == "resolved offline":
         desk.leave()
     desk.resolve("all", "ours")
     assert desk.come_back() == {}
@@ -449,7 +535,8 @@ def test_a_database_that_was_opened_since_is_not_mixed_with_its_journal(desk):
     assert rows(desk.there / "db") == ["ours"]
 
 
-def test_a_refused_save_is_sent_to_the_saved_file(desk, standing):
+@pytest.mark.parametrize("is_denied", [False, True])
+def test_a_refused_save_is_sent_to_the_saved_file(desk, standing, is_denied):
     cluster, name = standing.cluster, f"v{next(NAMES)}"
     cluster.call("volume", "create", cluster.directory, name, "--quota", "1MiB")
     desk.here, desk.there = desk.point / name, desk.there.parent / name
@@ -459,7 +546,8 @@ def test_a_refused_save_is_sent_to_the_saved_file(desk, standing):
     (desk.here / "backup~").unlink()
     write(desk.here, LARGE, "temporary")
     (desk.here / "temporary").rename(desk.here / "renamed")
-    desk.come_back()
+    assert len(desk.come_back_denied() if is_denied else desk.come_back()) == 2 * is_denied
+    assert contents(desk.there) == {"backup": "base", "renamed": "base"}
     cluster.call("volume", "set", cluster.directory, name, "--quota", "none")
     desk.resolve("all", "ours")
     desk.check({"backup": LARGE, "renamed": LARGE})

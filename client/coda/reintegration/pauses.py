@@ -137,14 +137,25 @@ class Pauses:
         return found
 
     def _depends(self, state: LocalState, item: Item) -> bool:
-        request = item.request
-        if isinstance(request, Unlink | RemoveDirectory):
-            entry = request.parent, request.name
-            if isinstance(request, RemoveDirectory) or not (
-                state.tree.find(*entry) or state.set_of(entry)
+        """Whether a change, or one that it needs, is a removal or follows a held change."""
+        found, todo = {item.number}, [item]
+        for one in todo:
+            if _may_end_a_move(state, one) or not self.held.isdisjoint(
+                [one.number, *state.prerequisites(one)]
             ):
                 return True
-        return not self.held.isdisjoint(state.prerequisites(item))
+            more = {*state.needs(one), *state.protections(one)} - found
+            found |= more
+            todo.extend(map(state.item, more))
+        return False
+
+
+def _may_end_a_move(state: LocalState, item: Item) -> bool:
+    """Any removal may, except that of a companion, which shares the fate of its main file."""
+    if not isinstance(item.request, Unlink | RemoveDirectory):
+        return False
+    files = state.set_of(entry := (item.request.parent, item.request.name))
+    return files is None or entry == files.main
 
 
 def _volume_of(state: LocalState, item: Item) -> int:

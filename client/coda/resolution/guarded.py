@@ -93,7 +93,7 @@ class Guarded:
                         await write_leases.send(_request(change, to_remote))
 
     async def _change_locally(self, changes: Sequence[NameChange], names: list[Located]) -> None:
-        """Nothing waits between the checks and the changes. Reintegration checks for remote edits."""
+        """Nothing waits between the checks and the changes. Reintegration finds remote edits."""
         for name in names:
             known = self._tree.inode(self._tree.find(name.directory, name.name) or 0)
             self._check(name, name.inode, None if known is None else known.attributes())

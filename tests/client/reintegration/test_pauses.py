@@ -4,15 +4,17 @@ import pytest
 import trio
 from tidefs.client.coda.disconnected.volumes import put_volume_roots
 from tidefs.client.coda.reintegration.channel import Channel
+from tidefs.client.coda.reintegration.revalidation import INTERVAL_S
 from tidefs.fs.ids import ROOT
 from tidefs.fs.messages.meta import CreateUnnamed
 from tidefs.fs.messages.volumes import CreateVolume, Settings
 
 from .conftest import set_quota
 from .test_merge_refused import LARGE
-from .test_merge_table import play
+from .test_merge_table import F, play
+from .test_saves import WAYS
 
-FILES = ("/full/f", "/full/objects/loose", "/free/f", "/free/d/f")
+FILES = ("/full/f", "/full/objects/loose", "/free/f", "/free/d/f", "/free/db", "/free/db-wal")
 PROGRAMS = {
     "gzip": lambda data: [("put", "/full/f.gz", data), ("remove", "/full/f")],
     "git gc": lambda data: [
@@ -26,6 +28,11 @@ PROGRAMS = {
         ("put", "/full/g", data),
         ("remove", "/free/f"),
         ("put", "/free/f", b"unrelated"),
+    ],
+    "mv of a database": lambda data: [
+        ("put", "/full/db", data),
+        ("remove", "/free/db-wal"),
+        ("remove", "/free/db"),
     ],
     "copy and overwrite": lambda data: [("put", "/full/f.1", data), ("put", "/full/f", b"new")],
 }
@@ -65,6 +72,8 @@ async def test_originals_stay_until_their_copy_arrives(autojump_clock, two, prog
         full = await leave(anna)
         before = await bert.tree()
         await play(anna, PROGRAMS[program](data))
+        if not Channel.is_atomic and data is not LARGE:  # its creation precedes the refusal
+            before[PROGRAMS[program](data)[0][1]] = b""
         local = await anna.tree()
         for _ in range(2):
             assert "volume full" in await anna.come_back_paused()
@@ -94,10 +103,24 @@ async def test_a_paused_mount_sees_the_changes_of_others(autojump_clock, two):
     async with two() as (anna, bert):
         await leave(anna)
         await anna.put("/full/large", LARGE)
-        await bert.put("/free/f", b"bert")
+        await play(bert, [("put", "/free/f", b"bert"), ("put", "/full/f", b"bert")])
         await anna.come_back_paused()
-        await trio.sleep(60)
-        assert await anna.get("/free/f") == b"bert"
+        await play(bert, [("remove", "/free/d/f"), ("put", "/free/new", b"bert")])
+        await trio.sleep(2 * INTERVAL_S)
+        assert await anna.tree() == {**await bert.tree(), "/full/large": LARGE}
+
+
+@pytest.mark.parametrize("way", WAYS)
+async def test_saves_in_another_volume_stay_whole(autojump_clock, two, way):
+    async with two() as (anna, bert):
+        await anna.put(F, b"old")
+        full = await leave(anna)
+        await anna.put("/full/large", LARGE)
+        await play(anna, [*WAYS[way](b"one"), ("put", F, b"two"), *WAYS["anew"](b"last")])
+        await anna.come_back_paused()
+        assert await bert.get(F) in (b"old", b"last")
+        set_quota(anna, full)
+        await check_arrival(anna, bert)
 
 
 @each_size

@@ -223,7 +223,7 @@ async def test_a_temporary_file_that_the_servers_have_replaces_nothing_if_it_is_
         await play(anna, [("put", F, b"old"), ("put", "/f.new", b"")])
         await anna.leave()
         await play(anna, replace(LARGE[:3000]))
-        if await is_refused(anna, bert, {F: b"old"}, {F: b"old", "/f.new": b""}, bytes_max=2_000):
+        if await is_refused(anna, bert, {F: b"old", "/f.new": b""}, bytes_max=2_000):
             assert [(one.path, kept(anna, one)) for one in anna.conflicts()] == [(F, LARGE[:3000])]
 
 

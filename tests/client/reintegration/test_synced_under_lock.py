@@ -24,8 +24,12 @@ async def locked_and_synced(laptop, *, flock):
     return file
 
 
-@pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
-async def test_synced_writes_are_listed_after_a_refused_close(autojump_clock, two, denying, flock):
+@pytest.mark.parametrize(("flock", "is_denied"), [(True, True), (False, True), (False, False)])
+async def test_synced_writes_are_listed_after_a_refused_close(
+    autojump_clock, two, request, flock, is_denied
+):
+    if is_denied:
+        request.getfixturevalue("denying")
     async with two() as (anna, bert):
         file = await locked_and_synced(anna, flock=flock)
         listed = trio.Event()
@@ -39,10 +43,9 @@ async def test_synced_writes_are_listed_after_a_refused_close(autojump_clock, tw
         assert await anna.tree() == await bert.tree() == {F: b"old"}
 
 
-@pytest.mark.parametrize("flock", [True, False], ids=["flock", "fcntl"])
-async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, two, flock):
+async def test_synced_writes_wait_after_a_close_over_the_quota(autojump_clock, two):
     async with two() as (anna, bert):
-        file = await locked_and_synced(anna, flock=flock)
+        file = await locked_and_synced(anna, flock=True)
         with pytest.raises(TideError):
             await file.close()
         assert F in await anna.come_back_paused()

@@ -162,6 +162,9 @@ def test_replicated_limits_do_not_change():
     agreed = {name: value for name, value in agreed.items() if not name.startswith("_")}
     assert agreed == {
         "WRITERS_DROPPED_MAX": 250,
+        "DURABLE_LOG_RETENTION_MS": 31_622_400_000,
+        "GUARDS_MAX": 2_048,
+        "RETAINED_SESSIONS_MAX": 1_024,
         "SESSION_SLOTS": 64,
         "ATIME_UPDATES_MAX": 1_024,
         "WRITE_AGE_MAX_MS": 60_000,
