@@ -24,6 +24,7 @@ from ....fs.messages.meta import (
     SetXattr,
     Unlink,
 )
+from ....fs.process.quantities import format_size
 from ..disconnected.conflicts import Action, Redo
 from ..disconnected.conflicts import Kind as ConflictKind
 from ..disconnected.logged import entries_of, entry_freed_by
@@ -127,8 +128,7 @@ class Refusals:
                 their_version=draft.remote(inode),
             )
         else:
-            later = self._local.next_at(entries[0], item.number)
-            if later is None or later.number not in refused:  # else the saved file is listed
+            if not self._needs_no_entry(item, refused):
                 report(
                     draft,
                     ConflictKind.REFUSED,
@@ -139,6 +139,27 @@ class Refusals:
                 )
             if not self._local.is_linked(inode) and not self._local.is_kind(inode, Kind.DIRECTORY):
                 draft.consume(draft.pending(inode))
+
+    def _needs_no_entry(self, item: Item, refused: Mapping[int, TideError]) -> bool:
+        """Whether a change of names is in effect, or is part of a save whose file is listed."""
+        if isinstance(item.request, Link):
+            return any(self._local.item(one).change.displaced == item.subject for one in refused)
+        source, *targets = entries_of(item.request)
+        later = self._local.next_at(source, item.number)
+        is_in_effect = any(self._draft.is_at(item.subject, one) for one in targets)
+        return is_in_effect or (later is not None and later.number in refused)
+
+    def _list_removed_above(self, directory: int) -> None:
+        """List the directories that would have been recreated for a refused inode."""
+        draft = self._draft
+        for inode in reversed(self._local.upwards(directory)[:-1]):
+            entry = entry_of(draft, inode)
+            if draft.number(inode) and draft.remote(inode) is None and not draft.lookup(entry):
+                ours = draft.last(inode)[0]
+                draft.bind(inode, None)
+                detail = "another client removed this directory, and it could not be recreated"
+                redo = Redo(Action.MKDIR, ours.mode, ours.uid, ours.gid)
+                report(draft, ConflictKind.REFUSED, entry, detail, redo=redo)
 
     def _retain(self, item: Item, detail: str) -> None:
         """List a new inode or written data once, under its last name."""
@@ -154,6 +175,7 @@ class Refusals:
         draft.consume_writes(inode)
         if not self._local.is_linked(inode):
             return
+        self._list_removed_above(entry[0])
         ours, redo = draft.last(inode)[0], None
         files = self._local.set_of(entry)
         # One file of a set must not be sent again without the others.
@@ -166,6 +188,7 @@ class Refusals:
             )
         retained = inode if draft.log.stores(inode) else 0
         if retained:
+            detail += f" (the file has {format_size(ours.size)})"
             self._refused_until = draft.log.end
         replaced = self._version(draft.log.inode_before(entry) or inode)
         report(
