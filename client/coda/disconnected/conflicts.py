@@ -108,6 +108,8 @@ class Conflict(msgspec.Struct, array_like=True, frozen=True):
     """Digests of the versions of the companions, or of a directory's contents; 0: not recorded."""
     has_own_work: bool = False
     """``their_version`` is another locally written file, which another client has moved."""
+    is_edited: bool = False
+    """A change of the local version was logged after the conflict was listed."""
 
     @property
     def kept(self) -> str:
@@ -134,6 +136,11 @@ class Conflicts:
         """The conflicts with higher numbers than ``after``, the oldest first."""
         for key, packed in self._kv.scan(records.CONFLICT, keys.numbered(records.CONFLICT, after)):
             yield keys.last_number(key), decoded(Conflict, packed)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no conflict is unresolved."""
+        return not self._index
 
     def bases(self) -> set[str]:
         """The common ancestors that are needed."""
@@ -207,6 +214,12 @@ class Conflicts:
         """Record the new entry and path of a local version; None and empty: it was removed."""
         for number, conflict in self._find("copy", copy):
             self.put(number, replace(conflict, ours=path, our_entry=to, is_moved=True))
+
+    def edited(self, copy: RemoteEntry) -> None:
+        """Record that a program has changed the local version at this entry."""
+        for number, conflict in self._find("copy", copy):
+            if not conflict.is_edited:
+                self.put(number, replace(conflict, is_edited=True))
 
     def replaced(self, copy: RemoteEntry, version: Attributes) -> None:
         """Record that a local change has replaced the conflict copy with this inode."""

@@ -7,7 +7,7 @@ remote state at the first local change. Reintegration uses the base to detect re
 All writes of one change are in one journal commit.
 """
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -81,6 +81,7 @@ class OfflineLog:
 
     def __init__(self, kv: KeyValue, tree: Tree, *, optimises: bool = True) -> None:
         self.trails = Trails()
+        self.added: Callable[[Change[Any]], None] = lambda request: None
         self.sets = FileSets(tree, lambda dentry: bool(self.trails.at(dentry)))
         self._kv = kv
         self._tree = tree
@@ -252,6 +253,7 @@ class OfflineLog:
         deleted = target if isinstance(request, Unlink) else displaced
         if deleted in self.trails:
             self._deleted.add(deleted)
+        self.added(request)
 
     def skip_superseded(self) -> None:
         """Apply ``optimise.skip_superseded`` to the deleted files. No change may be in flight."""

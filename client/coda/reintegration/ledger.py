@@ -21,6 +21,7 @@ from ..disconnected.logged import EntryKey, entries_of, inodes_of, request_of
 from ..disconnected.records import FIRST_LOCAL_INODE, Base, Sending
 from ..disconnected.servers import DisconnectableServers
 from ..planner.outcomes import Effects, Listed
+from ..resolution.digests import with_versions
 from .queries import Queries
 
 _CONTENTS = ("data_version", "size", "stored_bytes", "mtime_ns")
@@ -81,7 +82,10 @@ class Ledger:
         self.settle(settled)
 
     async def _completed(self, listed: Listed) -> Conflict:
-        conflict, ancestor = listed.conflict, listed.ancestor
+        conflict, ancestor = (
+            await with_versions(self._queries.meta, listed.conflict),
+            listed.ancestor,
+        )
         if ancestor is not None and ancestor.kind is Kind.FILE:
             conflict = replace(
                 conflict, base=await self._containers.ancestor(ancestor.inode, ancestor)

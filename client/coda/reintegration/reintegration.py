@@ -15,6 +15,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
+from functools import partial
 
 import trio
 
@@ -36,6 +37,7 @@ from ..disconnected.records import LoggedChange
 from ..disconnected.servers import DisconnectableServers
 from ..planner.plan import Setting
 from ..resolution.digests import complete_records
+from ..resolution.edits import note_edit
 from . import in_doubt
 from .channel import Channel
 from .git_refs import GitReferences
@@ -45,6 +47,7 @@ from .pauses import RETRY_MIN_S, Pauses
 from .prediction import Planned, Prediction
 from .queries import Queries
 from .resuming import Uploader
+from .revalidation import Revalidation
 from .sender import Sender
 from .survey import Survey
 from .upload import Uploads
@@ -84,6 +87,7 @@ class Reintegration:
         self._has_warned = False
         self.is_suspended = False
         """Whether sending stops after the current change, for a takeover."""
+        local.log.added = partial(note_edit, local, servers.numbers)
         servers.sync_with_log = containers.sync_with_log
         self._review = OpenFileReview(local, servers, containers)
         servers.must_review = lambda: bool(self._review.pending())
@@ -146,6 +150,7 @@ class Reintegration:
         sender = Sender(
             core, local, setting, Uploads(core, self._uploader), channel, git, self.pauses
         )
+        revalidation = Revalidation(queries, local, self._servers)
         # The servers could still apply the last request of a process that died while sending.
         if (earlier := local.log.sender) not in (
             0,
@@ -170,6 +175,7 @@ class Reintegration:
             if not (is_busy and local.log and self._may_send()):
                 await self._finish(core)
             if local.log and not is_busy:
+                await revalidation.step()
                 await trio.sleep(RETRY_MIN_S)
 
     async def _finish(self, core: Core) -> None:

@@ -1,11 +1,13 @@
 """Computes one digest over the versions of several files: a set's companions, or a directory tree.
 
-A conflict records the digest when reintegration has sent all files. ``resolve`` recomputes it.
+A conflict records the digests when it is listed, and ``resolve`` recomputes them. Reintegration may
+add to the local version afterwards. That digest is then renewed, unless others have written there.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 
 import trio
 from msgspec.structs import replace
@@ -52,6 +54,8 @@ class Digests:
         """``to_remote`` returns the remote number of an inode in a reply of ``meta``."""
         self._meta = meta
         self._to_remote = to_remote
+        self.covered: list[Attributes] = []
+        """The inodes in all digests so far."""
 
     async def of_set(self, directory: int, name: bytes, suffixes: Iterable[bytes]) -> int:
         """The digest of the companions of a file."""
@@ -73,6 +77,7 @@ class Digests:
         return 1 + total % _END
 
     def _of(self, directory: int, name: bytes, found: Attributes) -> int:
+        self.covered.append(found)
         version = found.data_version if found.kind is Kind.FILE else 0
         return checksum(pack((directory, name, self._to_remote(found.inode), version)))
 
@@ -96,28 +101,54 @@ async def complete_records(meta: MetaServers, local: Local, numbers: InodeNumber
         if ours is None or conflict.companions or has_tree(conflict):
             if local.log:
                 continue
-            try:
-                conflict = await _with_versions(meta, conflict)
-            except TideError as error:  # without the versions, ``resolve`` needs --force
-                if error.code in UNREACHABLE:
-                    raise
+            digests = Digests(meta, lambda inode: inode)
+            with _unless_refused():
+                renewed = await _with_ours(meta, digests, conflict)
+                if all(_is_own(local, numbers, one) for one in digests.covered):
+                    conflict = renewed
         elif local.log.touches(numbers.to_local(ours.inode)):
             continue
-        if local.conflicts.get(number) is not None:
-            local.conflicts.put(number, replace(conflict, is_pending=False))
+        if (now := local.conflicts.get(number)) is not None:
+            local.conflicts.put(
+                number, replace(conflict, is_pending=False, is_edited=now.is_edited)
+            )
 
 
-async def _with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
+def _is_own(local: Local, numbers: InodeNumbers, remote: Attributes) -> bool:
+    """Whether a remote inode has no data, or data from the offline log."""
+    if remote.kind is not Kind.FILE or not remote.size:
+        return True
+    return local.tree.was_written_locally(numbers.to_local(remote.inode), remote.data_version)
+
+
+async def with_versions(meta: MetaServers, conflict: Conflict) -> Conflict:
+    """Add the digests to a conflict that is about to be listed."""
     digests = Digests(meta, lambda inode: inode)
-    name, copy = await _direct(meta, conflict.entry), await _direct(meta, conflict.our_entry)
+    if conflict.companions or has_tree(conflict):
+        with _unless_refused():
+            conflict = await _with_ours(meta, digests, conflict)
+            if conflict.companions and (name := await _direct(meta, conflict.entry)):
+                theirs = await digests.of_set(*name, conflict.companions)
+                conflict = replace(conflict, their_digest=theirs)
+    return conflict
+
+
+@contextmanager
+def _unless_refused() -> Iterator[None]:
+    """Without the versions, ``resolve`` needs --force."""
+    try:
+        yield
+    except TideError as error:
+        if error.code in UNREACHABLE:
+            raise
+
+
+async def _with_ours(meta: MetaServers, digests: Digests, conflict: Conflict) -> Conflict:
+    copy = await _direct(meta, conflict.our_entry)
     if copy is not None and conflict.our_version is None:
         conflict = replace(conflict, our_version=await lookup(meta, *copy))
-    if conflict.companions:
-        return replace(
-            conflict,
-            their_digest=await digests.of_set(*name, conflict.companions) if name else 0,
-            our_digest=await digests.of_set(*copy, conflict.companions) if copy else 0,
-        )
+    if copy is not None and conflict.companions:
+        return replace(conflict, our_digest=await digests.of_set(*copy, conflict.companions))
     if conflict.our_version is not None and has_tree(conflict):
         return replace(conflict, our_digest=await digests.of_tree(conflict.our_version.inode))
     return conflict

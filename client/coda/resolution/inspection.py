@@ -87,6 +87,8 @@ class Inspector:
             companions = await self._new_companions(versions)
             if companions:
                 changes.append(f"{shown(name.path)} or its copy has a database journal now")
+        if conflict.is_edited and not changes:
+            changes.append(f"{OURS} has changed since the conflict")
         refused, redo = None, conflict.redo
         if redo is not None:
             to = Found() if redo.to is None else await self._locator.find(redo.to, None)
