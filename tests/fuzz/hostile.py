@@ -229,7 +229,8 @@ class Hostile:
         if name in subject:
             return list(subject[name])
         if isinstance(info, inspect.TupleType):
-            items = list(zip(("inode", "index", "handle"), info.item_types, strict=False))
+            names = ("name", "inode") if name == "entries" else ("inode", "index", "handle")
+            items = list(zip(names, info.item_types, strict=False))
             items += [(name, one) for one in info.item_types[len(items) :]]
         else:
             count = self._numbers.choice((1, 2, 4) if name in ("changes", "steps") else (0, 1, 1))

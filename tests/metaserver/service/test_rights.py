@@ -132,6 +132,7 @@ def request(kind, directory, file, session):
         "place": ServerAddress(SPEAKERS["chunkserver"].number, "there", []),
         "secret": SECRET,
         "overwritten": [],
+        "guards": [],
         "chunks": [],
         **dict.fromkeys(("snapshot", "since", "until"), SNAPSHOT),
     }

@@ -60,7 +60,6 @@ def varied_batch(cluster, feature):
     changes = [
         made(create(b"new"), inode=log.first),
         made(meta.Publish(log.first, 0, 2, None, 0), payload_bytes=2),
-        made(meta.SetXattr(log.first, b"user.a", b"1", 0)),
         made(meta.Publish(large, staged, 100_000, None, 0)),
         made(meta.Rename(ROOT, b"new", ROOT, b"old", 0)),
         made(meta.SetAttributes(large, uid=7)),
@@ -75,9 +74,10 @@ def test_a_refusal_at_any_position_leaves_no_trace(cluster, new_cluster, feature
     twin = new_cluster()
     batch, _ = varied_batch(cluster, feature), varied_batch(twin, feature)
     bad = made(meta.Unlink(ROOT, b"missing"))
+    label = made(meta.SetXattr(ROOT, b"user.a", b"1", 0))
     for at in range(len(batch.changes) + 1):
-        changes = [*batch.changes[:at], bad, *batch.changes[at:], bad]
-        assert refusal(cluster, replace(batch, changes=changes), b"hi") == (at, Code.NO_ENTRY)
+        changes = [label, *batch.changes[:at], bad, *batch.changes[at:], bad]
+        assert refusal(cluster, replace(batch, changes=changes), b"hi") == (1 + at, Code.NO_ENTRY)
         twin.do(Reintegrate(batch.log, batch.batch, []))
         batch = replace(batch, batch=batch.batch + 1)
     reply = cluster.do(batch, b"hi")
@@ -177,3 +177,12 @@ def test_a_durable_log_is_replaced_by_its_successor_in_a_later_session(cluster):
     cluster.do(EndSession(session, expired=False))
     in_session(cluster, cluster.session(), BeginLog(log, is_durable=True))
     assert cluster.refused(Reintegrate(log, 1, [])) is Code.INVALID
+
+
+def test_only_a_transaction_sets_extended_attributes(cluster):
+    """Release 0.3 refuses such an entry, and its logs replay identically."""
+    label = made(meta.SetXattr(ROOT, b"user.a", b"1", 0))
+    batch = Reintegrate(cluster.do(BeginLog(0)).log, 1, [label])
+    assert cluster.refused(batch) is Code.MALFORMED
+    cluster.do(replace(batch, guards=[]))
+    assert cluster.state.xattr(ROOT, b"user.a") == b"1"
