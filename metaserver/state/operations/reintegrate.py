@@ -20,6 +20,7 @@ from ....fs.messages.meta import (
 )
 from ....fs.messages.modlog import (
     CREATING_CHANGES,
+    XATTR_CHANGES,
     Ancestor,
     BatchedChange,
     BatchedClose,
@@ -75,6 +76,8 @@ def reintegrate(tables: Tables, request: Reintegrate, payload: Buffer) -> Perfor
         return lambda context: last_reply(log)
     _check(log, request, payload)
     todo = [(batched, batched.request) for batched in request.changes]
+    if request.guards is None and any(isinstance(one, XATTR_CHANGES) for _, one in todo):
+        raise TideError(Code.MALFORMED, "an extended attribute outside a transaction")
 
     def run(tables: Tables, log: WriteBackLogRecord, context: Context) -> _Result:
         with tables.quotas.drawing_on(log.session):
