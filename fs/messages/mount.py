@@ -8,7 +8,7 @@ Long lists are paginated. A request names the last known number, initially 0, an
 items that follow. ``end`` marks the last page.
 """
 
-from .base import Done, Message, Request, method
+from .base import Done, Message, Request, Since2, method
 
 
 class ConnectionStatus(Message):
@@ -43,6 +43,10 @@ class ConnectionStatus(Message):
     damaged on this machine."""
     obstacle: str = ""
     """Why changes cannot be sent although a metaserver answers."""
+    paused: Since2[str] = ""
+    """The file and the error, for each volume whose changes wait for space or quota."""
+    only_paused: Since2[bool] = False
+    """All changes wait for that, and none is being tried."""
 
 
 @method(0x0501)
@@ -53,7 +57,7 @@ class GetConnection(Request[ConnectionStatus]):
 @method(0x0502)
 class OrderConnection(Request[ConnectionStatus]):
     """Force a connection state, or follow the network again. ``order``: the value of an ``Order``
-    in `client/coda/disconnected/connectivity.py`."""
+    in `client/coda/disconnected/connectivity.py`. Paused changes are tried again."""
 
     order: str
 
@@ -61,6 +65,19 @@ class OrderConnection(Request[ConnectionStatus]):
 @method(0x0530)
 class FlushLog(Request[ConnectionStatus]):
     """Send changes without the delay of a weak connection, until the log is empty."""
+
+
+class Unsent(Message):
+    """A number of logged changes."""
+
+    changes: int
+
+
+@method(0x0532)
+class CountUnsent(Request[Unsent]):
+    """Count the logged changes of a directory and of everything below it."""
+
+    directory: int
 
 
 class OpenPaths(Message):
@@ -213,8 +230,8 @@ class NameChange(Message):
 
 
 class NamesChanged(Message):
-    """``is_applied`` is False if the mount is logging its changes, in which case nothing was done.
-    The caller then makes the changes through the mount, and reintegration checks the versions."""
+    """``is_applied`` is False if the mount is logging its changes and has done nothing. The caller
+    then makes the changes through the mount. Only release 0.3 answers ``ChangeNames`` so."""
 
     is_applied: bool
 
@@ -222,9 +239,25 @@ class NamesChanged(Message):
 @method(0x0513)
 class ChangeNames(Request[NamesChanged]):
     """Apply the changes in order, if all names still have these inodes and all files these
-    versions. Otherwise LAYOUT_CHANGED."""
+    versions. Otherwise LAYOUT_CHANGED. ``unchanged``: further names to check."""
 
     changes: list[NameChange]
+    unchanged: Since2[tuple[Located, ...]] = ()
+
+
+class Children(Message):
+    """A page of a directory. ``cookie``: that of the next page; 0: there is none."""
+
+    names: list[Located]
+    cookie: int
+
+
+@method(0x0516)
+class ListChildren(Request[Children]):
+    """List a directory with the current versions of its files."""
+
+    directory: Located
+    cookie: int
 
 
 @method(0x0514)
