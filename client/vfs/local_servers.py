@@ -8,7 +8,7 @@ from ...fs.attributes import Attributes
 from ...fs.messages.base import Message, Request
 from ...fs.messages.meta import Node
 from ..coda.disconnected.doubts import Doubts
-from ..coda.disconnected.records import Doubt, Extent, Origin
+from ..coda.disconnected.records import Doubt, Origin
 from ..coda.disconnected.servers import LogWrites, WriteBack
 from ..modlog.log import Record, SentBatch
 from ..servers.interface import HeldLocks
@@ -67,8 +67,6 @@ class LocalServers(Protocol):
         base: Origin,
         *,
         always: bool = False,
-        was_sent: bool = False,
-        tail: Extent | None = None,
         doubt: Doubt | None = None,
         is_append: bool = False,
     ) -> Node | None:
@@ -77,8 +75,7 @@ class LocalServers(Protocol):
 
         ``base`` is the version on which they were made. Returns None if the servers are reachable
         and must get the contents. ``always``: the servers were tried and cannot accept them now.
-        ``was_sent``: the servers may have them already. ``tail``: where the servers may have
-        appended the new data.
+        ``doubt``: the requests that may have sent them already.
         """
         ...
 

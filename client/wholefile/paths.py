@@ -4,7 +4,7 @@ identity   text: the cluster of the containers; written last when a directory is
 c/         the containers, see `client/wholefile/container.py`
 aside/     the quarantine: changes that could not be published, for the user
 base/      the contents of files before offline changes, see `ancestors.py`
-sent/      the remote offsets of appends that are being sent, see `sent_tails.py`
+history    the position in the history of the cluster, see `client/servers/known_history.py`
 """
 
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ from ...fs.ports.disk import Disk
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from .container import Container
 
-DIRECTORY, QUARANTINE, IDENTITY, SENT_TAILS = "c", "aside", "identity", "sent"
+DIRECTORY, QUARANTINE, IDENTITY = "c", "aside", "identity"
 NEW, KEPT, OPEN = f"{DIRECTORY}/new", f"{DIRECTORY}/kept", f"{DIRECTORY}/open"
 QUARANTINE_PREFIX = "inode-"
 

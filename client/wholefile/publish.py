@@ -6,8 +6,8 @@ soon after with the other changes.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractContextManager, asynccontextmanager, nullcontext, suppress
 
 import trio
 
@@ -17,7 +17,7 @@ from ...fs.limits import BUFFERED_FILE_MAX_BYTES, INLINE_MAX_BYTES, MERGED_MAX_B
 from ...fs.messages.meta import Node, Publish
 from ..coda.contents.base_versions import BaseVersions
 from ..coda.contents.tails import Tail, Tails
-from ..coda.disconnected.records import Origin
+from ..coda.disconnected.records import Doubt, Origin
 from ..file_io.file import File
 from ..servers.fenced import fenced
 from ..vfs.core import Core
@@ -52,17 +52,18 @@ class Publisher:
         self._writer = core.writer
         self._clock = core.clock
         self._files = core.files
+        self._uploads: dict[Container, Doubt] = {}
         self.bases = BaseVersions(core)
         if core.local is not None:
             core.local.interrupted, core.local.log_writes = self.bases.interrupted, self._log_writes
-        self.tails = Tails(containers.sent_tails)
+        self.tails = Tails()
         """The unsent appends to containers."""
         self.overtaken: Callable[[File, Container], Awaitable[None]] = _nothing
         """Called when a tail was appended to a version other than the container's base."""
 
     def publish_locally(self, file: File, container: Container) -> bool:
         """Publish a container locally, without blocking. Return whether that was possible."""
-        if container.write_lock.locked():
+        if container.write_lock.locked() or container in self._uploads:
             return False
         if self._local is not None and self._local.emulates:
             return self._store_at_once(file, container)
@@ -93,6 +94,8 @@ class Publisher:
                 return False
             file.replace(reply.attributes)
             self._metadata.absorb(reply.attributes, own=True)
+        if container.is_append:
+            self._reintegrator.note_append()
         cached = self._attributes.peek(file.inode)
         assert cached is not None, "it is ours alone"
         self._containers.settle_unsent(
@@ -119,10 +122,10 @@ class Publisher:
     ) -> None:
         """Publish a container: every later open(2) sees its content. ``base`` and ``sync``: see
         ``Transfers.publish``."""
-        async with container.write_lock:
+        async with container.write_lock, self._uploading(container):
             if not container.changed:
                 return
-            if await self._store_locally(file, container):
+            if await self._store_locally(file, container, always=container in self._uploads):
                 return
             tail = self.tails.of(container)
             # a tail must reach current readers on other clients
@@ -144,9 +147,7 @@ class Publisher:
             except TideError as error:
                 is_conflict = is_checked and error.code is Code.LAYOUT_CHANGED
                 always = is_conflict or error.code in _NO_SERVERS
-                if await self._store_locally(
-                    file, container, always=always, was_sent=not is_conflict
-                ):
+                if await self._store_locally(file, container, always=always):
                     return
                 if self._local is not None and error.code is Code.STALE_HANDLE:
                     keeps_copy = is_checked and not file.is_removed_locally
@@ -188,6 +189,31 @@ class Publisher:
             self._containers.outdated(container, self._containers.quarantine(copy))
         self._containers.settle(container, 0, None)
 
+    def _begin_upload(
+        self, container: Container, base_size: int, append_at: int | None = None
+    ) -> None:
+        """Have the next requests recorded, in case their replies are lost."""
+        if self._local is not None:
+            upload = Doubt([], Origin(container.version, base_size), container.size, append_at)
+            self._uploads[container] = upload
+            self._local.doubts.begin_upload(container.inode, upload, is_kept=container.kept)
+
+    @asynccontextmanager
+    async def _uploading(self, container: Container) -> AsyncIterator[None]:
+        try:
+            yield
+        finally:
+            # An interrupted append stays in doubt, and is completed through the offline log.
+            upload = self._uploads.get(container)
+            if upload and not (
+                container.changed and upload.attempts and upload.append_at is not None
+            ):
+                self._end_upload(container)
+
+    def _end_upload(self, container: Container) -> None:
+        if self._local is not None and container in self._uploads:
+            self._local.doubts.end_upload(container.inode, self._uploads.pop(container))
+
     def _needs_servers(self, file: File) -> AbstractContextManager[None]:
         if self._local is None:
             return nullcontext()
@@ -201,16 +227,15 @@ class Publisher:
                 await self.publish(file, container)
 
     async def _store_locally(
-        self, file: File, container: Container, *, always: bool = False, was_sent: bool = False
+        self, file: File, container: Container, *, always: bool = False
     ) -> bool:
         """While offline, log the container as the contents of the file. Return whether it was
-        logged. ``always``: log it even if connected, because the servers cannot take the data.
-        ``was_sent``: the publish is in doubt."""
+        logged. ``always``: log it even if connected, because the servers cannot take the data."""
         if self._local is None or not (always or self._local.emulates):
             return False
         container.fill()
         checksum = await self.tails.checksum(container)
-        return self._store(file, container, checksum, always=always, was_sent=was_sent)
+        return self._store(file, container, checksum, always=always)
 
     def _store_at_once(self, file: File, container: Container) -> bool:
         """Log a small container synchronously: a task would cost more than the operation."""
@@ -230,11 +255,10 @@ class Publisher:
         checksum: int,
         *,
         always: bool = False,
-        was_sent: bool = False,
     ) -> bool:
         assert self._local is not None
         self._containers.files.protect(container)
-        tail = self.tails.of(container)
+        upload = self._uploads.get(container)
         reply = self._local.store(
             file.inode,
             container.size,
@@ -242,14 +266,14 @@ class Publisher:
             container.mtime_ns,
             Origin(container.version, container.version_size),
             always=always,
-            was_sent=was_sent,
-            tail=None if tail is None else tail.sent,
+            doubt=upload if upload is not None and upload.attempts else None,
             is_append=container.is_append,
         )
         if reply is None:
             return False
         self._metadata.absorb(reply.attributes, own=True, leased=True)
         self._containers.settle(container, reply.attributes.data_version, checksum)
+        self._end_upload(container)
         self.tails.forget(container)
         self._containers.prefer(container)
         return True
@@ -265,7 +289,7 @@ class Publisher:
             await self._leases.acquire_write_lease(file)
             is_exclusive = (file.version, file.size) == (container.version, tail.start)
             at, base = file.size, file.version
-            await self.tails.sending(container, at)
+            self._begin_upload(container, tail.start, at)
             try:
                 await self._write_tail(file, container, tail.start, at)
                 await self._writer.flush(file, sync=sync)
@@ -277,6 +301,7 @@ class Publisher:
                     version = file.version if is_exclusive else container.version
                     sent_bytes = max(0, file.server_size - at)
                     self._containers.rebase_on(container, version, tail.start + sent_bytes)
+                    self._end_upload(container)
                 elif isinstance(error, TideError) and self._local is None:
                     in_doubt = InDoubtError(Code.DEVICE_ERROR, f"an append is in doubt: {error}")
                     file.report_loss(in_doubt)
@@ -291,9 +316,8 @@ class Publisher:
     async def _write_tail(self, file: File, container: Container, begin: int, at: int) -> None:
         """Buffer the container's data after offset ``begin`` as writes to ``file`` at ``at``.
 
-        A commit between two writes leaves a partial tail on the servers. So a tail that
-        reintegration can merge takes one write, and only the last write of a longer tail carries
-        the container's modification time, by which ``was_applied`` recognises a complete tail.
+        A commit between two writes leaves a partial tail on the servers. So a tail of up to
+        MERGED_MAX_BYTES takes one write.
         """
         for start in range(begin, container.size, MERGED_MAX_BYTES):
             stop = min(start + MERGED_MAX_BYTES, container.size)
@@ -302,9 +326,8 @@ class Publisher:
                 await self._writer.wait_space(len(piece))
             if self._local is None and not self._appender.has_append_lock(file):
                 raise fenced(f"an append to inode {file.inode}")
-            mtime_ns = container.mtime_ns if stop == container.size else None
             offset = at + start - begin
-            file.write(offset, piece, mtime_ns or self._clock.wall_ns())
+            file.write(offset, piece, container.mtime_ns or self._clock.wall_ns())
             self._writer.written(file, offset)
 
     async def _replace(
@@ -341,6 +364,7 @@ class Publisher:
     ) -> tuple[Node, int | None]:
         if not container.changed:  # it was abandoned during the wait for the append lock
             raise fenced(f"a write to inode {file.inode}")
+        self._begin_upload(container, container.version_size)
         ended = self._metadata.begin_change([file.inode])
         try:
             published = await self._transfers.publish(file, container, base=base, sync=sync)

@@ -18,7 +18,6 @@ from ...fs.errors import Code, TideError
 from ...fs.limits import KIB, MIB
 from ...fs.ports.disk import Disk, File
 from ..coda.contents.ancestors import Ancestor, Ancestors
-from ..coda.contents.sent_tails import SentTails
 from ..coda.disconnected.records import LOCAL_VERSIONS
 from ..takeover_record import StoreRecord
 from .container import Container, checksum_of, checksum_read, inherited_container
@@ -66,7 +65,6 @@ class Containers:
         self.by_size = BySize()
         self._changed: dict[Container, None] = {}
         self.files = ContainerFiles(disk)
-        self.sent_tails = SentTails(disk)
         self._unsent: dict[Container, None] = {}
         self.is_offline: Callable[[], bool] = _no
         """Whether the mount is offline, so that writes stay local."""

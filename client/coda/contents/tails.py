@@ -11,25 +11,20 @@ from typing import NamedTuple
 from ....fs.limits import CONTAINER_PIECE_BYTES
 from ...wholefile.container import CHECKSUM_END, SPARSE, Container, checksum_read, sum_of
 from ...wholefile.paths import is_named_whole
-from ..disconnected.records import Extent
-from .sent_tails import SentTails
 
 
 class Tail(NamedTuple):
     """``start``: the offset before which the container is unchanged since its version.
-    ``checksum``: the checksum of that unchanged part, if known. ``sent``: the position in the
-    remote file of an attempt to send the tail, which may have succeeded."""
+    ``checksum``: the checksum of that unchanged part, if known."""
 
     start: int
     checksum: int | None
-    sent: Extent | None = None
 
 
 class Tails:
     """The tails that were not sent yet."""
 
-    def __init__(self, sent: SentTails) -> None:
-        self._sent = sent
+    def __init__(self) -> None:
         self._of: dict[Container, Tail] = {}
 
     def __bool__(self) -> bool:
@@ -50,14 +45,6 @@ class Tails:
             checksum = container.checksum if container.size else 0
             self._of[container] = Tail(container.size, checksum if is_known else None)
 
-    async def sending(self, container: Container, at: int) -> None:
-        """Record that the tail is about to be written at offset ``at`` of the remote file."""
-        if (tail := self.of(container)) is not None:
-            extent = Extent(at, container.size - tail.start)
-            self._of[container] = tail._replace(sent=extent)
-            if container.kept:
-                await self._sent.record(container, extent)
-
     def rebased(self, container: Container, size: int) -> None:
         """Record that the servers have the first ``size`` bytes of a container."""
         if container in self._of:
@@ -66,13 +53,12 @@ class Tails:
     def forget(self, container: Container) -> None:
         """Drop a tail that was sent, or is no longer the only change."""
         self._of.pop(container, None)
-        self._sent.remove(container)
 
     def export(self) -> dict[str, tuple[int, str]]:
         """The tails by path, for a successor."""
         return {
             container.path: (start, "" if checksum is None else f"{checksum:x}")
-            for container, (start, checksum, _) in self._of.items()
+            for container, (start, checksum) in self._of.items()
             if self.of(container) is not None
         }
 

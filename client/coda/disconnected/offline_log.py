@@ -33,7 +33,7 @@ from .file_sets import FileSets
 from .git_directory import REF_MAX_BYTES, git_directory_of
 from .logged import entry_freed_by, entry_given_by, inodes_of, request_of
 from .optimise import Trails
-from .records import Base, Extent, LoggedChange, Sending, Settings
+from .records import Base, LoggedChange, Sending, Settings
 from .tree import Tree, decoded
 
 CHANNEL = b"\xe1"
@@ -420,12 +420,6 @@ class OfflineLog:
             return False
         self.rebase(replace(now, inode=directory))
         return True
-
-    def may_be_sent(self, inode: int, *sent: Extent) -> None:
-        """Record ``Base.sent``. Other clients may append before the outcome is known."""
-        base = self.base(inode)
-        if base is not None and sent[-1].length > 0:
-            self._kv.put(keys.numbered(records.BASE, inode), pack(base.with_sent(*sent)))
 
     # --- remote names of local entries
 

@@ -40,7 +40,6 @@ A later release may add fields at the end of a record, each with a default.
 from typing import NamedTuple
 
 import msgspec
-from msgspec.structs import replace
 
 from ....fs.attributes import Attributes
 from ....fs.messages.meta import StoredReply
@@ -95,13 +94,6 @@ class Origin(NamedTuple):
     size: int
 
 
-class Extent(NamedTuple):
-    """The offset and length of locally appended data in the remote file."""
-
-    at: int
-    length: int
-
-
 class Attempt(msgspec.Struct, array_like=True):
     """One request that was sent. ``end``: the size in a Commit. ``reply``: if it has arrived."""
 
@@ -139,30 +131,14 @@ class Base(msgspec.Struct, array_like=True, frozen=True):
     """The remote state of an inode before its local changes.
 
     ``parent`` and ``name``: its entry at that time, or after a change that the servers have
-    applied. ``xattrs``: its extended attributes, as far as they were cached. ``sent_at``,
-    ``sent_bytes`` and ``sent_later``: see ``sent``. ``sent_version``: the local data version that
-    was last sent. ``is_placeholder``: a batch has created the file, and its data is still in the
-    log.
+    applied. ``xattrs``: its extended attributes, as far as they were cached. Release 0.3 stores
+    further fields, which are ignored.
     """
 
     attributes: Attributes
     parent: int = 0
     name: bytes = b""
     xattrs: dict[bytes, bytes] = {}
-    sent_at: int = 0
-    sent_bytes: int = 0
-    sent_version: int = 0
-    is_placeholder: bool = False
-    sent_later: tuple[Extent, ...] = ()
-
-    @property
-    def sent(self) -> tuple[Extent, ...]:
-        """Where consecutive parts of the locally appended data were sent. The last is in doubt."""
-        return (Extent(self.sent_at, self.sent_bytes), *self.sent_later) if self.sent_bytes else ()
-
-    def with_sent(self, first: Extent, *later: Extent) -> "Base":
-        """A copy with another ``sent``."""
-        return replace(self, sent_at=first.at, sent_bytes=first.length, sent_later=later)
 
 
 class PartialUpload(msgspec.Struct, array_like=True, frozen=True):

@@ -52,7 +52,6 @@ from ....fs.messages.meta import (
 from ....fs.messages.modlog import BeginLog, Reintegrate
 from ....fs.messages.quotas import ReserveBudgets
 from ....fs.ports.clock import Clock
-from ....fs.rpc.connection import Mutation
 from ...modlog.log import Record, SentBatch
 from ...servers.counters import Counters
 from ...servers.future import resolved, then
@@ -65,7 +64,7 @@ from .doubts import Doubts
 from .emulator import Emulator, Storage
 from .inode_numbers import InodeNumbers
 from .lock_transfer import LockTransfer
-from .records import Attempt, Doubt, Extent, Origin
+from .records import Attempt, Doubt, Origin
 from .replies import Replies
 
 log = logging.getLogger(__name__)
@@ -640,15 +639,13 @@ class DisconnectableServers:
         base: Origin,
         *,
         always: bool = False,
-        was_sent: bool = False,
-        tail: Extent | None = None,
         doubt: Doubt | None = None,
         is_append: bool = False,
     ) -> Node | None:
         """Log the newest container as the contents of a file. ``base``: the version from which it
         derives. Return None if the mount is connected and the caller must publish. ``always``:
-        publishing has failed, so emulate until the data is reintegrated. ``was_sent``: the publish
-        is in doubt. ``tail``: see ``Emulator.store``."""
+        publishing has failed, so emulate until the data is reintegrated. ``doubt``: see
+        ``Emulator.store``."""
         if not self.emulates:
             if not always:
                 return None
@@ -656,8 +653,6 @@ class DisconnectableServers:
         if dentry := self._emulator.tree.entry(inode):
             self._sync_set_with_log(dentry)
         number = self._emulator.log.end
-        if doubt is None and was_sent:
-            doubt = Doubt([Attempt(Mutation(0, 0, 0), Publish.METHOD)])
         reply = self._emulator.store(
             inode, size, stored_bytes, mtime_ns, base, doubt=doubt, is_append=is_append
         )

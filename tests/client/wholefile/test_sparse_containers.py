@@ -2,7 +2,6 @@
 
 import pytest
 import xxhash
-from tidefs.client.coda.contents.sent_tails import SentTails
 from tidefs.client.coda.contents.tails import Tails
 from tidefs.client.coda.disconnected.records import LOCAL_VERSIONS
 from tidefs.client.wholefile.container import checksum_read
@@ -54,7 +53,7 @@ async def test_damage_is_found(disk, offset):
 
 
 async def test_an_append_continues_the_checksum(disk):
-    container, tails = await stored(await opened(disk)), Tails(SentTails(disk))
+    container, tails = await stored(await opened(disk)), Tails()
     tails.before_append(container)
     container.write(container.size, b"more" * MIB, 0)
     assert await tails.checksum(container) == await checksum_read(container)
