@@ -25,7 +25,7 @@ from .draft import FIRST_VERSION, Draft
 from .permissions import may_still_write
 from .placement import Placement
 from .privacy import has_remote_work, leaves_private, may_receive
-from .reports import CHANGED_TOO, REMOVED, TAKEN, path_of, report
+from .reports import CHANGED_TOO, REMOVED, TAKEN, entry_of, path_of, report
 from .units import Item
 
 
@@ -188,6 +188,7 @@ class NameRules:
             and not draft.is_changed(former.inode)
             and may_still_write(former.base, now)
             and may_receive(draft, inode, former.inode)
+            and not draft.is_at(former.inode, entry_of(draft, former.inode))
         )
 
     def _set_aside(self, inode: int, entry: EntryKey) -> bool:
@@ -429,8 +430,9 @@ class NameRules:
     def _exchange(self, inode: int, old: EntryKey, other: int, new: EntryKey) -> None:
         draft = self._draft
         if not (draft.is_at(inode, old) and draft.is_at(other, new)):
-            if not (draft.is_at(inode, new) and draft.is_at(other, old)):
-                self._not_moved(inode, old, new, "moved or removed one of the two")
+            if draft.is_at(inode, new) and draft.is_at(other, old):
+                return
+            self._not_moved(inode, old, new, "moved or removed one of the two")
         elif not (self._exposes(inode, old, new) or self._exposes(other, new, old)):
             draft.guard_entry(new)
             draft.step(
@@ -441,6 +443,10 @@ class NameRules:
                 self._placement.make_writable(entry[0])
                 draft.set_entry(entry, arriving)
                 draft.add_links(arriving, 0)
+            return
+        for one, source, target in (inode, old, new), (other, new, old):  # into private directories
+            if draft.is_at(one, source) and leaves_private(draft, one, target[0], source[0]):
+                self._move(one, source, 0, target)
 
     def _not_moved(self, inode: int, old: EntryKey, new: EntryKey, cause: str) -> None:
         draft = self._draft
