@@ -69,6 +69,7 @@ class LocalServers(Protocol):
         always: bool = False,
         doubt: Doubt | None = None,
         is_append: bool = False,
+        written_ns: int | None = None,
     ) -> Node | None:
         """Log that a file's contents are those of its newest container, until the servers have
         them.

@@ -268,6 +268,7 @@ class Publisher:
             always=always,
             doubt=upload if upload is not None and upload.attempts else None,
             is_append=container.is_append,
+            written_ns=container.written_ns,
         )
         if reply is None:
             return False

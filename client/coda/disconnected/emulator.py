@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Attributes
+from ....fs.attributes import Attributes, ctime_after_write
 from ....fs.codec import pack
 from ....fs.errors import Code, TideError
 from ....fs.messages.base import Done, Message, Request
@@ -391,6 +391,7 @@ class Emulator:
         *,
         doubt: Doubt | None = None,
         is_append: bool = False,
+        written_ns: int | None = None,
     ) -> Node:
         """Make the newest container the contents of a file, as Publish does on the servers.
         ``base``: the version from which the container derives, if it differs from the cached
@@ -403,6 +404,7 @@ class Emulator:
             *(number, size, stored_bytes, mtime_ns, base, now_ns),
             is_in_doubt=doubt is not None,
             is_append=is_append,
+            written_ns=written_ns,
         )
         self._record_doubt(end, doubt)
         self._storage.commit()
@@ -420,6 +422,7 @@ class Emulator:
         is_in_doubt: bool = False,
         is_sent: bool = False,
         is_append: bool = False,
+        written_ns: int | None = None,
     ) -> Node:
         inode = self._tables.inodes.get(number)
         if inode is None:
@@ -430,7 +433,9 @@ class Emulator:
         self._tables.inodes.set_stored(inode, stored_bytes)
         if inode.data_version < records.LOCAL_VERSIONS:
             inode.data_version += records.LOCAL_VERSIONS
+        ctime_ns = ctime_after_write(inode.ctime_ns, written_ns, now_ns)
         inode.data_changed(now_ns)
+        inode.ctime_ns = ctime_ns
         if mtime_ns is not None:
             inode.mtime_ns = mtime_ns
         self._tables.inodes.put(inode)

@@ -641,6 +641,7 @@ class DisconnectableServers:
         always: bool = False,
         doubt: Doubt | None = None,
         is_append: bool = False,
+        written_ns: int | None = None,
     ) -> Node | None:
         """Log the newest container as the contents of a file. ``base``: the version from which it
         derives. Return None if the mount is connected and the caller must publish. ``always``:
@@ -655,6 +656,7 @@ class DisconnectableServers:
         number = self._emulator.log.end
         reply = self._emulator.store(
             inode, size, stored_bytes, mtime_ns, base, doubt=doubt, is_append=is_append
+            written_ns=written_ns,
         )
         if doubt is not None:
             self.doubts.logged(number, doubt)
@@ -708,8 +710,12 @@ class DisconnectableServers:
             await self._remote.settled()
 
     async def renew(self, session: int) -> None:
-        if not self.emulates:
-            await self._remote.renew(session)
+        try:
+            if not self.emulates:
+                await self._remote.renew(session)
+        except TideError:
+            if not self.emulates:  # otherwise the emulator has the locks now
+                raise
 
     def opened(self, inode: int, *, known: bool = True) -> None:
         self._opened[inode] = self._opened.get(inode, 0) + 1
@@ -766,6 +772,8 @@ class DisconnectableServers:
         self.interrupted()
         for scope in self._publishing:
             scope.cancel()
+        if not self.emulates and self.locks is not None and self.locks.held():
+            self._enter(State.REINTEGRATING)  # which requests the locks again
         if not self.emulates and self._events is not None:
             self._events.expired(session)
 
