@@ -71,6 +71,8 @@ log = logging.getLogger(__name__)
 
 Handler = Callable[[Incoming], Awaitable[None] | None]
 
+_Source = tuple[ServerAddress, set[Receipt]]
+
 COPIES_MAX = 4
 CLONES_MAX = 4
 FINGERPRINTINGS_MAX = 4
@@ -338,8 +340,7 @@ class Service:
         self._recent_version(request.handle, request.version)
         # Once the lock is held, all writes at older versions are complete.
         async with self._store.loaded(request.handle) as chunk, chunk.lock:
-            receipts = self._store.receipts(request.handle)
-            newest = max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
+            newest = _newest_write(self._store.receipts(request.handle))
             incoming.reply(ChunkDigest(digest_of(chunk.sums), newest))
 
     async def _read_all(self, incoming: Incoming) -> None:
@@ -354,42 +355,59 @@ class Service:
             self._write_order.end(handle)
         incoming.reply(Done())
 
-    async def _sources_of(self, request: CopyChunk) -> tuple[list[ServerAddress], set[Receipt]]:
-        """The sources that have answered, and the receipts for a copy from any of them."""
-        sources, found = [], []
+    async def _receipts_at(self, request: CopyChunk) -> list[_Source]:
+        """The sources that answer, those with the newest write first."""
+        found: list[_Source] = []
         for source in request.sources:
             try:
                 reply, _ = await self._peers.exchange(source, GetReceipts(request.handle))
-                found.append(set(reply.receipts))
+                found.append((source, set(reply.receipts)))
             except TideError as error:
-                if error.code is not Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
-                    if not sources and source is request.sources[-1]:
-                        raise
-                    continue
-            sources.append(source)
-        return sources, {
-            one if all(one in others for others in found) else one._replace(in_doubt=True)
-            for receipts in found
-            for one in receipts
+                if error.code is Code.UNKNOWN_METHOD:  # release 0.3 has no receipts
+                    found.append((source, set()))
+                elif not found and source is request.sources[-1]:
+                    raise
+        return sorted(found, key=lambda one: _newest_write(one[1]), reverse=True)
+
+    async def _copy_from(
+        self, handle: ChunkHandle, version: ChunkVersion, sources: list[_Source]
+    ) -> None:
+        """Copy a replica with its receipts. A receipt that one of the sources lacks is in doubt."""
+        receipts = {
+            one if all(one in others for _, others in sources) else one._replace(in_doubt=True)
+            for _, own in sources
+            for one in own
         }
+        for disk in self._store.disks:
+            await disk.store.receipts.erase(handle)
+            for receipt in sorted(receipts):
+                disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
+        addresses = [address for address, _ in sources]
+        if not await self._ahead.complete(handle, version, addresses):
+            await copy_chunk(self._store, self._peers, handle, version, addresses)
+        self._add_receipts(handle, receipts)
 
     async def _copy(self, incoming: Incoming) -> None:
         request = incoming.request
         assert isinstance(request, CopyChunk)
         handle, version = ChunkHandle(request.handle), ChunkVersion(request.version)
         async with self._copies:
-            sources, receipts = await self._sources_of(request)
-            for disk in self._store.disks:
-                await disk.store.receipts.erase(handle)
-                for receipt in sorted(receipts):
-                    disk.store.receipts.add(handle, receipt._replace(in_doubt=True))
-            if not await self._ahead.complete(handle, version, sources):
-                await copy_chunk(self._store, self._peers, handle, version, sources)
-        self._add_receipts(handle, receipts)
+            sources = await self._receipts_at(request)
+            alike = [one for one in sources if one[1] == sources[0][1]]
+            try:
+                await self._copy_from(handle, version, alike)
+            except TideError:
+                if alike == sources:
+                    raise
+                await self._copy_from(handle, version, sources)
         # The leader grants no writes while a chunk is copied, so the next write is the first.
         self._write_order.begin(handle, version)
         self._on_chunk_changed(handle)
         incoming.reply(Done())
+
+
+def _newest_write(receipts: Iterable[Receipt]) -> tuple[int, int]:
+    return max((one[:2] for one in receipts if not one.in_doubt), default=(0, 0))
 
 
 def _handles_of(request: Request[Any]) -> Iterable[int]:

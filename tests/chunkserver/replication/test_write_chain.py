@@ -388,3 +388,20 @@ async def test_a_copy_has_only_the_receipts_of_its_source(open_house):
         await source.call(SetVersion(7, V, V + 1, -1))
         await target.call(CopyChunk(7, V + 1, [house.servers[0].place]))
         assert (await client.call(GetReceipts(7))).receipts == [(V, 1, 1, 9, False)]
+
+
+async def test_a_copy_of_a_half_replicated_write_is_not_in_doubt(open_house):
+    async with open_house(3) as house:
+        *sources, target = house.servers
+        for server, identity, data in zip(sources, (0, 9), (b"old", b"new"), strict=True):
+            request = replace(write(house, chain=[]), identity=identity)
+            await (await house.client(server)).call(
+                request, payload=[data], mutation=Mutation(1, 0, 1)
+            )
+            await house.metaserver.peers[server.server].call(SetVersion(7, V, V + 1, -1))
+        await house.metaserver.peers[target.server].call(
+            CopyChunk(7, V + 1, [one.place for one in sources])
+        )
+        reply = await (await house.client(target)).call(GetReceipts(7))
+        assert reply.receipts == [(V, 1, 1, 9, False)]
+        assert await read(house, target, 0, 3, version=V + 1) == b"new"
