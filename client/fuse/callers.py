@@ -14,11 +14,13 @@ up its names.
 import os
 import signal
 from collections.abc import Iterable
+from enum import IntEnum
 from functools import cache, lru_cache
 from pathlib import Path
 
 import trio
 
+from ...fs.attributes import Attributes
 from ...fs.limits import KERNEL_REPLY_POLL_US
 from ...fs.permissions import User
 
@@ -104,6 +106,35 @@ def user_of(thread: int, uid: int, gid: int) -> User:
         return User(uid, [gid])
     groups = status.partition(b"\nGroups:")[2].partition(b"\n")[0]
     return User(uid, [gid, *map(int, groups.split())])
+
+
+class Capability(IntEnum):
+    """The capabilities over files (<linux/capability.h>)."""
+
+    CHOWN = 0
+    DAC_OVERRIDE = 1
+    FOWNER = 3
+    FSETID = 4
+
+
+def is_capable(thread: int, capability: Capability, inode: Attributes) -> bool:
+    """Whether a thread is known to have a capability, in a user namespace that maps the owner and
+    group of an inode (user_namespaces(7))."""
+    directory = Path(directory_of(thread))
+    try:
+        effective = (directory / "status").read_bytes().partition(b"\nCapEff:")[2].split()[0]
+        return (
+            bool(int(effective, 16) >> capability & 1)
+            and _maps(directory / "uid_map", inode.uid)
+            and _maps(directory / "gid_map", inode.gid)
+        )
+    except OSError:
+        return False
+
+
+def _maps(id_map: Path, number: int) -> bool:
+    ranges = (map(int, line.split()) for line in id_map.read_text().splitlines())
+    return any(first <= number < first + count for _, first, count in ranges)
 
 
 def uptime_s() -> float:

@@ -17,6 +17,9 @@ thread. If it is known to hold the directory it is answered immediately, since i
 up its names. Otherwise it is answered when the names have timed out. A client that cannot recognise
 holders therefore gives names a short time to live, and none in a contended directory.
 
+A name also expires with the lease of its inode, because the kernel checks ownership without
+refreshing invalid attributes (`owners.py`). The next lookup gives it the current owner.
+
 *Pages* are behind the same barrier, since the kernel checks a file's attributes before each
 read(2). It gets the attributes only after its pages of any other data version are invalidated. A
 separate thread does that, because it must wait for page reads in flight. Mappings check no
@@ -309,6 +312,7 @@ class KernelCoherence:
             record = self._inodes.get(inode) or KernelInode()
             if (dropped := self._drop_all_sent(inode)) is not None:
                 emptied[inode] = dropped
+            self.expire_names(self.cached.pop_links(record))
             if not self._callers.shows_holders:
                 _set_contended(record)
             if record.names:
@@ -439,6 +443,19 @@ class KernelCoherence:
         assert removal.answered is not None
         self.replies.sent(removal.thread)
         removal.answered.set()
+
+    def removed(self, names: Sequence[tuple[int, bytes]], *, is_exchange: bool = False) -> None:
+        """Record the success of a removal. The kernel moves a renamed name with its time to live,
+        so the new name expires unless the old one is still covered by the lease of its inode."""
+        inodes = list(map(self.cached.pop_target, names))
+        moved = names[::-1] if is_exchange else names[1:]
+        for inode, (directory, name) in zip(inodes, moved, strict=False):
+            if inode is None:
+                self.expire_names([(directory, name)])
+            else:
+                self.cached.add_links(directory, {name: inode})
+        for directory, _ in names:
+            self.listing_changed(directory)
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these names, so that the kernel looks them up before it uses them again."""

@@ -12,7 +12,7 @@ Names may be cached if a notification about them is certain to follow the reply 
 """
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from math import inf
 
 import msgspec
@@ -70,6 +70,9 @@ class KernelInode(msgspec.Struct):
     """The time by which all names in a directory have timed out; infinite if that is unknown."""
     contended_until_s: float = -inf
     """The time before which the kernel may cache no further name in a directory."""
+    links: set[tuple[int, bytes]] | None = None
+    """The names, each with its directory, by which the kernel may reach the inode without a
+    lookup."""
     listing: KernelListing | None = None
     loss: Loss | None = None
 
@@ -87,6 +90,8 @@ class KernelCache:
         self._nodes = nodes or Nodes()
         self.inodes: dict[int, KernelInode] = defaultdict(KernelInode)
         """The records. Indexing creates one; a query uses ``get`` with NOTHING."""
+        self._targets: dict[tuple[int, bytes], int] = {}
+        """The inverse of all ``links``."""
 
     # --- what the kernel is sent
 
@@ -100,16 +105,44 @@ class KernelCache:
         if known.attributes_ttl_ms:
             record.attributes = True
         if known.entry_ttl_ms:
-            self.add_names(directory, (name,))
+            self.add_links(directory, {name: inode})
         return known
 
-    def listed(self, directory: int, inodes: Iterable[int], names: Iterable[bytes]) -> None:
+    def listed(self, directory: int, inodes: Iterable[int], names: Mapping[bytes, int]) -> None:
         """Record the inodes of a listing, and the names in it that the kernel may cache."""
         for inode in inodes:
             record = self.inodes[inode]
             record.lookups += 1
             record.attributes = True
+        self.add_links(directory, names)
+
+    def add_links(self, directory: int, names: Mapping[bytes, int]) -> None:
+        """Record that the kernel may cache these names, each for an inode."""
+        if self.is_immutable:
+            return
         self.add_names(directory, names)
+        for name, inode in names.items():
+            link, record = (directory, name), self.inodes[inode]
+            if link in self._targets:
+                self.pop_target(link)
+            if record.links is None:
+                record.links = set()
+            record.links.add(link)
+            self._targets[link] = inode
+
+    def pop_target(self, link: tuple[int, bytes]) -> int | None:
+        """Stop tracking the inode of a name, and return that inode."""
+        inode = self._targets.pop(link, None)
+        if inode is not None and (links := self.inodes[inode].links):
+            links.remove(link)
+        return inode
+
+    def pop_links(self, record: KernelInode) -> Iterable[tuple[int, bytes]]:
+        """Stop tracking the names of an inode, and return them."""
+        links, record.links = sorted(record.links or ()), None
+        for link in links:
+            del self._targets[link]
+        return links
 
     def add_names(self, directory: int, names: Iterable[bytes]) -> None:
         """Record that the kernel may cache these names."""
@@ -131,6 +164,8 @@ class KernelCache:
         record.lookups -= count
         if record.lookups > 0:
             return False
+        if record.links:
+            self.pop_links(record)
         del self.inodes[inode]
         if inode in self._nodes.variants:
             self._nodes.forget(inode)

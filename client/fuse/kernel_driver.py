@@ -16,6 +16,7 @@
     kept_listings.py        which of their listings the kernel may use again
     late_replies.py         the threads that an invalidation must wait for
     callers.py              inspects the thread that sent a request
+    owners.py               repeats the checks that may have used an old owner or mode
     kinship.py              the process of that thread, and its ancestors
     fencing.py              refuses the changes of a process that has lost a lock
     timed_caches.py         expires what the kernel caches for a time to live

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from ...fs.codec import Buffer
 from ..servers.maybe_awaitable import MaybeAwaitable
+from ..vfs.interface import Known
 from .handlers.attributes import AttributeHandlers
 from .handlers.directories import DirectoryHandlers
 from .handlers.files import FileHandlers, acquires_lock
@@ -62,8 +63,15 @@ def table_of(served: ServedMode) -> Table:
     files = FileHandlers(served)
     directories = (DirectoryHandlers if served.opens_directories else UnopenedDirectories)(served)
     done, undo_lookup = replies.done, served.undo_lookup
-    entry = partial(replies.entry, numbering=served.numbering)
-    attr = partial(replies.attr, numbering=served.numbering)
+
+    def entry(unique: int, known: Known) -> Reply:
+        served.owners.sent((known.attributes,))
+        return replies.entry(unique, known, numbering=served.numbering)
+
+    def attr(unique: int, known: Known) -> Reply:
+        served.owners.sent((known.attributes,))
+        return replies.attr(unique, known, numbering=served.numbering)
+
     table: Table = {
         Opcode.LOOKUP: Operation(names.lookup, entry, undo=undo_lookup),
         Opcode.FORGET: Operation(names.forget, None),

@@ -18,6 +18,7 @@ from .mappings import Mappings
 from .moved_directories import MovedDirectories
 from .nodeids import INODE_MASK, mode_of, node_in
 from .notifications import KernelNotifier
+from .owners import Owners
 from .passthrough import Passthrough
 from .protocol.opcodes import ROOT_NODE
 from .restarts import Restarts
@@ -72,6 +73,7 @@ class ServedMode:
         self.openers: dict[int, tuple[int, int]] = {}
         """For each handle of a file, its inode and the thread that opened it."""
         self.timed: TimedCaches | None = None
+        self.owners = Owners(vfs)
         self.restarts = Restarts()
         self.callers = callers or Callers()
         self.moved_directories = MovedDirectories()
@@ -118,6 +120,7 @@ class ServedMode:
         self.vfs.forget(inodes)
         for inode, _ in inodes:
             self.moved_directories.forget(inode)
+            self.owners.forget(inode)
         if self.coherence is not None:
             self.coherence.forgotten(inodes)
         if self.directories is not None:

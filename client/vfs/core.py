@@ -231,7 +231,7 @@ class Core:
             SnapshotXattrs(meta, environment.local),
             environment.feed,
         )
-        self.privileges = Privileges(self.metadata, self.xattrs, self.kernel)
+        self.privileges = Privileges(self.metadata, self.xattrs, self.kernel, mode)
         self.pages = DirectoryPages(meta, mode, self.metadata)
         walks = TreeWalks(meta, clock, nursery, self.metadata, self.pages, self.reintegrator)
         self.prefetch = Prefetch(meta, nursery, mode, self.metadata, self.pages, walks)

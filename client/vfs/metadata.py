@@ -262,7 +262,10 @@ class Metadata:
         if cached is not None:
             return self.known_of(cached, parent)
         now_ns = self._clock.monotonic_ns()
-        return Known(self._shown(attributes), 0, self.name_ttl_ms(parent, now_ns))
+        return self._uncached(attributes, self.name_ttl_ms(parent, now_ns))
+
+    def _uncached(self, attributes: Attributes, name_ttl_ms: int) -> Known:
+        return Known(self._shown(attributes), 0, 0 if self._mode.leases else name_ttl_ms)
 
     def known_of(
         self,
@@ -276,7 +279,8 @@ class Metadata:
 
         The kernel has one set of attributes for an open file and its name, so it may not cache them
         if these differ. It counts from the arrival of the reply, which may take
-        KERNEL_LEASE_MARGIN_MS.
+        KERNEL_LEASE_MARGIN_MS. A name needs the lease of its inode too, since only a lookup makes
+        the kernel check a new owner.
         """
         attributes = cached.attributes
         if parent is not None:
@@ -285,6 +289,8 @@ class Metadata:
         if self._mode.leases:
             ttl_ms -= KERNEL_LEASE_MARGIN_MS
             inode, version = attributes.inode, attributes.data_version
+            if ttl_ms <= 0 and not self.attributes.is_leased(inode):
+                name_ttl_ms = 0
             kernel, file_cache = self._kernel.leased, self._file_cache
             if (
                 kernel is None
@@ -305,7 +311,7 @@ class Metadata:
         for entry in entries:
             cached = find(entry.attributes.inode)
             if cached is None:
-                known = Known(self._shown(entry.attributes), 0, name_ttl_ms)
+                known = self._uncached(entry.attributes, name_ttl_ms)
             else:
                 known = self.known_of(cached, None, valid_ns(cached, lease_until_ns), name_ttl_ms)
             found.append((entry, known))

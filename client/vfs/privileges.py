@@ -5,6 +5,7 @@ from __future__ import annotations
 from ...fs import acl
 from ...fs.errors import Code, TideError
 from ...fs.messages.meta import SetAttributes
+from ..modes import Mode
 from .attributes import CAPABILITY
 from .kernel import Kernel
 from .metadata import Metadata
@@ -14,17 +15,24 @@ from .xattrs import ExtendedAttributes
 class Privileges:
     """Detects and removes the privileges of files."""
 
-    def __init__(self, metadata: Metadata, xattrs: ExtendedAttributes, kernel: Kernel) -> None:
+    def __init__(
+        self, metadata: Metadata, xattrs: ExtendedAttributes, kernel: Kernel, mode: Mode
+    ) -> None:
         self._metadata = metadata
         self._attributes = metadata.attributes
+        self._writes_copies = mode.sessions
         self._xattrs = xattrs
         self._kernel = kernel
 
     def may_exist(self, inode: int) -> bool:
         """Whether a file may have privileges, according to the cache. The kernel requests their
-        removal with nearly every write by a process without CAP_FSETID."""
+        removal with nearly every write by a process without CAP_FSETID. Outdated attributes
+        suffice only for a local copy, whose writes must not wait for the servers."""
         cached = self._attributes.get(inode)
         if cached is None:
+            return True
+        is_trusted = self._writes_copies or self._attributes.is_leased(inode)
+        if not is_trusted and self._attributes.valid_ns(cached) <= 0:
             return True
         mode = cached.attributes.mode
         if acl.without_privileges(mode) != mode:

@@ -46,6 +46,7 @@ class AttributeHandlers:
         self._coherence = served.coherence
         self._pages = None if served.sessions else served.coherence
         self._passthrough = served.passthrough
+        self._owners = served.owners
 
     # --- getattr
 
@@ -137,8 +138,15 @@ class AttributeHandlers:
         )
         if new.size and self._pages is not None:
             self._pages.sizes.may_extend(header[NODEID], header[PID])
-        changed = self._vfs.setattr(header[NODEID], new, handle if valid & _FH else None)
-        return changed if self._coherence is None else after(changed, _uncached)
+        permitted = self._owners.check_setattr(header, new)
+        return after(permitted, self._set, header[NODEID], handle if valid & _FH else None)
+
+    def _set(self, inode: int, handle: int | None, new: NewAttributes) -> MaybeAwaitable[Known]:
+        return after(self._vfs.setattr(inode, new, handle), self._changed)
+
+    def _changed(self, known: Known) -> Known:
+        self._owners.forget(known.attributes.inode)  # the kernel never discards this reply
+        return known if self._coherence is None else _uncached(known)
 
     def statfs(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Space]:
         return self._vfs.statfs(header[NODEID])
@@ -158,8 +166,12 @@ class AttributeHandlers:
     def setxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
             return _without_listing(self._coherence, self.setxattr, header, arguments)
+        checked = self._owners.check_xattr(header, arguments[3])
+        return after(checked, self._setxattr, header, arguments)
+
+    def _setxattr(self, header: Header, arguments: Arguments, kills: bool) -> MaybeAwaitable[None]:
         _, flags, more_flags, name, value = arguments
-        kills = bool(more_flags & o.SETXATTR_ACL_KILL_SGID)
+        kills = kills or bool(more_flags & o.SETXATTR_ACL_KILL_SGID)
         return self._vfs.setxattr(
             header[NODEID], name, value, flags, kill_set_group_id=kills, uid=header[UID]
         )
@@ -167,7 +179,9 @@ class AttributeHandlers:
     def removexattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
             return _without_listing(self._coherence, self.removexattr, header, arguments)
-        return self._vfs.removexattr(header[NODEID], arguments[0], uid=header[UID])
+        inode, name = header[NODEID], arguments[0]
+        checked = self._owners.check_xattr(header, name)
+        return after(checked, lambda _: self._vfs.removexattr(inode, name, uid=header[UID]))
 
 
 async def _without_listing(

@@ -97,6 +97,7 @@ class DirectoryHandlers:
         return self._note_entries(header, reply)
 
     def _note_entries(self, header: Header, reply: Listing) -> MaybeAwaitable[Listing]:
+        self._served.owners.sent(reply.attributes)
         for directory in reply.directories:
             self._served.moved_directories.note(header[NODEID], directory)
         coherence = self._coherence

@@ -86,6 +86,7 @@ class FileHandlers:
         flags, name, thread = arguments[0], arguments[4], header[PID]
         known, opened = both if self._passthrough is None else self._passthrough.created(both)
         self._served.openers[opened.handle] = known.attributes.inode, thread
+        self._served.owners.sent((known.attributes,))
         if recorder.is_on:
             recorder.record_name(known.attributes.inode, header[NODEID], name)
         if self._coherence is not None:
@@ -202,7 +203,8 @@ class FileHandlers:
         handle, offset, length, mode = arguments
         if self._pages is not None:
             self._pages.sizes.may_extend(header[NODEID], header[PID])
-        return self._vfs.fallocate(handle, mode, offset, length)
+        killed = self._served.owners.kill_privileges(header, header[NODEID], handle)
+        return after(killed, lambda _: self._vfs.fallocate(handle, mode, offset, length))
 
     def lseek(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         return self._vfs.lseek(*arguments)
@@ -216,7 +218,9 @@ class FileHandlers:
             raise TideError(Code.INVALID, f"copy_file_range with flags {flags:#x}")
         if header[OPCODE] == Opcode.COPY_FILE_RANGE:
             length = min(length, COPY_MAX_BYTES)
-        return self._vfs.copy_file_range(source, source_offset, target, target_offset, length)
+        what = source, source_offset, target, target_offset, length
+        killed = self._served.owners.kill_privileges(header, inode, target)
+        return after(killed, lambda _: self._vfs.copy_file_range(*what))
 
     # --- locks
 

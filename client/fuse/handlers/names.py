@@ -13,6 +13,7 @@ from ....fs.attributes import Kind
 from ....fs.errors import Code, TideError
 from ....fs.flight_recorder import recorder
 from ....fs.limits import KERNEL_MOVE_TIMEOUT_MS
+from ....fs.messages.meta import RenameFlags
 from ...servers.future import finally_, settled, then
 from ...servers.maybe_awaitable import MaybeAwaitable
 from ...vfs.interface import Caller, Known
@@ -172,7 +173,9 @@ class NameHandlers:
     def rename2(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         new_node, flags, name, new_name = arguments
         old, new = (header[NODEID], name), (self._served.second_inode(new_node), new_name)
-        return self._remove(header[PID], (old, new), self._vfs.rename, *old, *new, flags)
+        rename = partial(self._vfs.rename, *old, *new, flags)
+        is_exchange = bool(flags & RenameFlags.EXCHANGE)
+        return self._remove(header[PID], (old, new), rename, is_exchange=is_exchange)
 
     def _remove(
         self,
@@ -180,6 +183,7 @@ class NameHandlers:
         names: Sequence[tuple[int, bytes]],
         remove: Callable[..., MaybeAwaitable[None]],
         *arguments: Any,
+        is_exchange: bool = False,
     ) -> MaybeAwaitable[None]:
         """Call ``remove``, which removes or replaces ``names``, behind their directories'
         barriers."""
@@ -189,20 +193,15 @@ class NameHandlers:
         removal = coherence.begin_removal(thread, names)
         removing = coherence.change(thread, remove, *arguments)
         if removing is None:
-            _removed(coherence, names, None)
+            coherence.removed(names, is_exchange=is_exchange)
             return None
         removal.answered = trio.Event()
         removing = then(
             removing,
-            partial(_removed, coherence, names),
+            lambda _: coherence.removed(names, is_exchange=is_exchange),
             partial(_removal_failed, coherence, names),
         )
         return finally_(removing, partial(coherence.end_removal, removal))
-
-
-def _removed(coherence: KernelCoherence, names: Sequence[tuple[int, bytes]], _: None) -> None:
-    for directory, _name in names:
-        coherence.listing_changed(directory)
 
 
 def _removal_failed(

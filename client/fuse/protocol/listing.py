@@ -4,7 +4,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
-from ....fs.attributes import Kind
+from ....fs.attributes import Attributes, Kind
 from ....fs.messages.meta import DirectoryEntry
 from ...vfs.interface import Known
 from ..nodeids import node_in
@@ -30,9 +30,9 @@ class Listing:
     """A reply to READDIR or, with ``plus``, READDIRPLUS, of at most ``space_bytes``. ``mode`` is
     the number of the consistency mode.
 
-    ``inodes`` lists the inodes for which the kernel counts a lookup, ``directories`` those that are
-    directories, and ``names`` the names that it may cache. ``name_lengths`` and ``last_offset``
-    describe all entries.
+    ``inodes`` lists the inodes for which the kernel counts a lookup, ``attributes`` their
+    attributes, and ``directories`` those that are directories. ``names`` has the inode of each name
+    that the kernel may cache. ``name_lengths`` and ``last_offset`` describe all entries.
     """
 
     def __init__(
@@ -45,7 +45,8 @@ class Listing:
         self._used = 0
         self.inodes: list[int] = []
         self.directories: list[int] = []
-        self.names: list[bytes] = []
+        self.attributes: list[Attributes] = []
+        self.names: dict[bytes, int] = {}
         self.name_lengths: list[int] = []
         self.last_offset = 0
         self.caches_names = True
@@ -114,10 +115,11 @@ class Listing:
             self.name_lengths.append(length)
             if fields[0]:
                 inodes.append(inode)
+                self.attributes.append(attributes)
                 if attributes.kind is Kind.DIRECTORY:
                     self.directories.append(inode)
                 if known.entry_ttl_ms:
-                    names.append(name)
+                    names[name] = inode
         self._used = used
 
     def _add_plain(

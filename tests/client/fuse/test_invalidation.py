@@ -77,10 +77,27 @@ async def leases(kernel, callers, nursery):
     return leases
 
 
+@pytest.mark.parametrize("is_recalled_first", [False, True])
+@pytest.mark.parametrize("is_exchange", [False, True])
+async def test_a_moved_name_expires_with_the_lease_of_its_inode(
+    kernel, leases, autojump_clock, is_recalled_first, is_exchange
+):
+    names = [(DIRECTORY, b"file"), (ROOT, b"new")][:: -1 if is_exchange else 1]
+    leases.begin_removal(ONE, names)
+    if is_recalled_first:
+        leases.forget([FILE])
+    leases.removed(names, is_exchange=is_exchange)
+    if not is_recalled_first:
+        leases.forget([FILE])
+    await leases.enter(ROOT, ONE)
+    assert kernel.told[-1] == notify.expire_name(ROOT, b"new")
+
+
 async def test_the_barrier_blocks_until_dentries_are_expired(kernel, leases, autojump_clock):
     kernel.free = trio.Event()
     assert leases.forget([DIRECTORY, FILE]) is None
     assert kernel.told == [
+        notify.invalidate_attributes(ROOT),  # it has the name of the directory
         notify.invalidate_attributes(DIRECTORY),
         notify.invalidate_attributes(FILE),
     ]
@@ -90,7 +107,7 @@ async def test_the_barrier_blocks_until_dentries_are_expired(kernel, leases, aut
     assert waited.cancelled_caught
     kernel.free.set()
     await leases.enter(DIRECTORY, ONE)
-    assert kernel.told[2:] == [notify.expire_name(DIRECTORY, b"file")]
+    assert kernel.told[3:] == [notify.expire_name(DIRECTORY, b"file")]
     assert leases.may_cache_attributes(DIRECTORY, 1)
     for _ in range(KERNEL_UNCACHED_LOOKUPS_MIN):
         assert leases.name_ttl_ms(DIRECTORY, listed=True)
@@ -128,7 +145,7 @@ async def test_unordered_notifications_wait_until_all_replies_are_processed(
     acts = [
         lambda: leases.looked_up(ONE, ROOT, b"found", known(21)),
         lambda: leases.created(ONE, ROOT, b"made", known(22)),
-        lambda: leases.listed(ONE, ROOT, SimpleNamespace(inodes=[23], names=[b"listed"])),
+        lambda: leases.listed(ONE, ROOT, SimpleNamespace(inodes=[23], names={b"listed": 23})),
     ]
     for act in acts:
         hears = trio.Event()

@@ -28,11 +28,11 @@ def test_an_inode_is_tracked_until_all_its_lookups_are_forgotten() -> None:
 
 def test_a_listing_counts_as_one_lookup_of_each_inode() -> None:
     cached = KernelCache()
-    cached.listed(ROOT, [7, 8], [b"a"])
-    cached.listed(2, [7], [])
+    cached.listed(ROOT, [7, 8], {b"a": 7})
+    cached.listed(2, [7], {})
     assert cached.inodes[ROOT].names == {b"a"}
     assert not cached.inodes[2].names
-    assert cached.inodes[7] == KernelInode(lookups=2, attributes=True)
+    assert cached.inodes[7] == KernelInode(lookups=2, attributes=True, links={(ROOT, b"a")})
     assert cached.inodes[8] == KernelInode(lookups=1, attributes=True)
 
 
