@@ -177,7 +177,7 @@ class AttributesCache:
 
     def is_leased(self, inode: int) -> bool:
         """Whether a lease guarantees that no other client has changed the cached inode."""
-        return inode in self._readable and self.has_session_lease()
+        return inode in self._readable and self._clock.monotonic_ns() < self._lease_until_ns()
 
     def trust_ms(self, inode: int) -> int:
         """The remaining time to live of the entry."""

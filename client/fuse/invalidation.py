@@ -111,6 +111,7 @@ class KernelCoherence:
         send before it may cache names again."""
         self._dropping: dict[int, trio.Event] = {}
         """The files whose pages are being invalidated, each with an event for completion."""
+        self.dropping = self._dropping.keys()
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
@@ -123,7 +124,8 @@ class KernelCoherence:
         """How long the kernel may cache names in a directory. Caching costs more than it saves if
         other mounts keep changing the names, so it resumes only after several lookups. (Expiring a
         whole listing costs a tenth as much as looking up all its names.)"""
-        is_contended = self._inodes.get(directory, NOTHING).contended_until_s > trio.current_time()
+        until_s = self._inodes.get(directory, NOTHING).contended_until_s
+        is_contended = until_s > -inf and until_s > trio.current_time()
         if not self._kernel.can_expire or directory in self._barriers or is_contended:
             return 0
         if listed or directory not in self._lookups_left:
@@ -169,7 +171,7 @@ class KernelCoherence:
         tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
         if known.entry_ttl_ms and not self.cached.is_immutable:
             is_ordered = not (is_repeated or self._kernel.notifies_unordered)
-            if self.caches_for(thread) and (is_ordered or self._lookups.note(directory, thread)):
+            if thread and (is_ordered or self._lookups.note(directory, thread)):
                 self._names_sent(directory)
             else:
                 known = replace(known, entry_ttl_ms=0)

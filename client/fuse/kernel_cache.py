@@ -123,7 +123,7 @@ class KernelCache:
         self.add_names(directory, names)
         for name, inode in names.items():
             link, record = (directory, name), self.inodes[inode]
-            if link in self._targets:
+            if self._targets.get(link, inode) != inode:
                 self.pop_target(link)
             if record.links is None:
                 record.links = set()

@@ -48,11 +48,14 @@ class Owners:
         """Record that the kernel drops or replaces its attributes of an inode."""
         self._sent.pop(inode, None)
 
-    def check_setattr(self, header: Header, new: NewAttributes) -> MaybeAwaitable[NewAttributes]:
-        """The change that a caller may make. Raises NOT_PERMITTED or ACCESS_DENIED."""
+    def setattr(
+        self, header: Header, new: NewAttributes, handle: int | None
+    ) -> MaybeAwaitable[Known]:
+        """Make a change, if the caller may. Raises NOT_PERMITTED or ACCESS_DENIED."""
         if header[UID] == SUPERUSER or new.size is not None:
-            return new
-        return self._if_doubtful(header, new, lambda found: self._permitted(header, new, found))
+            return self._vfs.setattr(header[NODEID], new, handle)
+        checked = self._if_doubtful(header, new, lambda found: self._permitted(header, new, found))
+        return then(checked, lambda permitted: self._vfs.setattr(header[NODEID], permitted, handle))
 
     def check_xattr(self, header: Header, name: bytes) -> MaybeAwaitable[bool]:
         """Raise NOT_PERMITTED if a former owner changes an ACL. Returns whether the change must

@@ -415,7 +415,8 @@ class WriteBackLog:
             elif record.before is None:
                 self._made.discard(record.after[0].inode)
             _count_down(self._touched, record.after)
-            _count_down(self._ancestors, record.ancestors)
+            if record.ancestors:
+                _count_down(self._ancestors, record.ancestors)
         self._transferred.intersection_update(self._touched)
 
     def take_all(self) -> list[Record]:

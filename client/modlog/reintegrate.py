@@ -772,7 +772,7 @@ def _state_ancestors(
         seen = record.ancestors
         if seen and not is_exclusive:
             seen += (record.deleted,)
-        if news := [one for one in seen if stated.get(one.inode) != one]:
+        if seen and (news := [one for one in seen if stated.get(one.inode) != one]):
             stated.update((one.inode, one) for one in news)
             changes[at] = replace(changes[at], ancestors=tuple(news))
 

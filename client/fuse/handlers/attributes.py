@@ -138,15 +138,13 @@ class AttributeHandlers:
         )
         if new.size and self._pages is not None:
             self._pages.sizes.may_extend(header[NODEID], header[PID])
-        permitted = self._owners.check_setattr(header, new)
-        return after(permitted, self._set, header[NODEID], handle if valid & _FH else None)
-
-    def _set(self, inode: int, handle: int | None, new: NewAttributes) -> MaybeAwaitable[Known]:
-        return after(self._vfs.setattr(inode, new, handle), self._changed)
+        changed = self._owners.setattr(header, new, handle if valid & _FH else None)
+        return after(changed, self._changed)
 
     def _changed(self, known: Known) -> Known:
-        self._owners.forget(known.attributes.inode)  # the kernel never discards this reply
-        return known if self._coherence is None else _uncached(known)
+        """The kernel accepts the reply to a change even if a notification has overtaken it."""
+        self._owners.forget(known.attributes.inode)
+        return known if self._coherence is None else replace(known, attributes_ttl_ms=0)
 
     def statfs(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Space]:
         return self._vfs.statfs(header[NODEID])
@@ -206,8 +204,7 @@ def _if_open(thread: int, before: Attributes, error: TideError) -> Known | None:
 
 
 def _uncached(known: Known) -> Known:
-    """A reply that the kernel may not cache. The reply to a change is one, since the kernel accepts
-    it even if a notification has overtaken it."""
+    """A reply that the kernel may not cache."""
     return replace(known, attributes_ttl_ms=0)
 
 

@@ -132,12 +132,14 @@ class FileHandlers:
     def write(self, header: Header, arguments: Arguments) -> MaybeAwaitable[int]:
         inode = header[NODEID]
         if self._pages is not None and not arguments[3] & o.WRITE_CACHE:
-            self._pages.sizes.may_extend(inode, header[PID])
+            self._pages.cached.inodes[inode].resizer = header[PID]  # ``may_extend``, inlined
         if inode in self._mappings.files:
             written = self._mappings.write(inode, self._write, arguments)
         else:
             written = self._write(arguments)
         if self._pages is None or not arguments[3] & o.WRITE_LOCKOWNER:
+            return written
+        if type(written) is int and inode not in self._pages.dropping:
             return written
         return after(written, self._pages.written, inode)
 
