@@ -46,6 +46,7 @@ class AttributeHandlers:
         self._coherence = served.coherence
         self._pages = None if served.sessions else served.coherence
         self._passthrough = served.passthrough
+        self._owners = served.owners
 
     # --- getattr
 
@@ -137,8 +138,13 @@ class AttributeHandlers:
         )
         if new.size and self._pages is not None:
             self._pages.sizes.may_extend(header[NODEID], header[PID])
-        changed = self._vfs.setattr(header[NODEID], new, handle if valid & _FH else None)
-        return changed if self._coherence is None else after(changed, _uncached)
+        changed = self._owners.setattr(header, new, handle if valid & _FH else None)
+        return after(changed, self._changed)
+
+    def _changed(self, known: Known) -> Known:
+        """The kernel accepts the reply to a change even if a notification has overtaken it."""
+        self._owners.forget(known.attributes.inode)
+        return known if self._coherence is None else replace(known, attributes_ttl_ms=0)
 
     def statfs(self, header: Header, arguments: Arguments) -> MaybeAwaitable[Space]:
         return self._vfs.statfs(header[NODEID])
@@ -158,8 +164,12 @@ class AttributeHandlers:
     def setxattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
             return _without_listing(self._coherence, self.setxattr, header, arguments)
+        checked = self._owners.check_xattr(header, arguments[3])
+        return after(checked, self._setxattr, header, arguments)
+
+    def _setxattr(self, header: Header, arguments: Arguments, kills: bool) -> MaybeAwaitable[None]:
         _, flags, more_flags, name, value = arguments
-        kills = bool(more_flags & o.SETXATTR_ACL_KILL_SGID)
+        kills = kills or bool(more_flags & o.SETXATTR_ACL_KILL_SGID)
         return self._vfs.setxattr(
             header[NODEID], name, value, flags, kill_set_group_id=kills, uid=header[UID]
         )
@@ -167,7 +177,9 @@ class AttributeHandlers:
     def removexattr(self, header: Header, arguments: Arguments) -> MaybeAwaitable[None]:
         if self._coherence is not None and self._coherence.has_listing(header[NODEID]):
             return _without_listing(self._coherence, self.removexattr, header, arguments)
-        return self._vfs.removexattr(header[NODEID], arguments[0], uid=header[UID])
+        inode, name = header[NODEID], arguments[0]
+        checked = self._owners.check_xattr(header, name)
+        return after(checked, lambda _: self._vfs.removexattr(inode, name, uid=header[UID]))
 
 
 async def _without_listing(
@@ -192,8 +204,7 @@ def _if_open(thread: int, before: Attributes, error: TideError) -> Known | None:
 
 
 def _uncached(known: Known) -> Known:
-    """A reply that the kernel may not cache. The reply to a change is one, since the kernel accepts
-    it even if a notification has overtaken it."""
+    """A reply that the kernel may not cache."""
     return replace(known, attributes_ttl_ms=0)
 
 
