@@ -222,7 +222,12 @@ class Calls:
         os.chmod(self._top / name, mode)
 
     def fchmod(self, slot: Slot, mode: int) -> None:
-        os.fchmod(self._file(slot), mode)
+        os.fchmod(self._with_owner(slot), mode)
+
+    def _with_owner(self, slot: Slot) -> int:
+        if self._is_shared:  # Omission.OLD_OWNER
+            os.fstat(self._file(slot))
+        return self._file(slot)
 
     def chown(self, name: Name, user: int, group: int) -> None:
         os.chown(self._top / name, user, group)
@@ -247,7 +252,7 @@ class Calls:
         os.utime(self._top / name, (seconds, seconds))
 
     def futime(self, slot: Slot, seconds: int) -> None:
-        os.utime(self._file(slot), (seconds, seconds))
+        os.utime(self._with_owner(slot), (seconds, seconds))
 
     def times(self, name: Name) -> Times:
         return self._times(os.stat(self._top / name), self._top / name)

@@ -19,6 +19,7 @@ class Omission(Enum):
     BEYOND_THE_END = "A mapping is not accessed while it is longer than its file"
     UNSYNCED_STORE = "On two mounts, msync(2) follows each store"
     OLD_SIZE = "On two mounts, fstat(2) precedes an access to a mapping that would raise SIGBUS"
+    OLD_OWNER = "On two mounts, fstat(2) precedes fchmod(2) and futimens(3)"
     UNLEASED_PAGES = "On two `uncached` mounts, read(2) precedes each access to a mapping"
     APPEND_POSITION = "On two mounts, the file position is reset after an append"
     LATE_RELEASE = "On two mounts, an open file is unlocked before it is closed"
