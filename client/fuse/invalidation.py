@@ -17,6 +17,9 @@ thread. If it is known to hold the directory it is answered immediately, since i
 up its names. Otherwise it is answered when the names have timed out. A client that cannot recognise
 holders therefore gives names a short time to live, and none in a contended directory.
 
+A name also expires with the lease of its inode, because the kernel checks ownership without
+refreshing invalid attributes (`owners.py`). The next lookup gives it the current owner.
+
 *Pages* are behind the same barrier, since the kernel checks a file's attributes before each
 read(2). It gets the attributes only after its pages of any other data version are invalidated. A
 separate thread does that, because it must wait for page reads in flight. Mappings check no
@@ -108,6 +111,7 @@ class KernelCoherence:
         send before it may cache names again."""
         self._dropping: dict[int, trio.Event] = {}
         """The files whose pages are being invalidated, each with an event for completion."""
+        self.dropping = self._dropping.keys()
         self._changing_thread = 0
         """The thread whose namespace change is being executed, until that change first waits."""
         self.implied: ImpliedInvalidations = {}
@@ -120,7 +124,8 @@ class KernelCoherence:
         """How long the kernel may cache names in a directory. Caching costs more than it saves if
         other mounts keep changing the names, so it resumes only after several lookups. (Expiring a
         whole listing costs a tenth as much as looking up all its names.)"""
-        is_contended = self._inodes.get(directory, NOTHING).contended_until_s > trio.current_time()
+        until_s = self._inodes.get(directory, NOTHING).contended_until_s
+        is_contended = until_s > -inf and until_s > trio.current_time()
         if not self._kernel.can_expire or directory in self._barriers or is_contended:
             return 0
         if listed or directory not in self._lookups_left:
@@ -166,7 +171,7 @@ class KernelCoherence:
         tracked. A name that is new to the kernel needs this only if ``notifies_unordered``."""
         if known.entry_ttl_ms and not self.cached.is_immutable:
             is_ordered = not (is_repeated or self._kernel.notifies_unordered)
-            if self.caches_for(thread) and (is_ordered or self._lookups.note(directory, thread)):
+            if thread and (is_ordered or self._lookups.note(directory, thread)):
                 self._names_sent(directory)
             else:
                 known = replace(known, entry_ttl_ms=0)
@@ -309,6 +314,7 @@ class KernelCoherence:
             record = self._inodes.get(inode) or KernelInode()
             if (dropped := self._drop_all_sent(inode)) is not None:
                 emptied[inode] = dropped
+            self.expire_names(self.cached.pop_links(record))
             if not self._callers.shows_holders:
                 _set_contended(record)
             if record.names:
@@ -439,6 +445,19 @@ class KernelCoherence:
         assert removal.answered is not None
         self.replies.sent(removal.thread)
         removal.answered.set()
+
+    def removed(self, names: Sequence[tuple[int, bytes]], *, is_exchange: bool = False) -> None:
+        """Record the success of a removal. The kernel moves a renamed name with its time to live,
+        so the new name expires unless the old one is still covered by the lease of its inode."""
+        inodes = list(map(self.cached.pop_target, names))
+        moved = names[::-1] if is_exchange else names[1:]
+        for inode, (directory, name) in zip(inodes, moved, strict=False):
+            if inode is None:
+                self.expire_names([(directory, name)])
+            else:
+                self.cached.add_links(directory, {name: inode})
+        for directory, _ in names:
+            self.listing_changed(directory)
 
     def expire_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         """Expire these names, so that the kernel looks them up before it uses them again."""
