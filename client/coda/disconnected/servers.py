@@ -655,7 +655,13 @@ class DisconnectableServers:
             self._sync_set_with_log(dentry)
         number = self._emulator.log.end
         reply = self._emulator.store(
-            inode, size, stored_bytes, mtime_ns, base, doubt=doubt, is_append=is_append
+            inode,
+            size,
+            stored_bytes,
+            mtime_ns,
+            base,
+            doubt=doubt,
+            is_append=is_append,
             written_ns=written_ns,
         )
         if doubt is not None:
