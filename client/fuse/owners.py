@@ -10,6 +10,8 @@ Only the kernel knows all credentials of a caller. So its decision stands for ro
 that it has only ever received with the current owner and group.
 """
 
+from __future__ import annotations
+
 import stat
 from collections.abc import Callable, Iterable
 from typing import TypeVar

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from tidefs.deploy.stress.workloads.mixed.users import acting_as
-from tidefs.fs import acl
+from tidefs.fs import acl, linux
 
 pytestmark = [pytest.mark.mount, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -137,7 +137,7 @@ WRITES = {
     "write": lambda descriptor: os.write(descriptor, b"new"),
     "truncate": lambda descriptor: os.ftruncate(descriptor, 1),
     "fallocate": lambda descriptor: os.posix_fallocate(descriptor, 0, 100),
-    "copy": lambda descriptor: os.copy_file_range(descriptor, descriptor, 2, 0, 2),
+    "copy": lambda descriptor: linux.copy_file_range(descriptor, descriptor, 2, 0, 2),
 }
 
 
